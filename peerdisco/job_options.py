@@ -30,6 +30,8 @@ NOT_ASYNC = (
 
 BYTES = "bytes"
 """As a job's encoding: lines of files are not decoded."""
+TOTAL = "total"
+"""As a job's `sort`: its results are sorted as a whole."""
 FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
 INPUT_NAME_CHARACTERS_MAX = 100
@@ -145,6 +147,11 @@ def wire_version(values: Mapping[str, Any]) -> int:
     """The lowest wire version whose nodes obey all these checked values."""
     later = (option for option in _TABLE if option.wire > 1 and option.name in values)
     return max((one.wire for one in later if values[one.name] != one.default), default=1)
+
+
+def is_total(sort: Any) -> bool:
+    """Whether a value of the option `sort` asks for a total order."""
+    return isinstance(sort, str) and sort == TOTAL
 
 
 def of_stage(*stages: str) -> tuple[str, ...]:
@@ -420,11 +427,20 @@ _TABLE = (
     ),
     Option(
         "sort",
-        "Whether reduce sees its input sorted by key.",
+        "Whether reduce sees its input sorted by key. With `total`, each partition is also a range "
+        "of keys, so the results are sorted as a whole, and the job needs no reduce.",
         Destination.WORKER,
         default=False,
         sources=Source.BOTH,
         stage="reduce",
+    ),
+    Option(
+        "by_ranges",
+        "Whether the job samples its keys first, for a total order of several partitions.",
+        Destination.SPEC,
+        default=False,
+        wire=3,
+        internal=True,
     ),
     _function_option("reduce_init", "Like `map_init`, for reduce tasks.", stage="reduce"),
     _function_option(

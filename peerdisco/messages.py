@@ -107,6 +107,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         input_names: For each input its name in `Job.run(inputs=...)`; empty without names.
         splits: The files that become several inputs, also if a tag lists them, each with the name
             of its input and its URL. Below wire 3 this is ignored, and each file is one input.
+        by_ranges: Whether its partitions are ranges of keys (`peerdisco/sampling.py`).
     """
 
     name: str
@@ -129,6 +130,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     protected_tags: tuple[str, ...] = ()
     input_names: tuple[str, ...] = ()
     splits: tuple[tuple[str, str, Split], ...] = ()
+    by_ranges: bool = False
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -182,6 +184,8 @@ class Assignment(Message, frozen=True, array_like=True):
         logged_bytes_max: Results whose total size is smaller are reported with their bytes.
         indexed: Whether the outputs get an index (`output_index.py`). Results need none: they
             become blobs, which are named by their hash.
+        sample_keys: Unless 0, the job is still sampling, and a map writes only so many keys.
+        ranges: The URL of the blob with the ranges by which a map labels its keys, if there is one.
     """
 
     job: str
@@ -200,6 +204,8 @@ class Assignment(Message, frozen=True, array_like=True):
     missing: tuple[int, ...] = ()
     logged_bytes_max: int = 0
     indexed: bool = False
+    sample_keys: int = 0
+    ranges: str = ""
 
 
 class MoreInputs(Message, frozen=True, array_like=True):

@@ -123,7 +123,7 @@ class Job(Future):
         params: Any = None,
         combiner: Callable[..., Any] | None = None,
         partition: Callable[..., int] | None = None,
-        sort: bool = False,
+        sort: bool | Literal["total"] = False,
         map_reader: ByInput | None = None,
         map_init: Callable[..., Any] | None = None,
         reduce_reader: ByInput | None = None,

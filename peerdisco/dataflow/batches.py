@@ -92,6 +92,18 @@ def _copied(row: Any) -> Any:
     return snapshot((row, None))[0]  # a reader may change and yield it again
 
 
+def read_stored(file: BinaryIO) -> Iterator[Batch | Columns]:
+    """The batches or tables of a trusted record stream, as they were written."""
+    decode = batch_decoder(trusted=True)
+    for frame in read_frames(file):
+        if frame.kind == TABLE:
+            with arrow_needed():
+                from peerdisco.dataflow.columns.stored import decoded
+            yield decoded(frame, trusted=True)
+        else:
+            yield decode(frame)
+
+
 def table_of(batch: Batch) -> Columns:
     """Pairs as a table with the columns `key` and `value`. Raises BadRecord."""
     with arrow_needed():

@@ -24,7 +24,7 @@ from peerdisco.dataflow.collect import (
 )
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch
-from peerdisco.dataflow.runs import new_counts, sorted_columns
+from peerdisco.dataflow.runs import expand, new_counts, sorted_columns
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import snapshot
 
@@ -32,7 +32,10 @@ Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, A
 
 
 class CombiningCollector:
-    """The collector of jobs with a combiner."""
+    """The collector of jobs with a combiner.
+
+    With `relabels`, what it returns goes to the label of its own key, which may be a new one.
+    """
 
     def __init__(
         self,
@@ -41,7 +44,10 @@ class CombiningCollector:
         memory_bytes_max: int,
         combiner: Combiner,
         params: Any,
+        *,
+        relabels: bool = False,
     ) -> None:
+        self._relabels = relabels
         self._labels = labels
         self._combiner = combiner
         self._params = params
@@ -66,7 +72,15 @@ class CombiningCollector:
         return self._combined.finish()
 
     def _store(self, label: int, records: Iterable[tuple[Any, Any]]) -> None:
-        self._combined.add(label, list(map(snapshot, records)))
+        kept = list(map(snapshot, records))
+        if not self._relabels:
+            self._combined.add(label, kept)
+        elif kept:
+            keys, values = columns(kept)
+            batches: dict[int, list[Batch]] = {}
+            split(Batch(keys, values, None), self._labels(keys), batches)
+            for own, (batch,) in batches.items():
+                self._combined.add(own, list(expand(batch)))
 
 
 def _combine(

@@ -56,6 +56,7 @@ from peerdisco.worker.messages import (
     SideResultFound,
     encode,
 )
+from peerdisco_common.urls import blob_id
 from peerdisco_dht import Blobs
 
 logger = logging.getLogger(__name__)
@@ -132,6 +133,7 @@ class Running:
     Attributes:
         started_at: On the loop's clock.
         forgotten: Whether its job is over, so that none of its files may stay.
+        ranges: The path of the blob that the assignment names as `ranges`.
     """
 
     assignment: Assignment
@@ -140,6 +142,7 @@ class Running:
     records_in: int = 0
     records_out: int = 0
     forgotten: bool = False
+    ranges: str = ""
 
     def report(self, progress: Progress) -> None:
         """Update the counts from a worker's report."""
@@ -363,6 +366,14 @@ class Runner:
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
             return self._failed(kind, f"cannot read the job pack: {error}")
         try:
+            if assignment.ranges:
+                running.ranges = await self._stager.blob(
+                    blob_id(assignment.ranges), spool, "ranges"
+                )
+        except Exception as error:  # any error of the storage
+            kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
+            return self._failed(kind, f"cannot read the ranges of the job's keys: {error}")
+        try:
             inputs = await self._stage(assignment, assignment.inputs, spool)
             outcome = await self._work(running, pack, inputs, spool, target, work)
             if isinstance(outcome, Finished):
@@ -394,6 +405,7 @@ class Runner:
         if assignment.memory_bytes:
             memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
         request = RunTask(assignment, pack, tuple(inputs), target, memory, work, name, self.client)
+        request = msgspec.structs.replace(request, ranges_path=running.ranges)
         try:
             completed = await self._pool.execute(
                 request, running.printed, partial(self._respond, running, spool)

@@ -24,7 +24,7 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.functions.ready import nop_map
 from peerdisco.functions.task import Task
-from peerdisco.job_options import BYTES
+from peerdisco.job_options import BYTES, is_total
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024
@@ -112,7 +112,7 @@ def command_functions(functions: Mapping[str, Any]) -> dict[str, Any]:
     raw = functions.get("encoding") == BYTES
     if isinstance(mapping, Command):
         found |= {"map": nop_map, "map_reader": MapCommand(mapping, raw=raw)}
-        if reducing is None:
+        if reducing is None and not is_total(functions.get("sort")):
             found["map_output_stream"] = (text_output_stream,)
     if isinstance(reducing, Command):
         found |= {

@@ -82,6 +82,9 @@ class Loops(Protocol):
         None for anything else, and for rare ones such as very long texts and numbers.
         """
 
+    def ranges(self, bounds: list[Any], keys: Sequence[Any], /) -> list[int] | None:
+        """For each key, how many bounds are not above it; None unless all have one simple type."""
+
     def is_small(self, column: list[Any], characters_max: int) -> bool:
         """Whether a column has only texts of that length and numbers, or tuples of these."""
 

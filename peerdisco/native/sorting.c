@@ -1,4 +1,4 @@
-/* Sorting and splitting columns. */
+/* Sorting columns, labelling them by ranges, and splitting them. */
 
 #include "loops.h"
 
@@ -215,11 +215,63 @@ sort(PyObject *Py_UNUSED(module), PyObject *columns)
     return outcome == UNKNOWN ? Py_NewRef(Py_None) : sorted;
 }
 
-#define LABELS_MAX 4096
+/* How many of some sorted rows are not after another. */
+static long
+bisect_right(const Row *bounds, Py_ssize_t count, const Row *row, Compare compare)
+{
+    const Row *low = bounds;
+    while (count > 1) { /* in a shape without a branch that depends on the keys */
+        Py_ssize_t half = count / 2;
+        const Row *middle = low + half - 1;
+        int is_below = middle->first < row->first;
+        if (middle->first == row->first)
+            is_below = !is_after(middle, row, compare);
+        low += -(Py_ssize_t)is_below & half;
+        count -= half;
+    }
+    return (long)(low - bounds) + !is_after(low, row, compare);
+}
 
-/* Read the labels, and count how often each of them occurs. */
+#define BOUNDS_PER_KEY_MAX 16 /* with more, reading them all takes longer than Python's search */
+
+PyObject *
+ranges(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *bounds, *keys, *labels = NULL;
+    if (!PyArg_ParseTuple(arguments, "O!O:ranges", &PyList_Type, &bounds, &keys))
+        return NULL;
+    if (!PyList_CheckExact(bounds) || !PyList_CheckExact(keys))
+        return Py_NewRef(Py_None);
+    Py_ssize_t limits = PyList_Size(bounds), count = PyList_Size(keys);
+    if (limits == 0 || limits / BOUNDS_PER_KEY_MAX > count || limits + count > ROWS_MAX)
+        return Py_NewRef(Py_None);
+    PyObject *both = PySequence_Concat(bounds, keys);
+    if (both == NULL)
+        return NULL;
+    Compare compare;
+    Row *rows = PyMem_Malloc((size_t)(limits + count) * sizeof(Row));
+    int outcome = rows == NULL ? FAILED : fill_rows(rows, both, limits + count, &compare);
+    if (rows == NULL)
+        PyErr_NoMemory();
+    if (outcome == DONE)
+        labels = PyList_New(count);
+    for (Py_ssize_t index = 0; labels != NULL && index < count; index++) {
+        PyObject *label = PyLong_FromLong(bisect_right(rows, limits, rows + limits + index, compare));
+        if (label == NULL)
+            Py_CLEAR(labels);
+        else
+            PyList_SetItem(labels, index, label);
+    }
+    PyMem_Free(rows);
+    Py_DECREF(both);
+    return outcome == UNKNOWN ? Py_NewRef(Py_None) : labels;
+}
+
+#define LABELS_MAX (1 << 17)
+
+/* Read the labels, and find the end of their range. */
 static int
-read_labels(PyObject *labels, uint32_t *read, uint32_t *sizes, Py_ssize_t count)
+read_labels(PyObject *labels, uint32_t *read, long *end, Py_ssize_t count)
 {
     for (Py_ssize_t index = 0; index < count; index++) {
         int overflow;
@@ -229,17 +281,17 @@ read_labels(PyObject *labels, uint32_t *read, uint32_t *sizes, Py_ssize_t count)
         if (overflow || label < 0 || label >= LABELS_MAX)
             return UNKNOWN;
         read[index] = (uint32_t)label;
-        sizes[label]++;
+        *end = label < *end ? *end : label + 1;
     }
     return DONE;
 }
 
 /* The columns of each label, whose positions lie one after the other. */
 static PyObject *
-split_columns(PyObject *columns, const uint32_t *positions, const uint32_t *sizes)
+split_columns(PyObject *columns, const uint32_t *positions, const uint32_t *sizes, long end)
 {
     PyObject *parts = PyDict_New();
-    for (long label = 0; parts != NULL && label < LABELS_MAX; label++) {
+    for (long label = 0; parts != NULL && label < end; label++) {
         if (sizes[label] == 0)
             continue;
         PyObject *key = PyLong_FromLong(label);
@@ -262,18 +314,24 @@ split(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_ssize_t count = PyList_Size(labels);
     if (count > ROWS_MAX)
         return Py_NewRef(Py_None);
-    uint32_t *sizes = PyMem_Calloc(2 * LABELS_MAX + 2 * (size_t)count, sizeof(uint32_t));
-    if (sizes == NULL)
+    uint32_t *read = PyMem_Malloc(2 * (size_t)count * sizeof(uint32_t)), *sizes = NULL;
+    if (read == NULL)
         return PyErr_NoMemory();
-    uint32_t *next = sizes + LABELS_MAX, *read = next + LABELS_MAX, *positions = read + count;
-    int outcome = read_labels(labels, read, sizes, count);
-    if (outcome == DONE) {
-        for (long label = 1; label < LABELS_MAX; label++)
+    long end = 0;
+    int outcome = read_labels(labels, read, &end, count);
+    if (outcome == DONE && (sizes = PyMem_Calloc(2 * (size_t)end, sizeof(uint32_t))) == NULL)
+        PyErr_NoMemory();
+    if (sizes != NULL) {
+        uint32_t *next = sizes + end, *positions = read + count;
+        for (Py_ssize_t index = 0; index < count; index++)
+            sizes[read[index]]++;
+        for (long label = 1; label < end; label++)
             next[label] = next[label - 1] + sizes[label - 1];
         for (Py_ssize_t index = 0; index < count; index++)
             positions[next[read[index]]++] = (uint32_t)index;
-        parts = split_columns(columns, positions, sizes);
+        parts = split_columns(columns, positions, sizes, end);
     }
+    PyMem_Free(read);
     PyMem_Free(sizes);
     return outcome == UNKNOWN ? Py_NewRef(Py_None) : parts;
 }

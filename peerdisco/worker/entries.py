@@ -30,7 +30,7 @@ from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
-from peerdisco.dataflow.batches import read_batches, read_tables, tables_of
+from peerdisco.dataflow.batches import read_batches, read_stored, read_tables, table_of, tables_of
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import BadRecord
@@ -56,6 +56,7 @@ from peerdisco.functions.commands import feeds_command
 from peerdisco.job_options import BYTES
 from peerdisco.splits import CHANGED, checksum, reading_at
 from peerdisco.util import call_reader
+from peerdisco.worker.gauge import Gauge
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.named_inputs import NamedInputs
 from peerdisco.worker.ranged_file import InputError, check_whole, failures_naming
@@ -105,6 +106,7 @@ class Entries:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
         shuffled: The formats in which the stage before has written what was read so far.
+        gauge: If it is set before the first entry, it follows how far the input has been read.
     """
 
     def __init__(
@@ -133,6 +135,8 @@ class Entries:
         self.warnings: dict[str, None] = {}
         self.shuffled: dict[FileFormat, None] = {}
         self._order = ColumnOrder()
+        self._begun: Iterator[Any] | None = None
+        self.gauge: Gauge | None = None
         self._opening = self._opened(self._entries)
         self.stream = self._counter.through(chain.from_iterable(self._opening))
 
@@ -151,6 +155,14 @@ class Entries:
         """Whether all inputs come from a stage before, in its usual format."""
         return all(local.kind is InputKind.RECORDS and not local.name for local in self._inputs)
 
+    def are_tables(self) -> bool:
+        """Whether the stage before has written tables; `tables` or else `batches` reads on."""
+        self._opening = self._opened(self._stored)
+        stored = chain.from_iterable(self._opening)
+        first = list(islice(stored, 1))
+        self._begun = chain(first, stored)
+        return bool(first) and not isinstance(first[0], Batch)
+
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
         """Count records in place of the entries, such as sorted ones."""
         return self._counter.through(records)
@@ -161,13 +173,17 @@ class Entries:
 
     def batches(self) -> Iterator[Batch]:
         """All inputs as batches of records, for sorting. `count` does not include them."""
+        if self._begun is not None:
+            return self._begun
         self._opening = self._opened(self._batches)
         return chain.from_iterable(self._opening)
 
     def tables(self, *, counted: bool = True) -> Iterator[Columns]:
         """All inputs as tables, whose rows are counted unless they are only stored anew."""
-        self._opening = self._opened(self._tables)
-        for table in chain.from_iterable(self._opening):
+        if self._begun is None:
+            self._opening = self._opened(self._tables)
+        for one in self._begun or chain.from_iterable(self._opening):
+            table = table_of(one) if isinstance(one, Batch) else one
             if counted:
                 self._counter.add(len(table))
             yield table
@@ -195,6 +211,8 @@ class Entries:
                 _one_version(local, raw) as file,
             ):
                 self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
+                if self.gauge is not None:
+                    self.gauge.follow_file(raw, _size(local, file))
                 yield read(local, *identify(file, _name(local)))
         self.url = ""
         self._named.enter(self._inputs)
@@ -205,6 +223,11 @@ class Entries:
         entries = self._entries(local, form, file)
         chunks = takewhile(len, map(take_chunk, repeat(entries), repeat(CHUNK_RECORDS)))
         return (Batch(*columns(chunk), None) for chunk in chunks)
+
+    def _stored(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Any]:
+        if self._is_record_stream(local, form):
+            return read_stored(file)
+        return self._batches(local, form, file)
 
     def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
         if self._is_record_stream(local, form):
@@ -259,7 +282,10 @@ class Entries:
             reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
-            return iter(call_reader(reader, file, size, name, self._params))
+            entries = iter(call_reader(reader, file, size, name, self._params))
+            if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
+                return entries
+            return self.gauge.follow_rows(file, local.split.count if local.split else 1, entries)
 
         if self._is_raw and local.kind is InputKind.TEXT:
             return read(io.StringIO(local.text), len(local.text))

@@ -98,7 +98,7 @@ class WorkerOptions:
     map_output_stream: Sequence[Function] = ()
     reduce_input_stream: Sequence[Function] = ()
     reduce_output_stream: Sequence[Function] = ()
-    sort: bool = False
+    sort: bool | str = False
     encoding: str | None = None
     isolated: bool = False
     required_files: Mapping[str, bytes] = field(default_factory=dict)
@@ -139,7 +139,7 @@ class WorkerOptions:
             reader=self.reduce_reader,
             input_stream=self.reduce_input_stream,
             output_stream=self.reduce_output_stream,
-            sort=self.sort,
+            sort=bool(self.sort),
         )
 
 

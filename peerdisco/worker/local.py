@@ -24,6 +24,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.pickling import shared_generators
+from peerdisco.sampling import keys_per_task, sampled
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.entries import Entries
 from peerdisco.worker.loading import Functions, WorkerOptions
@@ -72,8 +73,19 @@ class LocalRunner:
         self._sets_up_process = set_up_process
         self._files = LocalFiles(folder)
         self._attempts = 0
+        self._sample_keys, self._ranges = 0, ""
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
+
+    def sample(self, inputs: Sequence[Input]) -> None:
+        """Before the maps of a job that needs ranges of its keys, find them in its inputs."""
+        if not self._spec.by_ranges:
+            return
+        chosen = sampled(inputs)
+        self._sample_keys = keys_per_task(self._spec.partitions, len(chosen))
+        samples = [made for at, one in enumerate(chosen) for made in self.run(0, at, 0, [one])]
+        self.run(1, 0, 0, samples)
+        self._sample_keys = 0
 
     def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
         """Run a task; its outputs, as inputs of the next stage. Raises what its functions raise."""
@@ -91,6 +103,7 @@ class LocalRunner:
             partitions=spec.partitions,
             final=stage == len(spec.stages) - 1,
             wire=WIRE,
+            sample_keys=self._sample_keys,
         )
         staged = tuple(
             replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
@@ -99,7 +112,14 @@ class LocalRunner:
         work = self._folder / home / "work"
         work.mkdir(parents=True)
         request = RunTask(
-            assignment, "", staged, f"{home}/out", MEMORY_BYTES_MAX, f"{home}/work", HERE
+            assignment,
+            "",
+            staged,
+            f"{home}/out",
+            MEMORY_BYTES_MAX,
+            f"{home}/work",
+            HERE,
+            ranges_path=self._ranges,
         )
         with self._as_in_a_worker(work) if self._sets_up_process else nullcontext():
             segments = self._run(request)
@@ -126,7 +146,9 @@ class LocalRunner:
         reordered = order_warnings(self._column_orders, task.column_orders)
         for warning in (*task.entries.warnings, *reordered):
             self._warn(warning)
-        if context.side_results is not None:
+        if self._sample_keys:
+            self._ranges = context.side_results.url if context.side_results else ""
+        elif context.side_results is not None:
             with self._files.open_read(context.side_results.url) as file:
                 self.side_results.update(read_records(file, trusted=True))
         return segments

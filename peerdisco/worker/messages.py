@@ -61,6 +61,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         work_directory: The working directory of the user's code; used by this attempt only.
         node: The node's name, for messages.
         client: Where clients in the task reach the cluster; empty if they need a client string.
+        ranges_path: The file of the assignment's `ranges`.
     """
 
     assignment: Assignment
@@ -71,6 +72,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     work_directory: str = ""
     node: str = ""
     client: str = ""
+    ranges_path: str = ""
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

@@ -37,6 +37,7 @@ from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.returned import check_has_run, check_no_records
+from peerdisco.worker.sampling import SamplingTask
 from peerdisco.worker.tasks import Task
 
 if TYPE_CHECKING:
@@ -55,6 +56,8 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
     """The task of a pipeline's stage, of a map and a reduce, or of a worker in another language."""
     if functions.payload.disco_pack:
         return foreign(request, functions, files)
+    if request.assignment.sample_keys:
+        return SamplingTask(request, functions, files)
     kind = Task if functions.options.stages is None else StageTask
     return kind(request, functions, files)
 

@@ -33,11 +33,14 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
+from peerdisco.job_options import is_total
 from peerdisco.util import takes_out
 from peerdisco.worker.entries import Entries, EntryCounter
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
 from peerdisco.worker.named_inputs import NamedInputs
+from peerdisco.worker.ordered_input import OrderedInput, unchanged
+from peerdisco.worker.ranges import Ranges
 from peerdisco.worker.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run, check_no_records
@@ -84,12 +87,14 @@ class Task:
         self.records_out = 0
         self.chunk_records = 1
         self._sorts = self._groups = 0
+        self._is_total = is_total(self._options.sort)
         is_map = self._assignment.stage_name == MAP
         observers = (self._options.combiner, self._options.partition) if is_map else ()
         self.copier = RecordCopier(self._warn, observers)
-        self._groups_keys = is_map and any((*observers, self._options.reduce))
+        has_reduce = self._options.reduce is not None or self._is_total
+        self._groups_keys = is_map and any((*observers, has_reduce))
         self._orders: dict[str, int] = {}
-        reaches_reduce = is_map and self._options.reduce and not self._options.combiner
+        reaches_reduce = is_map and has_reduce and not self._options.combiner
         self._heavy_keys = HeavyKeys() if reaches_reduce else None
 
     @property
@@ -167,8 +172,11 @@ class Task:
             self._files, inputs, reader, self._params, encoding, self._ticks, remote, self.named
         )
 
+    def _map_function(self) -> Function:
+        return _required(MAP, self._options.by_input.get(self.named.current, self._options).map)
+
     def _map(self) -> Generator[None, None, list[Segment]]:
-        function = _required(MAP, self._options.by_input.get(self.named.current, self._options).map)
+        function = self._map_function()
         collector = self._map_collector()
         self._initialize(self._options.map_init, self.entries.stream)
         results = EntryCounter()
@@ -185,7 +193,8 @@ class Task:
             yield
 
     def _reduce(self) -> Generator[None, None, list[Segment]]:
-        function = _required(REDUCE, self._options.reduce)
+        default = unchanged if self._is_total else None
+        function = _required(REDUCE, self._options.reduce or default)
         label = self._assignment.label
         labels = lambda keys: [label] * len(keys)  # noqa: E731 - too short for a def
         memory = self._request.memory_bytes_max
@@ -214,7 +223,7 @@ class Task:
         reading = ReadContext(
             self._read, ordered, self._files, directory, memory, lambda: self._categories
         )
-        return ReduceInput(self.entries, reading)
+        return (OrderedInput if self._is_total else ReduceInput)(self.entries, reading)
 
     @cached_property
     def _categories(self) -> KeyCategories:
@@ -241,13 +250,16 @@ class Task:
     def collect(self, pairs: Sequence[Any], collector: Collector) -> None:
         """Write a chunk of records."""
         record_bytes = collector.add(pairs)
-        fitting = CHUNK_BYTES // record_bytes
+        self._pace(record_bytes)
         if self._heavy_keys:
             self._heavy_keys.add(pairs, record_bytes)
         if not self.records_out and isinstance(pairs[0], tuple):
             self._check_key(pairs[0][0])
         self.records_out += record_count(pairs)
-        # Chunks grow step by step, since the first records may be smaller than those that follow.
+
+    def _pace(self, record_bytes: int) -> None:
+        """Chunks grow step by step, since the first records may be smaller than the others."""
+        fitting = CHUNK_BYTES // record_bytes
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
 
     def _check_key(self, key: Any) -> None:
@@ -270,7 +282,9 @@ class Task:
         if (combiner := options.combiner) is sum_combiner:
             pairs = SummingCollector(self._segments(), labels, memory)
         elif combiner is not None:
-            pairs = CombiningCollector(self._segments(), labels, memory, combiner, params)
+            pairs = CombiningCollector(
+                self._segments(), labels, memory, combiner, params, relabels=self._is_total
+            )
         else:
             pairs = RunCollector(
                 self._segments(), labels, memory, ordered=job.final, partitions=job.partitions
@@ -279,22 +293,33 @@ class Task:
 
     def _map_labels(self) -> Labels:
         job, options = self._assignment, self._options
+        if self._is_total:
+            return self._ranges.of_pairs
         labels = labeller(job.partitions, options.partition, self._params, job.wire)
         is_hashed = job.partitions > 1 and options.partition is None
         if is_hashed and isinstance(options.reduce, ReduceCommand):
             return lambda keys: labels(line_keys(keys))
         return labels
 
+    @cached_property
+    def _ranges(self) -> Ranges:
+        return Ranges(self._files, self._request.ranges_path)
+
     def _map_tables(self) -> Collector:
         for name in ("combiner", "partition"):
             if getattr(self._options, name) is not None:
                 raise BadRecord(f"a map that yields Columns cannot have a {name} function")
-        return self._table_collector(partitions=self._assignment.partitions)
+        if not self._is_total:
+            return self._table_collector(partitions=self._assignment.partitions)
+        bounds = self._ranges.of_tables
+        return self._table_collector(1 if bounds is None else len(bounds) + 1, bounds=bounds)
 
-    def _table_collector(self, partitions: int = 0, label: int = 0) -> TableCollector:
+    def _table_collector(
+        self, partitions: int = 0, label: int = 0, bounds: Any = None
+    ) -> TableCollector:
         from peerdisco.dataflow.columns.collect import TableCollector, Target
 
-        target = Target(partitions, label)
+        target = Target(partitions, label, bounds=bounds)
         memory = self._request.memory_bytes_max
         collector = TableCollector(self._segments(), memory, target, self._categories)
         self._orders = collector.orders

@@ -14,6 +14,7 @@ from typing import Any
 
 from peerdisco.client.warnings import warn
 from peerdisco.functions.params import Params
+from peerdisco.job_options import is_total
 from peerdisco.table_folders import PARQUET, is_marker, partition_values
 from peerdisco.util import argument_count, fourth_option, optional_params, takes_out
 from peerdisco_common.urls import is_foreign
@@ -54,6 +55,8 @@ def bind_options(functions: dict[str, Any], params: Any) -> None:
 
 def wire_of_calls(functions: Mapping[str, Any]) -> int:
     """The lowest wire version whose nodes call these functions as this release does."""
+    if is_total(functions.get("sort")):
+        return CALLS_WIRE
     with suppress(TypeError):  # without a signature, it fails on any node
         reduce = functions.get("reduce")
         if reduce is not None and takes_out(reduce) != (argument_count(reduce) > 2):

@@ -98,6 +98,7 @@ class InlineJob:
         began = time.time_ns() / 1e9
         runner = self.cluster.runner(spec, functions)
         inputs = list(split_inputs(_first_inputs(self.cluster, spec), spec))
+        runner.sample(inputs)
         parts = [Part(number, 0) for number in range(len(inputs))]
         before, made = 1, {(number, 0): [one] for number, one in enumerate(inputs)}
         stages = []

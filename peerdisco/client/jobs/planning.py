@@ -24,6 +24,7 @@ from peerdisco.job_options import (
     Destination,
     Source,
     checked,
+    is_total,
     of_stage,
     sent_to,
 )
@@ -232,6 +233,11 @@ def _plan_classic(arguments: Mapping[str, Any]) -> Plan:
     splits, rows = _splits(arguments)
     values = checked(_with_commands(arguments))
     maps, reduces = "map" in values, "reduce" in values
+    if is_total(sort := arguments.get("sort")):
+        _check_total_order(values)
+        reduces, values["by_ranges"] = True, values.get("partitions", 0) not in (0, 1)
+    elif sort and isinstance(sort, str):
+        warn(f"sort={sort!r:.100} sorts each partition, as True does: did you mean 'total'?")
     if not maps and not reduces:
         raise BadJob("a job needs a map or a reduce function, or a pipeline")
     inputs = values.get("input")
@@ -244,12 +250,23 @@ def _plan_classic(arguments: Mapping[str, Any]) -> Plan:
     return Plan(stages, values, functions, splits, rows)
 
 
+def _check_total_order(values: Mapping[str, Any]) -> None:
+    """Raises BadJob for options with which the results would not be sorted as a whole."""
+    if "map" not in values:
+        raise BadJob("sort='total' needs a map: for inputs of pairs, use functions.nop_map")
+    if not is_total(values["sort"]):
+        raise BadJob("sort='total' cannot have a Command as its reduce: use a function, or none")
+    for name in ("partition", "map_output_stream", "reduce_input_stream"):
+        if name in values:
+            raise BadJob(f"sort='total' chooses the partition of each key: it cannot have a {name}")
+
+
 def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
     """A warning for each option of a stage that the job does not have."""
     return tuple(
         f"{name} has no effect: the job has no {stage} function"
         for stage in ("map", "reduce")
-        if stage not in values
+        if stage not in values and not is_total(values.get("sort"))
         for name in of_stage(stage)
         if values.get(name)
     )

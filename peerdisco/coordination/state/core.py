@@ -46,6 +46,7 @@ from peerdisco.coordination.state.log_events import (
     NodesPaused,
     OutputsLost,
     Printed,
+    RangesFixed,
     StageOpened,
 )
 from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
@@ -67,6 +68,7 @@ from peerdisco.messages import (
     Outcome,
     TaskError,
 )
+from peerdisco.sampling import keys_per_task
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
 
@@ -322,7 +324,8 @@ class CoordinatorCore:
     def _check_disks(self, now: float) -> Collection[str]:
         """Release outputs or warn if disks are short; the nodes to ask for a heartbeat then."""
         draft = self._draft
-        if draft.ended or draft.wire < EXACT_WIRE or not self._disks.may_matter:
+        is_exempt = draft.ended or draft.is_sampling or draft.wire < EXACT_WIRE
+        if is_exempt or not self._disks.may_matter:
             return ()
         replicas = len(self._locate(ANY_BLOB)) or 1
         if (release := self._disks.release(self._able, replicas, now, self._wall)) is not None:
@@ -422,7 +425,7 @@ class CoordinatorCore:
                 stage, size = attempt.stage, outcome.bytes_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
-                if stage == 0 and not draft.ended:
+                if stage == 0 and not (draft.ended or draft.is_sampling):
                     self._warn(self._forecasts.map_finished(outcome))
             elif attempt is not None:
                 outcome = self._without_doubtful(attempt, outcome)
@@ -514,6 +517,11 @@ class CoordinatorCore:
             return
         while draft.fatal_error is None and (stage := draft.next_stage) is not None:
             self._record(StageOpened(stage, self._wall))
+        if draft.fatal_error is None and (ranges := draft.sampled_ranges) is not None:
+            self._record(RangesFixed(ranges, self._wall))
+            self._begin_to_schedule()
+            self._advance(now)
+            return
         if draft.fatal_error is not None:
             self._record(JobEnded(JobPhase.DEAD, (), draft.fatal_error, self._wall))
         elif draft.complete and not draft.keeps_results:
@@ -565,6 +573,7 @@ class CoordinatorCore:
         given = draft.first_inputs(key)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
+        sample_keys = keys_per_task(draft.spec.partitions, len(draft.stages[0].tasks))
         return Assignment(
             job=self._job,
             pack=draft.pack,
@@ -582,6 +591,8 @@ class CoordinatorCore:
             missing=given.missing,
             logged_bytes_max=draft.logged_bytes_max(stage),
             indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
+            sample_keys=sample_keys if draft.is_sampling else 0,
+            ranges="" if stage else draft.ranges or "",
         )
 
     def _respond(self, pull: _Request) -> DueResponse:

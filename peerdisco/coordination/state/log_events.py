@@ -6,8 +6,8 @@ state, so that another version comes to the same state. Events that are committe
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
-`InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased` and
-`ForecastMade`: 3).
+`InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
+`ForecastMade` and `RangesFixed`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -90,6 +90,17 @@ class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
     """The stage before is complete, so this one's tasks follow from its outputs (`grouping`)."""
 
     stage: int
+    at: float
+
+
+class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
+    """The job has sampled its keys, and begins anew (`peerdisco/sampling.py`).
+
+    Attributes:
+        url: Of the blob with the ranges; empty if the sample is too small for any.
+    """
+
+    url: str
     at: float
 
 
@@ -223,6 +234,7 @@ LogEvent = (
     | InputsResolved
     | InputsListed
     | StageOpened
+    | RangesFixed
     | Assigned
     | AttemptEnded
     | AttemptLost

@@ -39,6 +39,7 @@ from peerdisco.coordination.state.tasks import (
 )
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
 from peerdisco.messages import LOGGED_BYTES_MAX, Grouping, Input, JobSpec, MoreInputs, TaskError
+from peerdisco.sampling import STAGE_NAMES
 from peerdisco_common.codec import decode, encode
 
 LOGGING_TASKS_MAX = 16
@@ -79,6 +80,7 @@ class JobState:
         coordinators: The last of them, each with the wall time from which it led.
         logged_pack: The job pack, unless it is a blob.
         logged_results: The results that the coordinator has to make blobs of.
+        ranges: As in `RangesFixed`; None before that.
     """
 
     def __init__(self) -> None:
@@ -87,6 +89,7 @@ class JobState:
         self.pack = ""
         self.logged_pack = b""
         self.logged_results: tuple[bytes, ...] = ()
+        self.ranges: str | None = None
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
@@ -130,6 +133,18 @@ class JobState:
         return self.phase is not JobPhase.ACTIVE
 
     @property
+    def is_sampling(self) -> bool:
+        """Whether the tasks only find the ranges of the job's keys; see `peerdisco/sampling.py`."""
+        return self.ranges is None and self.spec is not None and self.spec.by_ranges
+
+    @property
+    def sampled_ranges(self) -> str | None:
+        """The URL for `RangesFixed`, if that is due."""
+        if not self.is_sampling or len(self.stages) < 2 or not self.stages[1].complete:
+            return None
+        return next((one.side_results.url for one in self.stages[1].tasks if one.side_results), "")
+
+    @property
     def next_stage(self) -> int | None:
         """The stage that may be opened now, if there is one."""
         if self.spec is None or self.inputs is None or len(self.stages) == len(self.spec.stages):
@@ -145,12 +160,15 @@ class JobState:
         """Whether every task of every stage is done."""
         if self.spec is None or self.inputs is None or len(self.stages) < len(self.spec.stages):
             return False
+        if self.is_sampling:
+            return False
         return self.stages[-1].complete if self.stages else not self.lacks_inputs
 
     @property
     def grows(self) -> bool:
         """Whether the first stage begins before all inputs are listed, as each is a task."""
-        return self.grouping(0) is Grouping.SPLIT and isinstance(self.inputs, InputList)
+        is_split = self.grouping(0) is Grouping.SPLIT and not self.is_sampling
+        return is_split and isinstance(self.inputs, InputList)
 
     @property
     def is_kept(self) -> bool:
@@ -280,7 +298,7 @@ class JobState:
     def is_final(self, stage: int) -> bool:
         """Whether the outputs of a stage become blobs."""
         assert self.spec is not None
-        return stage == len(self.spec.stages) - 1 and not self.spec.temporary
+        return stage == len(self.spec.stages) - 1 and not (self.spec.temporary or self.is_sampling)
 
     def logged_bytes_max(self, stage: int) -> int:
         """Each task's share of what the log takes of results."""
@@ -305,7 +323,8 @@ class JobState:
     def keeps_stages(self) -> bool:
         """Whether the job is dead, and its finished stages can be reused for a while."""
         is_dead = self.phase is JobPhase.DEAD and self.spec is not None and self.spec.keep_s > 0
-        return is_dead and any(stage.complete and stage.tasks for stage in self.stages)
+        has_outputs = is_dead and not self.is_sampling
+        return has_outputs and any(stage.complete and stage.tasks for stage in self.stages)
 
     def serves_readers(self, stage: int) -> bool:
         """Whether lost outputs of a stage are recomputed for readers outside the job.
@@ -324,7 +343,7 @@ class JobState:
         why = ended_by(self.error) if self.ended else ""
         if self.keeps_results and stage < len(self.stages) - 1:
             why = "that could change its results, which are ready"
-        if not 0 <= stage < len(self.stages):
+        if not 0 <= stage < len(self.stages) or self.is_sampling:
             return KeptOutputs((), complete=False, ended_by=why)
         known = self.stages[stage]
         if tasks:
@@ -400,7 +419,7 @@ class JobState:
     def stage_name(self, stage: int) -> str:
         """The name that the user gave a stage."""
         assert self.spec is not None
-        return self.spec.stages[stage].name
+        return STAGE_NAMES[stage] if self.is_sampling else self.spec.stages[stage].name
 
     def task_name(self, stage: int, task: int) -> str:
         """The display name of a task, such as `map:3`."""
@@ -422,6 +441,7 @@ class JobState:
 
     def forget_tasks(self) -> None:
         """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
+        self.ranges = None
         self.segments_on.clear()
         self.attempts.clear()
         self.attempts_on.clear()

@@ -283,6 +283,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     newer: bytes = b""
     is_withheld: bool = False
     column_orders: dict[str, int] = {}
+    ranges: str | None = None
 
 
 def input_task(number: int) -> Task:

@@ -37,6 +37,7 @@ from peerdisco.coordination.state.log_events import (
     NodesPaused,
     OutputsLost,
     OutputsReleased,
+    RangesFixed,
     ResultsWithheld,
     StageOpened,
 )
@@ -68,6 +69,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.output_index import NO_OUTPUTS
+from peerdisco.sampling import sampled
 
 LOST_ATTEMPTS_MAX = 1000
 """Lost attempts that stay known, since their node may only be unreachable and report a success."""
@@ -116,6 +118,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             _resolved(state, event)
         case StageOpened():
             _opened(state, event)
+        case RangesFixed():
+            _ranges_fixed(state, event)
         case OutputsLost():
             _outputs_lost(state, event)
         case OutputsReleased():
@@ -190,6 +194,12 @@ def _restarted(state: JobState, event: JobRestarted) -> None:
         state.wire, state.logged_results = event.wire, ()
         state.ready_at, state.results = 0.0, ()  # temporary ones are recomputed
         state.history.add_event(event.at, "", RESTARTED)
+
+
+def _ranges_fixed(state: JobState, event: RangesFixed) -> None:
+    if state.is_sampling:
+        state.forget_tasks()
+        state.ranges = event.url
 
 
 def _grow(state: JobState, at: float) -> None:
@@ -633,6 +643,8 @@ def _parts(state: JobState) -> list[Part]:
     """The parts that the next stage groups: outputs of the last stage, or the job's inputs."""
     if not state.stages:
         inputs = state.inputs or ()
+        if state.is_sampling:
+            return [Part(number, 0) for number in sampled(range(len(inputs)))]
         nodes = state.input_nodes or [""] * len(inputs)  # listed only for groupings by node
         placed = enumerate(zip(inputs, nodes, strict=True))
         return [Part(number, item.label, node) for number, (item, node) in placed if item.urls]

@@ -87,7 +87,7 @@ def _side_results(state: JobState) -> tuple[SideResults, ...]:
     return tuple(
         replace(task.side_results, stage=stage)
         for stage, task in tasks
-        if task.side_results and not task.is_outdated
+        if task.side_results and not (task.is_outdated or state.is_sampling)
     )
 
 
@@ -106,7 +106,7 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
         return ()
     shown = []
     for number, step in enumerate(state.spec.stages):
-        if number < len(state.stages):
+        if number < len(state.stages) and not state.is_sampling:
             shown.append(_stage(state, number))
         else:
             shown.append(StageStatus(step.name))
@@ -141,7 +141,7 @@ def _running(state: JobState) -> tuple[RunningAttempt, ...]:
         return ()
     return tuple(
         RunningAttempt(
-            state.spec.stages[attempt.stage].name,
+            state.stage_name(attempt.stage),
             attempt.task,
             number,
             attempt.node,

@@ -6,7 +6,7 @@ Next: `hashing.py`, which says where a row goes, and `stored.py`.
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
@@ -15,6 +15,7 @@ from peerdisco.dataflow.collect import CHUNK_BYTES
 from peerdisco.dataflow.columns.categories import KeyCategories, is_ordered
 from peerdisco.dataflow.columns.columns import Columns, uncopied
 from peerdisco.dataflow.columns.hashing import grouped, np, partitions_of
+from peerdisco.dataflow.columns.ranges import key_table, table_labels
 from peerdisco.dataflow.columns.stored import encoded
 from peerdisco.dataflow.columns.tables import pa
 from peerdisco.dataflow.errors import BadRecord, shown
@@ -41,11 +42,13 @@ class Target:
     Attributes:
         label: The label of all rows if there are fewer than 2 partitions.
         salt: A different salt redistributes the rows of one partition.
+        bounds: Those of the partitions, if these are ranges of keys (`ranges.py`).
     """
 
     partitions: int = 0
     label: int = 0
     salt: int = 0
+    bounds: Any = field(default=None, compare=False)
 
     def labels(self) -> Sequence[int]:
         """All labels there are."""
@@ -166,7 +169,10 @@ class TableCollector:
         if count < 2:
             yield self._target.label, table
             return
-        labels = partitions_of(table, keys, count, self._target.salt)
+        if self._target.bounds is None:
+            labels = partitions_of(table, keys, count, self._target.salt)
+        else:
+            labels = table_labels(self._target.bounds, key_table(table, keys))
         order, ends = grouped(labels, count)
         table = table.take(order)
         for label, (start, end) in enumerate(pairwise([0, *ends])):
@@ -195,6 +201,6 @@ def _with(columns: Columns, table: Any) -> Columns:
 def _shape(one: Columns) -> _Shape:
     """What tables have in common if they can be concatenated as they are."""
     schema = one.table.schema
-    ordered = (one.table[field.name] for field in schema if is_ordered(field.type))
+    ordered = (one.table[each.name] for each in schema if is_ordered(each.type))
     categories = [column.chunk(0).dictionary for column in ordered]
-    return one.name, one.keys, schema, [field.metadata for field in schema], categories
+    return one.name, one.keys, schema, [each.metadata for each in schema], categories

@@ -62,6 +62,14 @@ def read_parquet(
         yield _extended(batch, added, columns) if added or index else batch
 
 
+def row_count(fd: BinaryIO) -> int:
+    """The number of rows in a file; 0 if it is no Parquet."""
+    try:
+        return int(parquet.read_metadata(fd).num_rows)
+    except pa.ArrowInvalid:
+        return 0
+
+
 def _nested_names(file: Any) -> Iterator[str]:
     """`address.city` names a field of a struct."""
     for column in file.schema:

@@ -252,6 +252,11 @@ def _common_metadata(fields: Iterable[Any]) -> dict[bytes, bytes] | None:
 
 def sorted_by(table: Any, keys: Sequence[str]) -> Any:
     """The rows in the order of their keys; categories in their own order."""
+    return table.take(sort_order(table, keys))
+
+
+def sort_order(table: Any, keys: Sequence[str]) -> Any:
+    """The positions of the rows in that order. It is stable; NaN and then null come last."""
     parts: list[Any] = []
     for key in keys:
         column = table[key]
@@ -261,8 +266,7 @@ def sorted_by(table: Any, keys: Sequence[str]) -> Any:
             column = column.combine_chunks().storage
         parts += column.flatten() if pa.types.is_struct(column.type) else [column]
     names = [str(number) for number in range(len(parts))]
-    order = compute.sort_indices(pa.table(parts, names), [(name, "ascending") for name in names])
-    return table.take(order)
+    return compute.sort_indices(pa.table(parts, names), [(name, "ascending") for name in names])
 
 
 def for_parquet(table: Any) -> Any:

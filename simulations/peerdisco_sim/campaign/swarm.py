@@ -32,6 +32,8 @@ FOREIGN_SHARE = 0.5
 SCATTER_SHARE = 0.4
 """The share of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
 PLAIN_JOBS = ("wordcount", "sort", "join")
+TOTAL_ORDER_SHARE = 0.4
+"""The share of the other seeds whose `PLAIN_JOBS` are replaced by sorts with a total order."""
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
 
@@ -149,17 +151,19 @@ def generate(
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
-    names = [name for name in workloads if name != "foreign"]
+    names = [name for name in workloads if name not in ("foreign", "total_order")]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # It runs alone: other workloads expect that unnamed blobs are kept for a day.
         knobs, work = {**knobs, **SHORT_LEASES}, (WorkloadSpec("turnover"),)
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
-    if stream(seed, "swarm", "scatter").random() < SCATTER_SHARE and "scatter" in names:
-        work = tuple(WorkloadSpec("scatter") if spec.kind in PLAIN_JOBS else spec for spec in work)
-        work = tuple({spec.kind: spec for spec in work}.values())
-    if any(spec.kind in ("pipeline", "scatter") for spec in work):  # they need the newest version
+    for kind, share in (("scatter", SCATTER_SHARE), ("total_order", TOTAL_ORDER_SHARE)):
+        if stream(seed, "swarm", kind).random() < share and kind in workloads:
+            work = tuple(WorkloadSpec(kind) if spec.kind in PLAIN_JOBS else spec for spec in work)
+            work = tuple({spec.kind: spec for spec in work}.values())
+    if any(spec.kind in ("pipeline", "scatter", "total_order") for spec in work):
+        # They need the newest version.
         knobs.pop("coordination.wire", None)
         work = tuple(spec for spec in work if spec.kind != "upgrade")
         if stream(seed, "swarm", "foreign").random() < FOREIGN_SHARE:

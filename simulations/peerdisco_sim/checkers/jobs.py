@@ -30,6 +30,7 @@ from peerdisco.coordination.state.log_events import (
     LogEvent,
     NodeLost,
     OutputsLost,
+    RangesFixed,
     ResultsWithheld,
     StageOpened,
 )
@@ -195,6 +196,10 @@ class JobChecker:
             case JobRestarted():
                 self.marks["job.restarted"] += 1
                 rules.restarted(job)
+            case RangesFixed():
+                rules.restarted(job)
+                self._reported.pop(job, None)
+                self._digests = {key: one for key, one in self._digests.items() if key[0] != job}
             case OutputsLost() | InputsResolved():
                 pass
             case StageOpened():

@@ -101,6 +101,10 @@ def run_alone(program: Program) -> Records:
         runner = _runner(program, root)
         inputs = [_input(one, root / f"input-{at}") for at, one in enumerate(program.pieces)]
         numbers = itertools.count(1)
+        try:
+            runner.sample(inputs)
+        except (Exception, SystemExit) as error:
+            raise JobError(program.name, _describe(error)) from None
         for index, stage in enumerate(program.plan.stages):
             groups, inputs = _grouped(stage.grouping, inputs), []
             for label, group in groups:

@@ -6,6 +6,7 @@ turnover     unreferenced blobs, for the garbage collection
 wordcount    sort    join    ingest    pagerank    jobs one after the other
 pipeline     jobs of four stages that overlap; their functions fail, and some results are temporary
 scatter      pipelines whose tasks write something else in each attempt
+total_order  sorts by sampled ranges
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
@@ -33,6 +34,7 @@ from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.tags import TagsWork
+from peerdisco_sim.workloads.total_order import total_order
 from peerdisco_sim.workloads.turnover import TurnoverWork
 
 Factory = Callable[[Mapping[str, Value]], Workload]
@@ -45,6 +47,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "ingest": IngestWork,
     "pipeline": partial(PipelineWork, "pipeline", pipeline),
     "scatter": partial(PipelineWork, "scatter", scattered),
+    "total_order": partial(PipelineWork, "total_order", total_order),
     "pagerank": PageRankWork,
     "paused": PausedWork,
     "small_jobs": CrowdWork,

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from io import BytesIO
+from itertools import chain
 from typing import Any
 from urllib.parse import quote
 
@@ -277,7 +278,8 @@ class JobRunner:
                 f"lost {list(lost.items())[:2]}, extra {list(extra.items())[:2]}"
             )
             self._work.wrong("J1 wrong result", detail)
-        for result in finished.records if program.ordered else ():
+        results = [tuple(chain(*finished.records))] if program.is_total else finished.records
+        for result in results if program.ordered else ():
             keys = [key for key, _ in result]
             if keys != sorted(keys):
                 self._work.wrong("J1 not sorted", finished.view.name)
@@ -315,6 +317,7 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
     stages = [*(program.stages or (Stage("map", Grouping.SPLIT),))]
     if program.has_reduce and not program.stages:
         stages.append(Stage("reduce", Grouping.GROUP_LABEL))
+    is_new = program.stages or program.is_total
     spec = JobSpec(
         name=name,
         owner=OWNER,
@@ -322,7 +325,8 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         inputs=inputs or tuple((raw_url(text),) for text in program.texts),
         partitions=program.partitions,
         python=PYTHON,
-        wire=WIRE if program.stages or any(one.startswith(JOB) for one, *_ in inputs) else 1,
+        wire=WIRE if is_new or any(one.startswith(JOB) for one, *_ in inputs) else 1,
+        by_ranges=program.is_total,
         temporary=program.temporary,
         options=program.options,
     )

@@ -46,6 +46,7 @@ class SampleProgram:
         options: About failures and resources.
         side_results: What its tasks `put`.
         temporary: Whether its results stay on the nodes that made them.
+        is_total: Whether its results must be sorted as a whole.
     """
 
     functions: Functions
@@ -59,6 +60,7 @@ class SampleProgram:
     options: messages.RunOptions = field(default_factory=messages.RunOptions)
     side_results: Mapping[str, bytes] = field(default_factory=dict)
     temporary: bool = False
+    is_total: bool = False
 
 
 # -- word count -----------------------------------------------------------------------------

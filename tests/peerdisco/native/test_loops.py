@@ -8,6 +8,7 @@ import sys
 import time
 import weakref
 from collections import UserString
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import pytest
@@ -18,10 +19,12 @@ from peerdisco import native
 from peerdisco.dataflow.collect import RunCollector, columns, labeller, split
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.keys import labels_of
+from peerdisco.dataflow.ranges import range_labels
 from peerdisco.dataflow.record_stream import Batch, dumps_columns
 from peerdisco.dataflow.runs import RunLengths, sorted_columns
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.nan_keys import has_nan
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
 pytestmark = pytest.mark.skipif(native.loops is None, reason=native.missing)
@@ -218,7 +221,14 @@ def test_keys_have_the_same_partitions(column, partitions, wire):
     in_both(labels_of, column, partitions, wire)
 
 
-@given(st.lists(st.integers(-1, 5), min_size=1))
+@given(COLUMNS, st.integers(1, 5))
+def test_keys_fall_into_the_same_ranges(column, step):
+    with suppress(TypeError):
+        bounds = sorted(key for key in column[::step] if not has_nan([key]))
+        in_both(range_labels, bounds, column)
+
+
+@given(st.lists(st.integers(-1, 5) | st.sampled_from([20_000, 1 << 17]), min_size=1))
 def test_columns_are_split_alike(labels):
     def parts():
         into: dict[int, list[Batch]] = {}

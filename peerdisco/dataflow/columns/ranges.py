@@ -1,0 +1,83 @@
+"""Ranges of the keys of tables, in the order of `tables.sorted_by`. See `dataflow/ranges.py`.
+
+Keys are a table of the key columns, named by their places: tables that are joined may name them
+differently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from peerdisco.dataflow.columns.columns import Columns, uncopied
+from peerdisco.dataflow.columns.hashing import np
+from peerdisco.dataflow.columns.tables import joined, pa, sort_order
+from peerdisco.dataflow.errors import BadRecord, shown
+
+WEIGHT = "weight"
+
+
+class TableKeys:
+    """The `KeyKind` of tables."""
+
+    def keys_of(self, records: Sequence[Any]) -> Iterable[Any]:
+        for one in records:
+            if not isinstance(one, Columns):
+                raise BadRecord(f"a task yields either Columns or pairs; got {shown(one)}")
+            yield key_table(one.table, one.keys)
+
+    def key_bytes(self, keys: Any) -> int:
+        return int(keys.nbytes // keys.num_rows)
+
+    def picked(self, keys: Any, positions: Sequence[int]) -> Any:
+        return keys.take(np.asarray(positions, np.int64))
+
+    def joined(self, pieces: Sequence[Any]) -> Any:
+        try:
+            return joined(pieces)
+        except BadRecord as error:
+            raise BadRecord(
+                f'sort="total" needs keys of the same number and types in all tables ({error})'
+            ) from error
+
+    def ranked(self, keys: Any) -> tuple[list[int], list[int]]:
+        order = sort_order(keys, keys.column_names)
+        ordered = keys.take(order)
+        return order.to_pylist(), table_labels(ordered, ordered).tolist()
+
+    def records(self, keys: Any, weights: list[float]) -> Sequence[Any]:
+        return [uncopied(keys.append_column(WEIGHT, pa.array(weights)), keys.column_names, "")]
+
+
+def check_keys(keys: Sequence[str]) -> None:
+    """Raises BadRecord if a table has no key columns."""
+    if not keys:
+        raise BadRecord(
+            'sort="total" needs the names of the columns to sort by: Columns(table, keys=[...])'
+        )
+
+
+def key_table(table: Any, keys: Sequence[str]) -> Any:
+    """The keys of a table. Raises BadRecord if it has none."""
+    check_keys(keys)
+    return table.select(keys).rename_columns([f"key {place + 1}" for place in range(len(keys))])
+
+
+def table_labels(bounds: Any, keys: Any) -> Any:
+    """The label of each row, in an array of numpy. Raises BadRecord."""
+    if _is_simple(keys) and _is_simple(bounds) and keys[0].type == bounds[0].type:
+        labels = np.searchsorted(bounds[0].to_numpy(), keys[0].to_numpy(), side="right")
+    else:  # the sort is stable, so a bound comes before the keys that equal it
+        both = TableKeys().joined([bounds, keys])
+        order = sort_order(both, both.column_names).to_numpy()
+        labels = np.empty(len(order), np.int64)
+        labels[order] = np.cumsum(order < bounds.num_rows)
+        labels = labels[bounds.num_rows :]
+    return labels
+
+
+def _is_simple(keys: Any) -> bool:
+    """Whether keys are one column that numpy orders as Arrow does."""
+    kind, types = keys[0].type, pa.types
+    is_number = types.is_integer(kind) or types.is_floating(kind) or types.is_timestamp(kind)
+    return bool(is_number and keys.num_columns == 1 and not keys[0].null_count)

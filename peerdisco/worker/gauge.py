@@ -1,0 +1,36 @@
+"""`Gauge`: how far a task has read its input, so that a sampling task can stop early."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, BinaryIO
+
+
+class Gauge:
+    """Follows the position in a file, or the rows of Parquet, which is not read in order."""
+
+    def __init__(self) -> None:
+        self._position: Callable[[], int] = int
+        self._size = 0.0
+
+    @property
+    def share(self) -> float:
+        """Up to 1, with the block that is read ahead; 0 if it is unknown."""
+        try:
+            return min(1.0, self._position() / self._size) if self._size else 0.0
+        except (OSError, ValueError):  # a reader may have closed the file
+            return 0.0
+
+    def follow_file(self, file: BinaryIO, size: int) -> None:
+        """This file is read from now on."""
+        self._position, self._size = file.tell, size
+
+    def follow_rows(self, file: Any, splits: int, batches: Iterator[Any]) -> Iterator[Any]:
+        """The batches of one of the splits of a Parquet file, of which none was read yet."""
+        from peerdisco.dataflow.columns.parquet import row_count
+
+        rows = ahead = 0
+        self._position, self._size = lambda: rows + ahead, row_count(file) / splits
+        for batch in batches:
+            rows, ahead = rows + len(batch), len(batch)
+            yield batch

@@ -1,0 +1,74 @@
+"""The ranges of a job with `sort="total"` as they are stored, and how its maps label by them.
+
+They are a side result, whose value is a record stream with the bounds: pairs, or one table.
+"""
+
+from __future__ import annotations
+
+import io
+from functools import partial
+from typing import Any
+
+from peerdisco.dataflow.batches import read_stored
+from peerdisco.dataflow.collect import Labels
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.ranges import range_labels
+from peerdisco.dataflow.record_stream import TABLES_MAGIC, Batch, RecordWriter
+from peerdisco.dataflow.records import read_records
+
+RANGES = "ranges"
+"""The key of the side result."""
+MIXED = "some map tasks yield Columns and others pairs: yield Columns everywhere, or nowhere"
+
+
+def encoded_bounds(bounds: Any) -> bytes:
+    """A list of keys or a table of them, as the value of the side result. Raises BadRecord."""
+    file = io.BytesIO()
+    if isinstance(bounds, list):
+        writer = RecordWriter(file)
+        writer.write(Batch(bounds, [None] * len(bounds), None))
+    else:
+        from peerdisco.dataflow.columns.columns import uncopied
+        from peerdisco.dataflow.columns.stored import encoded
+
+        writer = RecordWriter(file, TABLES_MAGIC)
+        writer.write(encoded(uncopied(bounds, (), "")))
+    writer.finish()
+    return file.getvalue()
+
+
+class Ranges:
+    """The ranges in a file of side results; without a path, one range has all keys.
+
+    Each task reads them anew, since it has its own copies of the classes of the program.
+    """
+
+    def __init__(self, files: Files, path: str) -> None:
+        self._keys: list[Any] = []
+        self._table: Any = None
+        if not path:
+            return
+        with files.open_read(path) as file:
+            stored = dict(read_records(file)).get(RANGES)
+        for part in read_stored(io.BytesIO(stored)) if stored else ():
+            if isinstance(part, Batch):
+                self._keys += part.keys
+            else:
+                self._table = part.table
+
+    @property
+    def of_pairs(self) -> Labels:
+        """Labels the keys of pairs, or raises BadRecord."""
+        return partial(range_labels, self._keys) if self._table is None else _refuse
+
+    @property
+    def of_tables(self) -> Any:
+        """The bounds for tables; None if there are none. Raises BadRecord."""
+        if self._keys:
+            raise BadRecord(MIXED)
+        return self._table
+
+
+def _refuse(_keys: Any) -> list[int]:
+    raise BadRecord(MIXED)

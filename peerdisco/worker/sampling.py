@@ -1,0 +1,114 @@
+"""The tasks that come before the maps of a job with `sort="total"`, and the file that they leave.
+
+Which there are is in `peerdisco/sampling.py`; the arithmetic is in `dataflow/ranges.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Sequence
+from itertools import chain, islice, repeat
+from typing import Any
+
+from peerdisco.dataflow.collect import RunCollector, columns, entry_bytes
+from peerdisco.dataflow.columns import EitherCollector, ManyRecords
+from peerdisco.dataflow.ranges import KeyKind, PairKeys, Sample
+from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.functions import task as current
+from peerdisco.worker.gauge import Gauge
+from peerdisco.worker.ranges import RANGES, encoded_bounds
+from peerdisco.worker.tasks import Task
+
+READ_SHARE = 1 / 64
+"""How much of an input is read at least, unless the sample is full."""
+KEYS_MIN = 256
+"""Fewer do not show whether keys drift."""
+STRIDE_MAX = 32
+"""Of a long input, one entry in so many is mapped."""
+ENTRIES_PER_STEP = 64
+
+
+class SamplingTask(Task):
+    """A map that writes a sample of its keys, or the reduce that makes ranges of all samples."""
+
+    _sample: Sample | None = None
+
+    def _map(self) -> Generator[None, None, list[Segment]]:
+        scale = 1.0
+        try:
+            scale = yield from self._read_sample()
+        except Exception as error:
+            # The map may need the entries that were left out. If not, it will fail again.
+            self._warn(
+                f"sampling the keys of an input ended early with {type(error).__name__}, so the "
+                "partitions may be uneven"
+            )
+        memory = self._request.memory_bytes_max
+        pairs = RunCollector(self._segments(), lambda keys: [0] * len(keys), memory, ordered=True)
+        collector = EitherCollector(pairs, self._table_collector)
+        if self._sample and (records := self._sample.summary(scale)):
+            collector.add(records)
+        current.Task.side_results.clear()
+        return collector.finish()
+
+    def _read_sample(self) -> Generator[None, None, float]:
+        """Map ever fewer of the entries; returns how many times as many the input has as were read.
+
+        Its beginning is enough unless the keys drift there, as sorted ones do.
+        """
+        entries, function, wanted = self.entries, self._map_function(), self._assignment.sample_keys
+        gauge = entries.gauge = Gauge()
+        self._initialize(self._options.map_init, entries.stream)
+        share, may_stop = 0.0, True
+        while True:
+            start, stride = entries.count, min(1 + entries.count // wanted, STRIDE_MAX)
+            count = min(1 + start // ENTRIES_PER_STEP, ENTRIES_PER_STEP)  # they may be whole tables
+            group = islice(entries.stream, 0, count * stride, stride)
+            records = chain.from_iterable(map(function, group, repeat(self._params)))
+            yield from self._take(records, stride)
+            if entries.count == start:
+                return 1.0
+            # Files are read in blocks: when the next is read, the entries so far fill the others.
+            before, share = share, gauge.share
+            keys = len(self._sample or ())
+            is_enough = keys >= wanted or (keys >= KEYS_MIN and before >= READ_SHARE)
+            if may_stop and is_enough and 0 < before < share:
+                if self._sample and self._sample.is_steady():
+                    return 1 / before
+                may_stop = False
+            yield
+
+    def _take(self, records: Iterator[Any], weight: int) -> Iterator[None]:
+        while chunk := take_chunk(records, self.chunk_records, self.copier.value):
+            if self._sample is None:
+                self._sample = Sample(_kind_of(chunk), self._assignment.sample_keys)
+            self._sample.add(chunk, weight)
+            if isinstance(self._sample.kind, PairKeys):
+                self._pace(entry_bytes(*columns(chunk)))
+            yield
+
+    def _reduce(self) -> Generator[None, None, list[Segment]]:
+        if self.entries.are_tables():
+            from peerdisco.dataflow.columns.ranges import WEIGHT, TableKeys
+
+            sample = Sample(TableKeys(), 0)
+            for one in self.entries.tables():
+                sample.extend(one.table.select(one.keys), one.table[WEIGHT].to_pylist())
+                yield
+        else:
+            sample = Sample(PairKeys(), 0)
+            for keys, weights, _ in self.entries.batches():
+                sample.extend(keys, weights)
+                self._ticks.add(len(keys))
+                yield
+        if (bounds := sample.bounds(self._assignment.partitions)) is not None:
+            current.Task.side_results[RANGES] = encoded_bounds(bounds)
+        return []
+
+
+def _kind_of(records: Sequence[Any]) -> KeyKind:
+    if not isinstance(records[0], ManyRecords):
+        return PairKeys()
+    from peerdisco.dataflow.columns.ranges import TableKeys
+
+    return TableKeys()
