@@ -35,11 +35,18 @@ def read_batches(
         if frame.kind == TABLE:
             with arrow_needed():
                 from peerdisco.dataflow.columns.stored import decoded
-                from peerdisco.dataflow.columns.tables import rows
-            columns = decoded(frame, trusted=trusted)
-            yield from rows(order.table(columns.table, columns.keys, columns.name), columns.keys)
+            yield from batches_in(decoded(frame, trusted=trusted), order)
         else:
             yield decode(frame)
+
+
+def batches_in(stored: Batch | Columns, order: ColumnOrder) -> Iterator[Batch]:
+    """A batch as it is, or the rows of a table as pairs."""
+    if isinstance(stored, Batch):
+        return iter((stored,))
+    from peerdisco.dataflow.columns.tables import rows
+
+    return rows(order.table(stored.table, stored.keys, stored.name), stored.keys)
 
 
 def read_tables(file: BinaryIO, *, trusted: bool) -> Iterator[Columns]:

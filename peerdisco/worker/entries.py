@@ -30,7 +30,14 @@ from itertools import chain, compress, islice, repeat, takewhile
 from operator import length_hint
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
-from peerdisco.dataflow.batches import read_batches, read_stored, read_tables, table_of, tables_of
+from peerdisco.dataflow.batches import (
+    batches_in,
+    read_batches,
+    read_stored,
+    read_tables,
+    table_of,
+    tables_of,
+)
 from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import BadRecord
@@ -163,6 +170,11 @@ class Entries:
         self._begun = chain(first, stored)
         return bool(first) and not isinstance(first[0], Batch)
 
+    def holding(self, tables: Sequence[Columns]) -> Entries:
+        """These entries, which have no inputs, as the rows of tables that are in memory."""
+        self._begun = iter(tables)
+        return self
+
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
         """Count records in place of the entries, such as sorted ones."""
         return self._counter.through(records)
@@ -174,7 +186,7 @@ class Entries:
     def batches(self) -> Iterator[Batch]:
         """All inputs as batches of records, for sorting. `count` does not include them."""
         if self._begun is not None:
-            return self._begun
+            return chain.from_iterable(batches_in(one, self._order) for one in self._begun)
         self._opening = self._opened(self._batches)
         return chain.from_iterable(self._opening)
 

@@ -113,10 +113,11 @@ class ReduceInput:
         if count < 2:
             yield self
             return
-        from peerdisco.dataflow.columns.collect import TableCollector, Target
+        from peerdisco.dataflow.columns.parts import PartCollector
 
         segments = SegmentWriter(reading.files, f"{reading.directory}/parts")
-        collector = TableCollector(segments, reading.memory_bytes_max, Target(count, salt=1))
+        size = self._entries.stored_bytes
+        collector = PartCollector(segments, reading.memory_bytes_max, size, count)
         for table in self._entries.tables(counted=False):
             if not table.keys:
                 raise BadRecord(
@@ -124,7 +125,10 @@ class ReduceInput:
                     "write it as Columns(table, keys=[...]) in the stage before"
                 )
             collector.add([table])
-        for part in collector.finish():
+        for part in collector.parts():
+            if isinstance(part, list):
+                yield ReduceInput(reading.entries([]).holding(part), reading)
+                continue
             stored = LocalInput(f"part {part.label}", InputKind.RECORDS, part.path, size=part.size)
             yield ReduceInput(reading.entries([stored]), reading)
             reading.files.remove(part.path)

@@ -5,7 +5,7 @@ Next: `hashing.py`, which says where a row goes, and `stored.py`.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
@@ -111,13 +111,16 @@ class TableCollector:
 
     def finish(self) -> list[Segment]:
         """Write what is left and merge."""
+        self._flush()
+        return self._segments.finish(self._frames)
+
+    def _flush(self) -> None:
         self._cut()
         for (target, name), empty in self._without_rows.items():
             # After a table with rows, it would add nothing but types that pandas has guessed.
             if (target, name) not in self._shapes:
                 self.aim(target)
                 self._announce(empty, ())
-        return self._segments.finish(self._frames)
 
     def _widened(self, one: Columns) -> Columns:
         return _with(one, self._categories.widened(one.table)) if self._categories else one
@@ -147,7 +150,7 @@ class TableCollector:
         self._gathered, self._gathered_bytes = [], 0
         written = set()
         for label, part in self._parts(first.keys, table):
-            self._keep(label, encoded(_with(first, part)))
+            self._keep(_with(first, part), [label])
             written.add(label)
         shapes = self._shapes.setdefault((self._target, first.name), [])
         if len(shapes) < SHAPES_MAX and (shape := _shape(first)) not in shapes:
@@ -158,10 +161,7 @@ class TableCollector:
 
     def _announce(self, empty: Columns, written: Container[int]) -> None:
         """Give a table without rows to the labels that have got none of its rows."""
-        frame = encoded(empty)
-        for label in self._target.labels():
-            if label not in written:
-                self._keep(label, frame)
+        self._keep(empty, (label for label in self._target.labels() if label not in written))
 
     def _parts(self, keys: Sequence[str], table: Any) -> Iterator[tuple[int, Any]]:
         """The rows of each label, in their order."""
@@ -179,12 +179,14 @@ class TableCollector:
             if start < end:
                 yield label, table.slice(start, end - start)
 
-    def _keep(self, label: int, frame: Framed) -> None:
-        self._frames.setdefault(label, []).append(frame)
-        self._frames_bytes += len(frame.data)
-        if self._frames_bytes > self._memory_bytes_max:
-            self._segments.spill(self._frames)
-            self._frames, self._frames_bytes = {}, 0
+    def _keep(self, part: Columns, labels: Iterable[int]) -> None:
+        frame = encoded(part)
+        for label in labels:
+            self._frames.setdefault(label, []).append(frame)
+            self._frames_bytes += len(frame.data)
+            if self._frames_bytes > self._memory_bytes_max:
+                self._segments.spill(self._frames)
+                self._frames, self._frames_bytes = {}, 0
 
 
 def _compact(table: Any) -> Any:

@@ -18,7 +18,7 @@ from peerdisco import jobpack
 from peerdisco.worker.process.template import ENVIRONMENT_NAMES, import_all
 
 _ARROW = ("numpy", "pyarrow", "pyarrow.acero", "pyarrow.compute", "pyarrow.parquet")
-_TABLES = (*_ARROW, "peerdisco.dataflow.columns.collect", "peerdisco.dataflow.columns.parquet")
+_TABLES = (*_ARROW, "peerdisco.dataflow.columns.parts", "peerdisco.dataflow.columns.parquet")
 
 MODULES = {
     "numpy": ("numpy",),

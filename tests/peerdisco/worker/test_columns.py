@@ -1,8 +1,11 @@
 """Jobs whose functions yield tables, beside the same in plain Python."""
 
 import datetime as dt
+import random
 from collections import Counter, defaultdict
 from decimal import Decimal
+from functools import partial
+from operator import itemgetter
 
 import pytest
 
@@ -143,6 +146,37 @@ def test_parts_have_whole_keys(reduced):
     assert len(parts) > PARTITIONS
     assert [*range(1500)] == sorted(number for _, numbers in parts for number in numbers)
     assert 600 == sum(count for count, _ in parts)
+
+
+@pytest.mark.parametrize("memory", [1 << 21, 1 << 18], ids=["held", "spilled"])
+@pytest.mark.parametrize("way", ["table", "pairs", "sorted"])
+def test_small_parts_have_each_row_once_and_none_is_empty(bench, monkeypatch, memory, way):
+    monkeypatch.setattr("peerdisco.dataflow.columns.parts.STORED_BYTES", 1 << 14)
+    draw = random.Random(1)
+    rows = [(draw.randrange(20), draw.getrandbits(63)) for _ in range(60_000)]
+
+    def table(line, params):
+        yield Columns(pa.table(list(map(list, zip(*rows, strict=True))), ["key", "value"]), "key")
+
+    def contents(records, params):
+        for number, part in enumerate(records.parts()):
+            pairs = (
+                zip(*part.to_arrow().to_pydict().values(), strict=True) if way == "table" else part
+            )
+            yield number, list(pairs)
+
+    segments = bench.segments(bench.map({"map": table}, bench.text("x\n"), partitions=1), 0)
+    outcome = bench.reduce({"reduce": contents, "sort": way == "sorted"}, *segments, memory=memory)
+    parts = [part for _, part in bench.records(outcome)]
+    assert len(parts) > 10
+    assert len(rows) == outcome.records_in == sum(map(len, parts))
+    by_key = partial(sorted, key=itemgetter(0))
+    for part in parts:
+        keys = {key for key, _ in part}
+        assert keys
+        assert by_key(row for row in rows if row[0] in keys) == (
+            part if way == "sorted" else by_key(part)
+        )
 
 
 def test_pairs_can_be_read_as_a_table(reduced):

@@ -1,0 +1,56 @@
+"""The input of a reduce in parts, each with all rows of its keys.
+
+Parts are much smaller than memory demands: in hash tables that fit the processor's cache, libraries
+group and join rows about twice as fast. They are encoded only if they must be spilled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from peerdisco.dataflow.columns.collect import TABLE_BYTES, TableCollector, Target
+from peerdisco.dataflow.columns.columns import Columns
+from peerdisco.dataflow.columns.stored import encoded
+from peerdisco.dataflow.record_stream import Framed
+from peerdisco.dataflow.segments import Segment, SegmentWriter
+
+STORED_BYTES = 4 << 20
+"""The stored size of a part..."""
+PARTS_MAX = 128
+"""...unless there would be more than these, and memory does not need so many."""
+HELD_SHARE = 3 / 4
+"""Of the memory, for rows that wait; the rest is for the work on a part."""
+
+
+class PartCollector(TableCollector):
+    """Cuts tables of that stored size into parts, at least as many as `needed`."""
+
+    def __init__(
+        self, segments: SegmentWriter, memory_bytes_max: int, stored_bytes: int, needed: int
+    ) -> None:
+        count = max(needed, min(PARTS_MAX, stored_bytes // STORED_BYTES))
+        super().__init__(segments, memory_bytes_max, Target(count, salt=1))
+        self._held: dict[int, list[Columns]] = {}
+        self._held_bytes = 0
+
+    def parts(self) -> Iterator[list[Columns] | Segment]:
+        """The tables of each part that has rows, or where they are stored; one if none has."""
+        self._flush()
+        if self._segments.spills:
+            stored = self._segments.finish(self._encoded())
+            yield from [one for one in stored if one.records] or stored[:1]
+        else:
+            held = [self._held[label] for label in sorted(self._held)]
+            yield from [tables for tables in held if any(tables)] or held[:1]
+
+    def _keep(self, part: Columns, labels: Iterable[int]) -> None:
+        for label in labels:
+            self._held.setdefault(label, []).append(part)
+        self._held_bytes += TABLE_BYTES + part.table.nbytes
+        if self._held_bytes > self._memory_bytes_max * HELD_SHARE:
+            self._segments.spill(self._encoded())
+
+    def _encoded(self) -> dict[int, Iterator[Framed]]:
+        """Takes what is held; each table is encoded when it is written."""
+        held, self._held, self._held_bytes = self._held, {}, 0
+        return {label: map(encoded, tables) for label, tables in held.items()}
