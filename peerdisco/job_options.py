@@ -32,6 +32,8 @@ BYTES = "bytes"
 """As a job's encoding: lines of files are not decoded."""
 TOTAL = "total"
 """As a job's `sort`: its results are sorted as a whole."""
+AUTO = "auto"
+"""As a job's `partitions`: its reduces are sized by the data."""
 FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
 INPUT_NAME_CHARACTERS_MAX = 100
@@ -85,10 +87,9 @@ class Flag(NamedTuple):
     """
 
     help: str
-    kind: type = str
+    kind: Callable[[str], Any] = str
     metavar: str | None = None
     short: str = ""
-    minimum: int | None = None
 
 
 def _any(_name: str, value: Any) -> Any:
@@ -211,9 +212,20 @@ def _named_inputs(name: str, inputs: Any) -> dict[str, Any]:
 
 
 def _partitions(name: str, value: Any) -> Any:
+    if isinstance(value, str) and value == AUTO:
+        return AUTO
     if not _is_integer(value) or value < 0:
-        raise BadOption(f"{name} must be an integer or None; got {value!r}")
+        raise BadOption(f"{name} must be an integer, {AUTO!r} or None; got {value!r}")
     return value
+
+
+def number_or_auto(text: str) -> int | str:
+    """The value of `--partitions`. Raises ValueError."""
+    if text.lower() == AUTO:
+        return AUTO
+    if not text.isdecimal():
+        raise ValueError(f"{text!r} is neither a number from 0 on nor {AUTO}")
+    return int(text)
 
 
 def _encoding(_name: str, value: Any) -> Any:
@@ -397,12 +409,13 @@ _TABLE = (
     ),
     Option(
         "partitions",
-        "Number of partitions of the map output, and so of reduce tasks.",
+        "Number of partitions of the map output, and so of reduce tasks. With `auto` they are "
+        "sized by what the maps write.",
         Destination.SPEC,
         _partitions,
         default=1,
         sources=Source.BOTH,
-        flag=Flag("Number of reduce tasks.", int, minimum=0),
+        flag=Flag("Number of reduce tasks, or auto.", number_or_auto, metavar="N|auto"),
     ),
     _function_option(
         "combiner",

@@ -23,8 +23,16 @@ import msgspec
 
 from peerdisco import limits
 from peerdisco.foreign import DISCO_PACK
-from peerdisco.job_options import Destination, sent_to, wire_version
-from peerdisco.messages import INPUTS_MAX, WIRE, Grouping, JobSpec, RunOptions, Stage
+from peerdisco.job_options import AUTO, Destination, sent_to, wire_version
+from peerdisco.messages import (
+    AUTO_LABELS_MIN,
+    INPUTS_MAX,
+    WIRE,
+    Grouping,
+    JobSpec,
+    RunOptions,
+    Stage,
+)
 from peerdisco.program.extras import STAGES, pickled_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
 from peerdisco.program.modules import own_modules_by_value
@@ -37,6 +45,8 @@ from peerdisco_common.urls import split_token
 MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding. Its last byte is the lowest wire version that can run the pack."""
 
+AUTO_WIRE = 3
+"""From this version on, coordinators size the reduces by the data."""
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
@@ -113,11 +123,11 @@ class Pack(NamedTuple):
     payload_offset: int
 
 
-def classic_stages(*, maps: bool, reduces: bool, partitions: int) -> tuple[Stage, ...]:
+def classic_stages(*, maps: bool, reduces: bool, partitions: int | str) -> tuple[Stage, ...]:
     """The stages of a job with a map, a reduce, or both."""
     stages = [Stage("map", Grouping.SPLIT)] if maps else []
     if reduces:
-        many = maps and partitions > 1
+        many = maps and partitions not in (0, 1)
         stages.append(Stage("reduce", Grouping.GROUP_LABEL if many else Grouping.GROUP_ALL))
     return tuple(stages)
 
@@ -137,6 +147,13 @@ def new_spec(
         "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values)),
     }
     wire = max(wire_version(values), fields.pop("wire", 1))
+    if derived["partitions"] == AUTO:
+        is_shuffled = stages[-1].grouping is Grouping.GROUP_LABEL
+        derived |= {
+            "partitions": AUTO_LABELS_MIN if is_shuffled else 1,
+            "auto_partitions": is_shuffled,
+        }
+        wire = max(wire, AUTO_WIRE if is_shuffled else 1)
     return JobSpec(name=name, stages=stages, python=PYTHON, wire=wire, **(derived | fields))
 
 

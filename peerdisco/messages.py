@@ -8,6 +8,8 @@ them. `encode` and `decode` are the only way in and out, and the only error is `
 from __future__ import annotations
 
 import enum
+from bisect import bisect_left, bisect_right
+from collections.abc import Mapping, Sequence
 
 from peerdisco_common.codec import Message
 
@@ -16,6 +18,9 @@ INPUTS_MAX = 100_000
 
 LOGGED_BYTES_MAX = 64 << 10
 """A smaller job pack is stored in the job's log, and so are results whose total is smaller."""
+
+AUTO_LABELS_MIN = 64
+"""The `partitions` of a job with `auto_partitions`; its coordinator may choose more."""
 
 WIRE = 3
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
@@ -108,6 +113,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         splits: The files that become several inputs, also if a tag lists them, each with the name
             of its input and its URL. Below wire 3 this is ignored, and each file is one input.
         by_ranges: Whether its partitions are ranges of keys (`peerdisco/sampling.py`).
+        auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
     """
 
     name: str
@@ -131,6 +137,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     input_names: tuple[str, ...] = ()
     splits: tuple[tuple[str, str, Split], ...] = ()
     by_ranges: bool = False
+    auto_partitions: bool = False
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -166,6 +173,77 @@ class Input(Message, frozen=True, array_like=True):
         return f"the output of task {self.producer} of the stage before"
 
 
+class Member(Message, frozen=True, array_like=True, gc=False):
+    """A task whose outputs are on a node.
+
+    Attributes:
+        place: Its position in the order in which the stage's outputs are read.
+        directory: Of its outputs, relative to the node's data directory.
+    """
+
+    place: int
+    task: int
+    directory: str
+    digest: str
+
+    @classmethod
+    def of(cls, place: int, task: int, url: str, digest: str) -> Member:
+        """The task that has an output with this URL."""
+        return cls(place, task, url.split("/", 3)[-1].rpartition("/")[0], digest)
+
+    @property
+    def attempt(self) -> str:
+        """The last part of its directory."""
+        return self.directory.rpartition("/")[2]
+
+
+class Bundle(Message, frozen=True, array_like=True, gc=False):
+    """Outputs of a stage that one node holds; see `coordination/state/bundles.py`."""
+
+    node: str
+    id: str
+
+
+class BundleContents(Message, frozen=True, array_like=True):
+    """The tasks in a bundle, and the first label of each task that reads it, both in order."""
+
+    members: tuple[Member, ...]
+    starts: tuple[int, ...]
+
+
+class Bundled(Message, frozen=True, array_like=True):
+    """The inputs of a task that are not listed one by one.
+
+    Attributes:
+        bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
+        labels: The first and the last label that the task reads; None for all.
+        records: How many that makes.
+    """
+
+    bundles: bytes
+    labels: tuple[int, int] | None
+    records: int
+
+
+class Sums(Message, frozen=True, array_like=True):
+    """How many bytes and records some tasks have written under each label, in label order."""
+
+    labels: tuple[int, ...] = ()
+    sizes: tuple[int, ...] = ()
+    records: tuple[int, ...] = ()
+
+    @classmethod
+    def of(cls, totals: Mapping[int, Sequence[int]]) -> Sums:
+        """The sums of a mapping from labels to their size and records."""
+        labels = tuple(sorted(totals))
+        return cls(labels, *(tuple([totals[label][n] for label in labels]) for n in (0, 1)))
+
+    def between(self, first: int, last: int) -> tuple[int, int]:
+        """The size and records of a range of labels."""
+        part = slice(bisect_left(self.labels, first), bisect_right(self.labels, last))
+        return sum(self.sizes[part]), sum(self.records[part])
+
+
 class Assignment(Message, frozen=True, array_like=True):
     """One attempt of one task, handed to one node.
 
@@ -186,6 +264,8 @@ class Assignment(Message, frozen=True, array_like=True):
             become blobs, which are named by their hash.
         sample_keys: Unless 0, the job is still sampling, and a map writes only so many keys.
         ranges: The URL of the blob with the ranges by which a map labels its keys, if there is one.
+        bundled: What it reads instead of `inputs`, if the stage before is large.
+        outputs_listed_max: More outputs are reported as one, with their `count`; 0 for no limit.
     """
 
     job: str
@@ -206,6 +286,8 @@ class Assignment(Message, frozen=True, array_like=True):
     indexed: bool = False
     sample_keys: int = 0
     ranges: str = ""
+    bundled: Bundled | None = None
+    outputs_listed_max: int = 0
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -229,6 +311,8 @@ class Output(Message, frozen=True, array_like=True):
         label: Partition number.
         url: `segment://node/path` of an intermediate, `blob:b3-...` of a result.
         by_url: Whether a worker in another language named it by a URL, not as a local file.
+        count: If not 0, this stands for so many outputs, all of its task. It has their totals, and
+            the label and URL of the first; the others are in the task's index.
     """
 
     label: int
@@ -236,6 +320,7 @@ class Output(Message, frozen=True, array_like=True):
     size: int
     records: int
     by_url: bool = False
+    count: int = 0
 
 
 class ErrorKind(enum.StrEnum):
@@ -340,10 +425,12 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
     Attributes:
         producers: Task numbers of the previous stage.
         unreached: Those of them whose node did not respond: others may still read what it holds.
+        bundles: Bundles whose node did not respond. The coordinator knows their tasks.
     """
 
     producers: tuple[int, ...]
     unreached: tuple[int, ...] = ()
+    bundles: tuple[str, ...] = ()
 
 
 RECOMPUTING = InputsLost((), (-1,))

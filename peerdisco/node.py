@@ -176,9 +176,7 @@ class Node:
         coordination = self._coordination_config()
         self._wire = coordination.wire
         self.coordination = Coordination(self._coordination_ports(), coordination)
-        self.runner.side_result = self.coordination.outputs.side_result
-        self.runner.more_inputs = self.coordination.agent.more_inputs
-        self.runner.logged_pack = self.coordination.jobs.logged_pack
+        self._connect_runner()
         if is_loopback(config.http_host):
             self.runner.client = format_address(self.http_address)
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
@@ -186,6 +184,13 @@ class Node:
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
         self.api = self._make_api()
+
+    def _connect_runner(self) -> None:
+        """Give the runner what its attempts ask of their jobs' coordinators."""
+        self.runner.side_result = self.coordination.outputs.side_result
+        self.runner.outputs.find_bundle = self.coordination.outputs.bundle
+        self.runner.more_inputs = self.coordination.agent.more_inputs
+        self.runner.logged_pack = self.coordination.jobs.logged_pack
 
     def _coordination_config(self) -> CoordinationConfig:
         defaults = CoordinationConfig(policy=Policy(self.config.policy))

@@ -1,55 +1,80 @@
-"""The index of an attempt's outputs, and its digest, which names that version of them.
+"""The two files of an attempt's kept outputs, and the digest that names that version of them.
 
-The index is the file `index` beside the outputs, with a line for each:
+`data` has all outputs one after the other, in label order. `index` has an entry of fixed size for
+each, so the outputs of a range of labels are one range of both files. The job's log holds only the
+index's digest. A node checks the index against the digest, and a task each output against its
+entry. Nothing is synced: what a power cut damages is recomputed.
 
-    <file name> <label> <size> <checksum>
-
-The worker writes it. The job's log holds only its digest, so its size does not depend on the number
-of partitions. Readers check each output against the index, and the index against the digest
-(`execution/segments.py`). Nothing is synced: what a power cut damages is recomputed.
+A *table* tells a task which outputs follow one another in a stream: it has a *section* for each
+task that made some, with a part of its index.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import struct
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from blake3 import blake3
 
-INDEX = "index"
+DATA, INDEX = "data", "index"
 CHECKSUM_BYTES = 8
 """Enough to detect accidental corruption; it is no protection against tampering."""
 
+KEY_BYTES = 17
+"""A label as bytes that sort like it; see `limits.LABEL_DIGITS_MAX`."""
+_KEY_OF_0 = 1 << (8 * KEY_BYTES - 1)
+ENTRY = struct.Struct(f">{KEY_BYTES}sQQQ{CHECKSUM_BYTES}s?")
+"""The fields of an `Entry`, with its label as a key."""
+_SECTION = struct.Struct(">IIIB")
 
-class Contents(NamedTuple):
-    """What identifies the bytes of an output."""
 
+class Entry(NamedTuple):
+    """One output in the data file; `by_url` is that of `Output`."""
+
+    label: int
+    offset: int
     size: int
+    records: int
     checksum: bytes
+    by_url: bool = False
 
 
 class Checksum:
-    """Computes the `Contents` of bytes that come in pieces."""
+    """Computes the checksum of bytes that come in pieces."""
 
-    def __init__(self, data: bytes = b"") -> None:
-        self._hash = blake3(data)
-        self._size = len(data)
+    def __init__(self) -> None:
+        self._hash = blake3()
 
     def add(self, piece: bytes) -> None:
         """Add the next piece."""
         self._hash.update(piece)
-        self._size += len(piece)
 
     @property
-    def contents(self) -> Contents:
-        """The size and checksum of all pieces so far."""
-        return Contents(self._size, self._hash.digest(CHECKSUM_BYTES))
+    def value(self) -> bytes:
+        """Of all pieces so far."""
+        return self._hash.digest(CHECKSUM_BYTES)
 
 
-def encode_index(outputs: Iterable[tuple[str, int, Contents]]) -> bytes:
-    """The index of outputs, each given with the name of its file and its label."""
-    lines = (f"{name} {label} {one.size} {one.checksum.hex()}\n" for name, label, one in outputs)
-    return "".join(lines).encode()
+def checksum_of(data: bytes) -> bytes:
+    """The checksum of an output."""
+    return blake3(data).digest(CHECKSUM_BYTES)
+
+
+def key_of(label: int) -> bytes:
+    """A label as it is in an index."""
+    return (label + _KEY_OF_0).to_bytes(KEY_BYTES, "big")
+
+
+def label_of(key: bytes) -> int:
+    """The inverse of `key_of`."""
+    return int.from_bytes(key, "big") - _KEY_OF_0
+
+
+def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> bytes:
+    """The index of entries, which are in label order."""
+    return b"".join([ENTRY.pack(key_of(label), *rest) for label, *rest in entries])
 
 
 def digest_of(index: bytes) -> str:
@@ -57,15 +82,55 @@ def digest_of(index: bytes) -> str:
     return blake3(index).hexdigest(CHECKSUM_BYTES)
 
 
-def find_in(index: bytes, name: str) -> Contents | None:
-    """What an index says of a file. It is searched, not parsed: a reader wants one line of many."""
-    key = f"{name} ".encode()
-    start = 0 if index.startswith(key) else index.find(b"\n" + key) + 1
-    if not index.startswith(key, start):
-        return None
-    _, _, size, checksum = index[start : index.index(b"\n", start)].split()
-    return Contents(int(size), bytes.fromhex(checksum.decode()))
-
-
 NO_OUTPUTS = digest_of(b"")
 """The digest of a task that has written nothing."""
+
+
+def count_of(index: bytes) -> int:
+    """The number of entries."""
+    return len(index) // ENTRY.size
+
+
+def entry_at(index: bytes, position: int) -> Entry:
+    """One entry."""
+    key, *rest = ENTRY.unpack_from(index, position * ENTRY.size)
+    return Entry(label_of(key), *rest)
+
+
+def positions_of(index: bytes, first_label: int, last_label: int) -> range:
+    """The entries of a range of labels. The index is searched, not parsed."""
+
+    def key(position: int) -> bytes:
+        return index[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]
+
+    every = range(count_of(index))
+    start = bisect_left(every, key_of(first_label), key=key)
+    return range(start, bisect_right(every, key_of(last_label), start, key=key))
+
+
+def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
+    """Where the outputs from one position to before another begin and end in the data file."""
+    _, offset, size, _, _, _ = ENTRY.unpack_from(index, start * ENTRY.size)
+    if stop == start + 1:
+        return offset, offset + size
+    _, last, size, _, _, _ = ENTRY.unpack_from(index, (stop - 1) * ENTRY.size)
+    return offset, last + size
+
+
+def section(place: int, attempt: bytes, index: bytes, start: int, stop: int) -> bytes:
+    """A part of an index for a table. Tasks are read in the order of their `place`."""
+    head = _SECTION.pack(place, start, stop - start, len(attempt))
+    return head + attempt + index[start * ENTRY.size : stop * ENTRY.size]
+
+
+def outputs_in(table: bytes) -> Iterator[tuple[int, str, int, int, int, bytes]]:
+    """Place, attempt, position, label, size and checksum of each output of a table."""
+    at = 0
+    while at < len(table):
+        place, start, count, length = _SECTION.unpack_from(table, at)
+        at += _SECTION.size + length
+        attempt = table[at - length : at].decode()
+        for position in range(start, start + count):
+            key, _, size, _, checksum, _ = ENTRY.unpack_from(table, at)
+            at += ENTRY.size
+            yield place, attempt, position, label_of(key), size, checksum

@@ -56,18 +56,22 @@ async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
     return cast("A", one), cast("B", two)
 
 
-async def each(items: Sequence[A], work: Callable[[A], Coroutine[None, None, None]]) -> None:
+async def each(
+    items: Sequence[A], work: Callable[[A], Coroutine[None, None, None]], at_once: int = AT_ONCE_MAX
+) -> None:
     """Do some work for each item, a few at a time: a slow one does not delay the others.
 
     The first error is raised as it is, and cancels the rest.
     """
+    if not items:
+        return
     waiting = iter(items)
 
     async def some() -> None:
         for item in waiting:
             await work(item)
 
-    await _together([some] * min(AT_ONCE_MAX, len(items)))
+    await _together([some] * min(at_once, len(items)))
 
 
 async def _together(works: Sequence[Work[object]]) -> list[object]:

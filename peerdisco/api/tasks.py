@@ -133,6 +133,7 @@ class TasksApi:
             results=task.results,
             outputs=task.outputs,
             bytes_out=task.bytes_out,
+            labels=task.labels,
         )
 
     def _attempt(self, attempt: TaskAttempt) -> AttemptRecord:

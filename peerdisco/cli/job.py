@@ -43,7 +43,7 @@ def _job_flags(command: Callable[..., None]) -> Callable[..., None]:
         if (flag := option.flag) is not None:
             command = click.option(
                 *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
-                type=flag.kind if flag.minimum is None else click.IntRange(flag.minimum),
+                type=flag.kind,
                 metavar=flag.metavar,
                 callback=_function if option.is_function else None,
                 help=flag.help,

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
 from peerdisco.cli.output import client_command
+from peerdisco.job_options import number_or_auto
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -48,10 +49,11 @@ if TYPE_CHECKING:
 @click.option("-n", "--name", default="stream", help="Prefix of the job's name.")
 @click.option(
     "--partitions",
-    type=click.IntRange(1),
-    default=1,
+    type=number_or_auto,
+    metavar="N|auto",
+    default="1",
     show_default=True,
-    help="Number of reduce tasks.",
+    help="Number of reduce tasks, or auto.",
 )
 @click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
 @client_command
@@ -63,7 +65,7 @@ def stream(
     files: tuple[str, ...],
     encoding: str | None,
     name: str,
-    partitions: int,
+    partitions: int | Literal["auto"],
     detach: bool,
     cluster: Cluster,
     output: Output,

@@ -119,7 +119,7 @@ class Job(Future):
         inputs: Mapping[str, Input | Iterable[Input]] | None = None,
         map: ByInput | None = None,  # noqa: A002 - Disco's name
         reduce: Callable[..., Any] | None = None,
-        partitions: int | None = 1,
+        partitions: int | Literal["auto"] | None = 1,
         params: Any = None,
         combiner: Callable[..., Any] | None = None,
         partition: Callable[..., int] | None = None,

@@ -13,6 +13,7 @@ from typing import TypeVar, cast
 from peerdisco.coordination.details.messages import Survey, TaskPage, TasksRequest
 from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
 from peerdisco.coordination.state.messages import (
+    BundleRequest,
     Form,
     Heartbeat,
     HeartbeatResponse,
@@ -25,7 +26,7 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
-from peerdisco.messages import MoreInputs
+from peerdisco.messages import BundleContents, MoreInputs
 from peerdisco.peers import Peers
 from peerdisco.status.pauses import FAULT_METHOD, Fault
 from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
@@ -51,6 +52,7 @@ KILL = Method("job/kill", JobRequest, Nothing)
 STATUS = Method("job/status", StatusRequest, JobStatus)
 OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
 INPUTS = Method("job/inputs", InputsRequest, MoreInputs)
+BUNDLE = Method("job/bundle", BundleRequest, BundleContents)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)
 SURVEY = Method("job/survey", JobRequest, Survey)
 HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)

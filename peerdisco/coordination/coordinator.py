@@ -37,6 +37,7 @@ from peerdisco.coordination.state.log_events import (
     LogEvent,
 )
 from peerdisco.coordination.state.messages import (
+    BundleRequest,
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
@@ -45,9 +46,11 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
+from peerdisco.coordination.state.tasks import Stage
 from peerdisco.coordination.state.view import job_status
+from peerdisco.coordination.summing import Summing
 from peerdisco.coordination.voters import VoterUpkeep
-from peerdisco.messages import Finished, MoreInputs, TaskError
+from peerdisco.messages import BundleContents, Finished, MoreInputs, TaskError
 from peerdisco.status.pauses import Fault
 from peerdisco_common.background import Bell, Spawn, background
 from peerdisco_dht.calls import NOTHING, Nothing
@@ -117,6 +120,9 @@ class Coordinator:
         self._closed = False
         self._is_first = is_first
         self._is_new = False
+        self._summing: asyncio.Future[None] | None = None
+        self._summed: tuple[int, int] | None = None
+        """The stage that is being summed, and its `changes`."""
 
     # Calls.
 
@@ -199,6 +205,10 @@ class Coordinator:
             if not is_readable:
                 return KeptOutputs((), False)
         return state.kept_outputs(request.stage, request.tasks)
+
+    async def bundle(self, request: BundleRequest) -> BundleContents:
+        """What a bundle contains. Its id is a hash, so the draft will do. Raises Deposed."""
+        return (await self._ready()).bundle(request.stage, request.bundle)
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
         """The inputs that an attempt on a node waits for, once there are any. Raises Deposed."""
@@ -395,6 +405,7 @@ class Coordinator:
             self._fitness = self._judge_fitness(core, alive)
             self._fitness_until = now + self._config.offer_interval_s
         turn = core.turn(alive, now, wall, self._fitness)
+        self._sum(core, spawn)
         for node in turn.offers:
             # Before the commit: a response to an offer is processed by the next turn anyway.
             spawn(self._offer(node, self._group.voters, core))
@@ -413,6 +424,26 @@ class Coordinator:
         for response in turn.responses:
             self._respond(response)
         return turn.again_at
+
+    def _sum(self, core: CoordinatorCore, spawn: Spawn) -> None:
+        """Have the nodes sum a stage that lacks it; stop if it has lost outputs meanwhile."""
+
+        async def ask(number: int, stage: Stage, changes: int) -> None:
+            summing = Summing(self._ports, self._config)
+            sums = await summing.run(stage)
+            core.summed(number, changes, sums, summing.lost)
+            self._summed = None
+            self._work.set()
+
+        wanted = core.wants_sums
+        key = wanted and (wanted[0], wanted[1].changes)
+        if key != self._summed:
+            if self._summing is not None:
+                self._summing.cancel()
+            self._summed = key
+            if wanted is not None:  # a copy, since the draft changes
+                stage = msgspec.structs.replace(wanted[1], tasks=list(wanted[1].tasks))
+                self._summing = spawn(ask(wanted[0], stage, stage.changes))
 
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
         """Offer work to a node, or request a missing heartbeat. Lost offers are repeated."""

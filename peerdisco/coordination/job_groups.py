@@ -373,6 +373,7 @@ class JobGroups:
         serve(calls.STATUS, lambda leader, _, request: leader.status(request))
         serve(calls.OUTPUTS, lambda leader, _, request: leader.outputs(request))
         serve(calls.INPUTS, lambda leader, node, request: leader.more_inputs(node, request))
+        serve(calls.BUNDLE, lambda leader, _, request: leader.bundle(request))
         serve(calls.HEARTBEAT, lambda leader, node, request: leader.heartbeat(node, request))
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
         serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))

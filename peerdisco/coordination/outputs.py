@@ -29,18 +29,25 @@ from peerdisco.coordination.state.kept_outputs import (
     ended_by,
     output_address,
 )
-from peerdisco.coordination.state.messages import StatusRequest
+from peerdisco.coordination.state.messages import BundleRequest, StatusRequest
+from peerdisco.execution.shuffle.client import OutputsMissing
 from peerdisco.functions.task import SIDE_BYTES_MAX
 from peerdisco.messages import (
     RECOMPUTING,
     Assignment,
+    BundleContents,
     ErrorKind,
     Failed,
     Input,
     InputsLost,
+    Member,
     Outcome,
+    Output,
     TaskError,
 )
+from peerdisco.output_index import count_of, entry_at
+from peerdisco_common.background import each
+from peerdisco_common.codec import BadMessage
 from peerdisco_common.urls import JOB, blob_id
 
 STORED_BYTES_MAX = 3 * SIDE_BYTES_MAX // 2
@@ -97,7 +104,42 @@ class OutputReader:
         self, job: str, stage: int, tasks: Sequence[int] = (), lost: Sequence[str] = ()
     ) -> KeptOutputs:
         """The outputs of a stage. Raises LookupError and JobUnreachable."""
-        request = OutputsRequest(job, stage, tuple(tasks), tuple(lost))
+        found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost)))
+        listed: dict[int, list[KeptOutput]] = {}
+        gone: dict[int, str] = {}
+
+        async def read_index(one: KeptOutput) -> None:
+            member = Member.of(0, one.task, one.output.url, one.digest)
+            try:
+                index = await self._execution.shuffle.index(one.node, member)
+                listed[one.task] = _outputs_in(index, one)
+            except OutputsMissing:
+                gone[one.task] = one.output.url
+            except OSError:
+                pass  # it is recomputed when its node is known to be dead
+
+        unlisted = [one for one in found.outputs if one.output.count]
+        await each(unlisted, read_index)
+        if gone:
+            await self._ask(OutputsRequest(job, stage, tuple(gone), tuple(gone.values())))
+        outputs = tuple(
+            output
+            for one in found.outputs
+            for output in (listed.get(one.task, ()) if one.output.count else (one,))
+        )
+        is_complete = found.complete and len(listed) == len(unlisted)
+        return msgspec.structs.replace(found, outputs=outputs, complete=is_complete)
+
+    async def bundle(self, job: str, stage: int, bundle: str) -> BundleContents | None:
+        """What a bundle on this node contains; None if its job's coordinator does not say."""
+        with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
+            request = BundleRequest(job, stage, bundle)
+            if (contents := await self._leader_client.call(calls.BUNDLE, request)).members:
+                return contents
+        return None
+
+    async def _ask(self, request: OutputsRequest) -> KeptOutputs:
+        job = request.job
         try:
             return await self._leader_client.call(calls.OUTPUTS, request)
         except JobOver:
@@ -209,6 +251,17 @@ def changed(job: str) -> str:
         "records when they ran again. Ask the job for its results again, and read them from the "
         "beginning. Results that are stored, not temporary, never change"
     )
+
+
+def _outputs_in(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
+    """All outputs of a task, of which the log has only a summary."""
+    directory = summary.output.url.rpartition("/")[0]
+    entries = (entry_at(index, position) for position in range(count_of(index)))
+    outputs = (
+        Output(one.label, f"{directory}/{position}", one.size, one.records, one.by_url)
+        for position, one in enumerate(entries)
+    )
+    return [msgspec.structs.replace(summary, output=output) for output in outputs]
 
 
 def _lost(job: str, what: str, why: str) -> LookupError:

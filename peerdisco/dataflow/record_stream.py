@@ -122,6 +122,11 @@ def framed(kind: int, stored: bytes, records: int) -> Framed:
     return Framed(b"".join((_frame(kind, stored, records), stored)), records)
 
 
+def end_mark(records: int) -> bytes:
+    """The last bytes of a stream with so many records."""
+    return _frame(_END, b"", records)
+
+
 def _check_size(data: bytes) -> None:
     if len(data) > BATCH_BYTES_MAX:
         raise BadRecord(
@@ -151,7 +156,7 @@ class RecordWriter:
 
     def finish(self) -> None:
         """Write the end mark, without which readers treat the stream as truncated."""
-        self.size += self._file.write(_frame(_END, b"", self.records))
+        self.size += self._file.write(end_mark(self.records))
 
     def close(self) -> None:
         """Write the end mark, and close the file."""

@@ -1,32 +1,38 @@
 """The outputs of one task: one record stream per label, spilled when memory runs short.
 
-A spill is a single file with the batches of all labels one after the other, so that a task with
-a thousand labels still has one open file. At the end every label's batches are copied, as they
-are, from the spills into the label's own stream. Next: `collect.py`, which decides when.
+A spill is a single file with the batches of all labels one after the other. At the end every
+label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
+node follow one another in one file (`peerdisco/output_index.py`); results have a file each. Next:
+`collect.py`, which decides when.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from itertools import chain
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, nullcontext
+from functools import partial
+from itertools import chain, repeat
+from typing import BinaryIO, NamedTuple
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, RecordWriter
+from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, end_mark
 from peerdisco.limits import check_label, check_outputs
+from peerdisco.output_index import DATA, Checksum
 
 HELD_RECORDS = 2048
 """Records per label that are encoded together: enough for a frame, few enough for the cache."""
 
+OPEN_SPILLS_MAX = 64
+"""Spills that stay open while they are merged; further ones are opened for each label."""
+
 _COPY_BYTES = 1 << 20
 
 
-@dataclass(frozen=True, slots=True)
-class Segment:
+class Segment(NamedTuple):
     """One finished record stream: its label, path, size in bytes and number of records.
 
-    `by_url` is that of `Output`. An `opaque` one is in a format of the job's own instead.
+    `by_url` is that of `Output`. An `opaque` one is in a format of the job's own instead. One
+    with a `checksum` begins at `offset` of a file that it shares with the task's other ones.
     """
 
     label: int
@@ -35,6 +41,8 @@ class Segment:
     records: int
     by_url: bool = False
     opaque: bool = False
+    offset: int = 0
+    checksum: bytes = b""
 
 
 class _Extent(NamedTuple):
@@ -45,15 +53,17 @@ class _Extent(NamedTuple):
 
 
 class SegmentWriter:
-    """Writes the segments of one task into a directory.
+    """Writes the segments of one task into a directory, with `one_file` into its `data`.
 
     Attributes:
         magic: The header of the segments, which depends on whether they hold tables.
         held_bytes: The memory that `hold` has taken since the last spill.
     """
 
-    def __init__(self, files: Files, directory: str) -> None:
+    def __init__(self, files: Files, directory: str, *, one_file: bool = False) -> None:
         self._files = files
+        self._is_one_file = one_file
+        self._open_spills: dict[str, BinaryIO] = {}
         self._directory = directory
         self._extents: dict[int, list[_Extent]] = {}
         self._labels: dict[int, None] = {}
@@ -99,7 +109,16 @@ class SegmentWriter:
         """Write what is still in memory and merge all; the segments in label order."""
         batches = self._after_held(batches)
         labels = sorted(self._extents.keys() | batches.keys())
-        segments = [self._write(label, batches.get(label, ())) for label in labels]
+        segments: list[Segment] = []
+        with ExitStack() as files:
+            for number in range(min(self.spills, OPEN_SPILLS_MAX)):
+                path = f"{self._directory}/spill-{number}"
+                self._open_spills[path] = files.enter_context(self._files.open_read(path))
+            if self._is_one_file and labels:
+                shared = _DataFile(self._directory, self._files, files)
+                segments += (shared.add(one, self._stream(one, batches)) for one in labels)
+            else:
+                segments += (self._write(one, self._stream(one, batches)) for one in labels)
         for number in range(self.spills):
             self._files.remove(f"{self._directory}/spill-{number}")
         return segments
@@ -129,24 +148,73 @@ class SegmentWriter:
             extent = _Extent(whole.spill, whole.offset, size, records)
         extents.append(extent)
 
-    def _write(self, label: int, batches: Iterable[Batch | Framed]) -> Segment:
-        path = f"{self._directory}/{label}"
+    def _write(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
+        path, size, total = f"{self._directory}/{label}", 0, 0
         with self._files.open_write(path) as file:
-            writer = RecordWriter(file, self.magic)
-            for extent in self._extents.get(label, ()):
-                self._copy(extent, writer)
-            for batch in batches:
-                writer.write(batch)
-            writer.close()
-        return Segment(label, path, writer.size, writer.records)
+            for data, records in pieces:
+                file.write(data)
+                size, total = size + len(data), total + records
+        return Segment(label, path, size, total)
 
-    def _copy(self, extent: _Extent, writer: RecordWriter) -> None:
-        with self._files.open_read(extent.spill) as spill:
+    def _stream(
+        self, label: int, batches: Mapping[int, Iterable[Batch | Framed]]
+    ) -> Iterator[tuple[bytes, int]]:
+        """The pieces of a label's record stream, each with its number of records."""
+        yield self.magic, 0
+        total = 0
+        for extent in self._extents.get(label, ()):
+            yield from self._spilled(extent)
+            total += extent.records
+        for batch in batches.get(label, ()):
+            for frame in self._encoder.encode(batch):
+                yield frame
+                total += frame.records
+        yield end_mark(total), 0
+
+    def _spilled(self, extent: _Extent) -> Iterator[tuple[bytes, int]]:
+        known = self._open_spills.get(extent.spill)
+        with nullcontext(known) if known else self._files.open_read(extent.spill) as spill:
             spill.seek(extent.offset)
             left = extent.size
             while left and (piece := spill.read(min(left, _COPY_BYTES))):
                 left -= len(piece)
-                writer.write_framed(piece, 0)
+                yield piece, 0 if left else extent.records
         if left:
             raise OSError(f"{extent.spill} lost {left} bytes while the task ran")
-        writer.write_framed(b"", extent.records)
+
+
+class _DataFile:
+    """The one file of a task's kept outputs, which closes with `stack`."""
+
+    def __init__(self, directory: str, files: Files, stack: ExitStack) -> None:
+        self._path = f"{directory}/{DATA}"
+        self._file = stack.enter_context(files.open_write(self._path))
+        self._size = 0
+
+    def add(self, label: int, pieces: Iterable[tuple[bytes, int]]) -> Segment:
+        offset, checksum, total = self._size, Checksum(), 0
+        for data, records in pieces:
+            self._file.write(data)
+            checksum.add(data)
+            self._size += len(data)
+            total += records
+        size = self._size - offset
+        return Segment(label, self._path, size, total, False, False, offset, checksum.value)
+
+
+def in_one_file(files: Files, directory: str, segments: Sequence[Segment]) -> list[Segment]:
+    """Segments in the `data` of a directory; those with files of their own are moved there."""
+    if all(segment.checksum for segment in segments):
+        return list(segments)
+    moved = []
+    with ExitStack() as stack:
+        shared = _DataFile(directory, files, stack)
+        for one in segments:
+            with files.open_read(one.path) as file:
+                pieces = iter(partial(file.read, _COPY_BYTES), b"")
+                copy = shared.add(one.label, zip(pieces, repeat(0)))
+            if copy.size != one.size:
+                raise OSError(f"{one.path} has {copy.size} bytes instead of {one.size}")
+            files.remove(one.path)
+            moved.append(one._replace(path=copy.path, offset=copy.offset, checksum=copy.checksum))
+    return moved

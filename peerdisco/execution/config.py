@@ -22,6 +22,8 @@ class ExecutionConfig:
         memory_bytes_shared: What all tasks may hold together, once there are more slots than
             `slots`. A node computes the default from its memory.
         fetches_max: Inputs of one attempt that are fetched at the same time.
+        fetch_buffer_bytes: Disk space for the downloaded inputs of one attempt that it has not read
+            yet; larger ones are fetched while it reads.
         fetch_timeout_s: How long a source may send nothing.
         fetch_tries: How often a segment is requested when its node drops the connection.
         fetch_pause_s: Pause before the second request for a segment; it doubles with each.
@@ -43,6 +45,7 @@ class ExecutionConfig:
     memory_bytes_max: int = 256 << 20
     memory_bytes_shared: int = 1 << 50
     fetches_max: int = 8
+    fetch_buffer_bytes: int = 1 << 30
     fetch_timeout_s: float = 10.0
     fetch_tries: int = 3
     fetch_pause_s: float = 0.1

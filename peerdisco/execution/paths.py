@@ -1,10 +1,14 @@
 """Where execution keeps its files, and which of them other nodes may read.
 
-    segments/<job>/<attempt>.<run>/<label>   intermediate outputs, served to peers
-    segments/<job>/<attempt>.<run>/index     their sizes and checksums
+    segments/<job>/<attempt>.<run>/data      intermediate outputs, served to peers
+    segments/<job>/<attempt>.<run>/index     their labels, places and checksums
+    spool/<job>/merged/<number>              copies of tiny outputs, in the order of their readers
     spool/<job>/<attempt>.<run>/...          fetched inputs, removed after the attempt
     spool/<job>/work-<attempt>.<run>/        the working directory of the job's own code
     spool/<job>/pack-<blob>                  the job pack, removed with the job
+
+The path of a single output ends with its position in the index. Below wire version 3 there is no
+index, and it is a file that is named after its label.
 
 The run number separates a repeated attempt from files of an earlier one that are not removed yet.
 """
@@ -17,6 +21,7 @@ from peerdisco_common.urls import SEGMENT
 
 SEGMENTS = "segments"
 SPOOL = "spool"
+NAME_CHARACTERS_MAX = 255
 
 
 def job_directory(root: str, job: str) -> str:
@@ -64,6 +69,7 @@ def is_segment_path(path: str) -> bool:
     return (
         len(parts) == 4
         and parts[0] == SEGMENTS
-        and parts[3].removeprefix("-").isdigit()
+        and parts[3].removeprefix("-").isdecimal()
+        and len(parts[3]) <= NAME_CHARACTERS_MAX
         and not any(part.strip(".") == "" or "\0" in part or "\\" in part for part in parts)
     )

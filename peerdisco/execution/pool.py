@@ -18,6 +18,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.machine import Output, Process, Processes
 from peerdisco.worker.messages import (
     Completed,
+    ExtentWanted,
     InputsWanted,
     InterimResponse,
     RunTask,
@@ -218,7 +219,7 @@ class Pool:
                     response = decode_response(received)
                     if isinstance(response, Completed):
                         return response
-                    if isinstance(response, InputsWanted):
+                    if isinstance(response, InputsWanted | ExtentWanted):
                         to_send = await _untimed(respond(response), limit)
                     else:
                         to_send = await respond(response)
@@ -290,7 +291,7 @@ class Pool:
 
 
 async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:
-    """Wait for other tasks; that does not count towards this task's timeout."""
+    """Wait for inputs; that does not count towards this task's timeout."""
     loop, end = asyncio.get_running_loop(), limit.when()
     began = loop.time()
     limit.reschedule(None)

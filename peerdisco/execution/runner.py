@@ -18,6 +18,7 @@ from itertools import accumulate, islice
 import msgspec
 
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.paths import (
     SEGMENTS,
     SPOOL,
@@ -30,7 +31,7 @@ from peerdisco.execution.paths import (
 from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.publishing import Publisher, PublishFailed
 from peerdisco.execution.spool import Spool, SpoolFull
-from peerdisco.execution.staging import GONE, Stager, Unreadable
+from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
 from peerdisco.machine import Disk, Processes
 from peerdisco.messages import (
     YIELDED,
@@ -46,6 +47,8 @@ from peerdisco.messages import (
 )
 from peerdisco.peers import Peers
 from peerdisco.worker.messages import (
+    Extent,
+    ExtentWanted,
     InputKind,
     InputsArrived,
     InputsWanted,
@@ -56,6 +59,7 @@ from peerdisco.worker.messages import (
     SideResultFound,
     encode,
 )
+from peerdisco_common.background import background
 from peerdisco_common.urls import blob_id
 from peerdisco_dht import Blobs
 
@@ -201,6 +205,8 @@ class Runner:
         side_result: Finds what tasks of a job have `put`; set by `node.py`.
         more_inputs: Finds inputs that are made while the attempt runs; set by `node.py`.
         logged_pack: Finds the pack of a job that has it in its log; set by `node.py`.
+        shuffle: Reads the outputs of all nodes.
+        outputs: Serves those of this node.
         client: Where clients in tasks reach the cluster, if they need no client string.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
 
@@ -225,6 +231,7 @@ class Runner:
         self._slots = config.slots
         self._pool = Pool(processes, config)
         self._stager = Stager(me, disk, rpc, blobs, config)
+        self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
         self._publisher = Publisher(me, disk, blobs)
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
@@ -261,6 +268,7 @@ class Runner:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._pool.supervise())
             group.create_task(self._collect_garbage())
+            group.create_task(self.outputs.run())
 
     async def run(self, assignment: Assignment) -> Outcome:
         """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome."""
@@ -273,7 +281,9 @@ class Runner:
         running = self._begin(number, assignment)
         garbage = [target, work]
         try:
-            outcome = await self._attempt(running, spool, target, work)
+            async with background() as spawn:
+                staging = Staging(Downloads(spool, spawn, self._config))
+                outcome = await self._attempt(running, staging, target, work)
             if isinstance(outcome, Finished):
                 is_copied = assignment.final and bool(outcome.outputs)
                 garbage = [target] if is_copied or running.forgotten else []
@@ -343,7 +353,8 @@ class Runner:
         for pack in [pack for pack in self._packs if pack[0] == job]:
             del self._packs[pack]
             self._pool.forget(pack[1])
-        if self._ready.is_set() and job not in self._left:
+        has_bundles = self.outputs.forget(job)
+        if self._ready.is_set() and job not in self._left and not has_bundles:
             return
         self._left.pop(job, None)  # before the removal: an attempt may begin meanwhile
         try:
@@ -353,7 +364,7 @@ class Runner:
             self._left[job] = None
             raise
 
-    async def _attempt(self, running: Running, spool: Spool, target: str, work: str) -> Outcome:
+    async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
         assignment = running.assignment
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
@@ -368,14 +379,16 @@ class Runner:
         try:
             if assignment.ranges:
                 running.ranges = await self._stager.blob(
-                    blob_id(assignment.ranges), spool, "ranges"
+                    blob_id(assignment.ranges), staging.spool, "ranges"
                 )
         except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
             return self._failed(kind, f"cannot read the ranges of the job's keys: {error}")
         try:
-            inputs = await self._stage(assignment, assignment.inputs, spool)
-            outcome = await self._work(running, pack, inputs, spool, target, work)
+            inputs = await self._stage(assignment, assignment.inputs, staging)
+            if unreadable := await self._stager.bundles(assignment, staging):
+                return self._unreadable(assignment, unreadable)
+            outcome = await self._work(running, pack, inputs, staging, target, work)
             if isinstance(outcome, Finished):
                 outcome = await self._publisher.publish(assignment, outcome)
             return self._with_log(running, outcome)
@@ -394,7 +407,7 @@ class Runner:
         running: Running,
         pack: str,
         inputs: list[LocalInput],
-        spool: Spool,
+        staging: Staging,
         target: str,
         work: str,
     ) -> Outcome:
@@ -405,10 +418,12 @@ class Runner:
         if assignment.memory_bytes:
             memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
         request = RunTask(assignment, pack, tuple(inputs), target, memory, work, name, self.client)
-        request = msgspec.structs.replace(request, ranges_path=running.ranges)
+        request = msgspec.structs.replace(
+            request, ranges_path=running.ranges, streams=staging.take_streams()
+        )
         try:
             completed = await self._pool.execute(
-                request, running.printed, partial(self._respond, running, spool)
+                request, running.printed, partial(self._respond, running, staging)
             )
         except WorkerLost as lost:
             error = TaskError(
@@ -421,6 +436,10 @@ class Runner:
             )
             return Failed(error)
         if isinstance(completed.outcome, Failed):
+            if (blame := staging.blames.get(completed.damaged)) is not None:
+                if unreadable := await blame(None):
+                    return self._unreadable(running.assignment, unreadable)
+                return self._failed(ErrorKind.NODE, completed.outcome.error.message)
             return self._explain(running.assignment, completed.outcome.error)
         if not assignment.final:
             for path in completed.opaque:  # or a power cut could shorten it unnoticed
@@ -428,20 +447,30 @@ class Runner:
         return completed.outcome
 
     async def _respond(
-        self, running: Running, spool: Spool, response: InterimResponse
+        self, running: Running, staging: Staging, response: InterimResponse
     ) -> bytes | None:
         if isinstance(response, Progress):
             running.report(response)
             return None
         if isinstance(response, InputsWanted):
-            return encode(await self._fetch_more(running, spool))
+            return encode(await self._fetch_more(running, staging))
+        if isinstance(response, ExtentWanted):
+            return encode(await self._extent(running, staging, response))
         try:
             found = SideResultFound(await self.side_result(running.assignment, response.key))
         except Exception as error:  # of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
         return encode(found)
 
-    async def _fetch_more(self, running: Running, spool: Spool) -> InputsArrived:
+    async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
+        """Where bytes of a stream are. Raises _InputsUnavailable and OSError."""
+        try:
+            return await staging.downloads.extent(wanted.stream, wanted.offset, keep=wanted.keep)
+        except SourceFailed as failed:
+            unreadable = await staging.blames[wanted.stream](failed.error)
+            raise _InputsUnavailable(self._unreadable(running.assignment, unreadable)) from None
+
+    async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
         """Inputs that were made since the attempt began. Raises _InputsUnavailable."""
         before = running.assignment
         more = await self.more_inputs(before)
@@ -451,14 +480,14 @@ class Runner:
         running.assignment = msgspec.structs.replace(
             before, inputs=(*known, *more.inputs), missing=more.missing
         )
-        inputs = await self._stage(running.assignment, more.inputs, spool, len(known))
-        return InputsArrived(tuple(inputs), labels, not more.missing)
+        inputs = await self._stage(running.assignment, more.inputs, staging, len(known))
+        return InputsArrived(tuple(inputs), labels, not more.missing, staging.take_streams())
 
     async def _stage(
-        self, assignment: Assignment, inputs: Sequence[Input], spool: Spool, first: int = 0
+        self, assignment: Assignment, inputs: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput]:
         """Bring inputs of an attempt to this node. Raises _InputsUnavailable and SpoolFull."""
-        staged = await self._stager.inputs(inputs, spool, first)
+        staged = await self._stager.inputs(inputs, staging, first)
         here = [one for one in staged if isinstance(one, LocalInput)]
         if len(here) < len(staged):
             missing = (one for one in staged if isinstance(one, Unreadable))
@@ -491,7 +520,8 @@ class Runner:
         Outputs of tasks can be recomputed. A missing input of the job is the user's error, and one
         that is only unreachable is a failure of the node, which is retried for longer.
         """
-        missing = list(unreadable)
+        every = list(unreadable)
+        missing = [one for one in every if not one.bundle]
         for one in missing:
             if one.input.producer < 0:
                 url = one.input.urls[0] if one.input.urls else ""
@@ -500,7 +530,9 @@ class Runner:
                 return self._explain(assignment, error)
         producers = sorted({one.input.producer for one in missing})
         gone = {one.input.producer for one in missing if one.is_gone}
-        return InputsLost(tuple(producers), tuple(one for one in producers if one not in gone))
+        unreached = tuple(one for one in producers if one not in gone)
+        bundles = tuple(one.bundle for one in every if one.bundle)
+        return InputsLost(tuple(producers), unreached, bundles)
 
     async def _pack(self, assignment: Assignment) -> str:
         pack = self._packs.setdefault((assignment.job, assignment.pack), _Pack())

@@ -44,6 +44,12 @@ class Spool:
             await file.close()
         return file.path
 
+    async def remove(self, path: str, size: int) -> None:
+        """Delete a file that is no longer needed. Raises OSError."""
+        self._bytes -= size
+        if path:
+            await self._disk.remove(path)
+
     def reserve(self, size: int) -> None:
         """Count bytes about to be written. Raises SpoolFull."""
         self._bytes += size

@@ -1,49 +1,56 @@
-"""`Stager`: turns the URLs of an attempt into files that its worker can open.
+"""`Stager`: turns the inputs of an attempt into files and streams that its worker can open.
 
 | URL                       | becomes                                                   |
 |---------------------------|-----------------------------------------------------------|
 | `blob:b3-...`             | this node's own copy, else a verified copy in the spool   |
-| `segment://<node>/<path>` | the file itself on its own node, else a copy in the spool, |
-|                           | or in memory if it is small: one call brings all of a node |
+| `segment://<node>/<path>` | a range of one stream for all of that node (`shuffle/`);  |
+|                           | without an index its file, or a copy in the spool         |
 | `http://`, `https://`     | a copy in the spool                                       |
 | `file:///path`            | that path on this node's disk; the worker opens it        |
 | `raw://text`              | the text itself, percent-decoded                          |
 | `<any other>://`          | itself: the worker opens it                               |
 
-All replicas of an input are tried, those on this node first. Every segment is checked.
+All replicas of an input are tried, those on this node first. A bundle becomes a stream, too.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from urllib.parse import unquote, urlsplit
 
-import msgspec
+from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.downloads import Downloads
 from peerdisco.execution.http import NoDocument, fetch_http
-from peerdisco.execution.paths import segment_url, split_segment_url
+from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.execution.segments import (
-    SMALL_BYTES_MAX,
     LocalSegments,
     SegmentFetcher,
     SegmentMissing,
     SegmentRead,
-    SmallRead,
 )
+from peerdisco.execution.shuffle.client import BundleUnknown, OutputsMissing, ShuffleClient
+from peerdisco.execution.shuffle.messages import Selection
+from peerdisco.execution.shuffle.server import ShuffleServer
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.machine import Disk
-from peerdisco.messages import Input
+from peerdisco.messages import Assignment, Bundle, Input
+from peerdisco.output_index import outputs_in
 from peerdisco.peers import Peers
-from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco.worker.messages import InputKind, LocalInput, Stream
+from peerdisco_common.background import each
+from peerdisco_common.codec import decode
 from peerdisco_common.urls import BLOB, FILE, RAW, SEGMENT, WEB, blob_id, raw_text
 from peerdisco_dht import Blobs
 
 STAGED = (BLOB, SEGMENT, *WEB, RAW)
 """Prefixes of URLs that this node reads itself."""
+UNKNOWN_BUNDLE = "?"
+"""In place of an id: the bundle's node is reachable, so none of its tasks has to run again."""
 GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
 """Errors that mean that the input does not exist. After any other, a retry may help."""
 
@@ -55,19 +62,59 @@ class Unreadable:
     Attributes:
         reasons: That of each replica.
         is_gone: Whether no replica exists any more, so that a retry is useless.
+        bundle: If the input stands for a bundle whose node does not respond, its id.
     """
 
     input: Input
     reasons: tuple[str, ...]
     is_gone: bool = True
+    bundle: str = ""
 
     def __str__(self) -> str:
         """One line for the user."""
         return f"cannot read {' or '.join(self.input.urls)}: {'; '.join(self.reasons)}"
 
 
+Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
+"""Finds the inputs that made a stream fail with an error, or with None for a wrong checksum."""
+
+
+@dataclass(slots=True)
+class Staging:
+    """What is staged for one attempt.
+
+    Attributes:
+        streams: Those that its worker does not know yet.
+        blames: For each stream, by its number.
+    """
+
+    downloads: Downloads
+    streams: list[Stream] = field(default_factory=list)
+    blames: dict[int, Blame] = field(default_factory=dict)
+
+    @property
+    def spool(self) -> Spool:
+        """Its files."""
+        return self.downloads.spool
+
+    def add(self, stream: Stream, blame: Blame) -> None:
+        """Note a new stream."""
+        self.streams.append(stream)
+        self.blames[stream.number] = blame
+
+    def take_streams(self) -> tuple[Stream, ...]:
+        """The new streams, for the worker."""
+        streams, self.streams = tuple(self.streams), []
+        return streams
+
+
 class Stager:
-    """Brings inputs and job packs to this node."""
+    """Brings inputs and job packs to this node.
+
+    Attributes:
+        server: Serves the outputs on this node.
+        shuffle: Reads those of all nodes.
+    """
 
     def __init__(
         self, me: str, disk: Disk, rpc: Peers, blobs: Blobs, config: ExecutionConfig
@@ -78,6 +125,8 @@ class Stager:
         self._segments = SegmentFetcher(rpc, config)
         self._local = LocalSegments(disk)
         self._local.serve(rpc)
+        self.server = ShuffleServer(disk, self._local, rpc, config)
+        self.shuffle = ShuffleClient(me, rpc, self.server, config)
 
     async def blob(self, blob: str, spool: Spool, name: str) -> str:
         """The path of a blob's copy on this node. Raises whatever the blobs raise, and OSError."""
@@ -102,93 +151,115 @@ class Stager:
         await self._segments.check(node, SegmentRead(path, offset, digest))
 
     async def inputs(
-        self, given: Sequence[Input], spool: Spool, first: int = 0
+        self, given: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput | Unreadable]:
         """Inputs in order, as files or as reasons; `first` is the first one's number in the spool.
 
         Raises SpoolFull.
         """
         staged: dict[int, LocalInput | Unreadable] = {}
-        refused: BaseException | None = None
-        batches = self._batches(given)
-        waiting = iter(batches)
-
-        async def stage_some() -> None:
-            for node, numbers in waiting:
-                inputs = [given[number] for number in numbers]
-                small = await self._stage_small(node, inputs) if node else [None] * len(inputs)
-                for number, one, found in zip(numbers, inputs, small, strict=True):
-                    here = found or await self._stage(one, spool, f"in-{first + number}")
-                    if (one.origin or one.name or one.split) and isinstance(here, LocalInput):
-                        here = msgspec.structs.replace(
-                            here, origin=one.origin, name=one.name, split=one.split
-                        )
-                    staged[number] = here
-
-        try:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(min(self._config.fetches_max, len(batches)) - 1):
-                    group.create_task(stage_some())
-                await stage_some()
-        except* SpoolFull as full:
-            refused = full.exceptions[0]  # raised here, Python 3.11.0 to 3.11.3 would wrap it again
-        if refused is not None:
-            raise refused
-        return [staged[number] for number in range(len(given))]
-
-    def _batches(self, inputs: Sequence[Input]) -> list[tuple[str, list[int]]]:
-        """Numbers of the inputs to stage together: small segments by node, and local inputs.
-
-        All others are staged alone.
-        """
-        alone: list[tuple[str, list[int]]] = []
+        by_node: dict[str, list[int]] = {}
+        batches: list[tuple[str, list[int]]] = []
         here: list[int] = []
-        together: dict[str, list[int]] = {}
-        bytes_left = SMALL_BYTES_MAX
-        for number, one in enumerate(inputs):
-            node = self._other_holder(one) if 0 < one.size <= bytes_left else ""
-            if node:
-                bytes_left -= one.size
-                together.setdefault(node, []).append(number)
-            elif all(map(self._is_here, one.urls)):
+        for number, one in enumerate(given):
+            if one.digest:
+                by_node.setdefault(split_segment_url(one.urls[0])[0], []).append(number)
+            elif all(_prefix(url) in (RAW, FILE) for url in one.urls):
                 here.append(number)
             else:
-                alone.append(("", [number]))
-        return [*together.items(), *alone, ("", here)]
+                batches.append(("", [number]))
+        staging.downloads.expect(len(by_node) + len(batches))
 
-    def _is_here(self, url: str) -> bool:
-        return url.startswith(segment_url(self._me, "")) or _prefix(url) in (RAW, FILE)
+        async def stage(batch: tuple[str, list[int]]) -> None:
+            node, numbers = batch
+            inputs = [given[number] for number in numbers]
+            if node:
+                found = await self._stage_outputs(node, inputs, staging)
+            else:
+                found = [await self._stage(given[n], staging, f"in-{first + n}") for n in numbers]
+            for number, one, local in zip(numbers, inputs, found, strict=True):
+                staged[number] = local
+                if (one.origin or one.name or one.split) and isinstance(local, LocalInput):
+                    staged[number] = replace(
+                        local, origin=one.origin, name=one.name, split=one.split
+                    )
 
-    def _other_holder(self, one: Input) -> str:
-        """The other node that holds an input as a segment; empty for any other input."""
-        if len(one.urls) != 1 or _prefix(one.urls[0]) != SEGMENT:
-            return ""
-        node = urlsplit(one.urls[0]).netloc
-        return "" if node == self._me else node
+        await stage(("", here))
+        await each([*by_node.items(), *batches], stage, self._config.fetches_max)
+        return [staged[number] for number in range(len(given))]
 
-    async def _stage_small(
-        self, node: str, inputs: Sequence[Input]
-    ) -> Sequence[LocalInput | Unreadable | None]:
-        """Small segments of one node, in memory; None for those that must be staged alone."""
-        urls = [one.urls[0] for one in inputs]
+    async def bundles(self, assignment: Assignment, staging: Staging) -> list[Unreadable]:
+        """Make streams of an attempt's bundles; returns what cannot be read."""
+        if (bundled := assignment.bundled) is None:
+            return []
+        bundles = decode(bundled.bundles, tuple[Bundle, ...])
+        staging.downloads.expect(len(bundles))
+        unreadable: list[Unreadable] = []
+
+        async def stage(bundle: Bundle) -> None:
+            selection = Selection((), assignment.job, assignment.stage, bundle.id, bundled.labels)
+            blame = partial(self._blame_bundle, bundle, selection)
+            try:
+                table, stream = await self.shuffle.open(bundle.node, selection, staging.downloads)
+            except OSError as error:
+                unreadable.extend(await blame(error))
+                return
+            home = segment_url(bundle.node, job_directory(SEGMENTS, assignment.job))
+            staging.add(replace(stream, table=table, home=home), blame)
+
+        # Each task begins with another node, or all would wait for the same ones.
+        turn = assignment.task % max(1, len(bundles))
+        await each([*bundles[turn:], *bundles[:turn]], stage, self._config.fetches_max)
+        return unreadable
+
+    async def _blame_bundle(
+        self, bundle: Bundle, selection: Selection, error: Exception | None
+    ) -> list[Unreadable]:
+        cause = await self.shuffle.diagnose(bundle.node, selection, error)
+        urls, reasons = (segment_url(bundle.node, ""),), (str(cause),)
+        if isinstance(cause, OutputsMissing):
+            return [Unreadable(Input(urls, producer=task), reasons) for task in cause.lost]
+        if isinstance(cause, LookupError):
+            return []
+        name = UNKNOWN_BUNDLE if isinstance(cause, BundleUnknown) else bundle.id
+        return [Unreadable(Input(urls), reasons, is_gone=False, bundle=name)]
+
+    async def _stage_outputs(
+        self, node: str, inputs: Sequence[Input], staging: Staging
+    ) -> Sequence[LocalInput | Unreadable]:
+        """Indexed outputs of one node. If any is unreadable, the others are not opened."""
+        outputs = tuple((split_segment_url(one.urls[0])[1], one.digest) for one in inputs)
+        blame = partial(self._blame_outputs, node, Selection(outputs), inputs)
         try:
-            paths = tuple(split_segment_url(url)[1] for url in urls)
-            request = SmallRead(paths, tuple(one.digest for one in inputs))
-            found = await self._segments.read_small(node, request)
-        except TimeoutError as error:  # fetching them one by one would time out, too
-            return [Unreadable(one, (f"segment: {error}",), is_gone=False) for one in inputs]
-        except (OSError, ValueError):
-            return [None] * len(inputs)
-        return [
-            LocalInput(url, InputKind.RECORDS, size=len(data), data=data) if data else None
-            for url, data in zip(urls, found, strict=True)
-        ]
+            table, stream = await self.shuffle.open(node, Selection(outputs), staging.downloads)
+        except OSError as error:
+            found = {one.input: one for one in await blame(error)}
+            return [found.get(one) or LocalInput(one.urls[0], InputKind.RECORDS) for one in inputs]
+        staging.add(stream, blame)
+        staged, offset = [], 0
+        for one, (*_, size, checksum) in zip(inputs, outputs_in(table), strict=True):
+            url = one.urls[0]
+            local = LocalInput(url, InputKind.RECORDS, url, size=size, checksum=checksum)
+            staged.append(replace(local, stream=stream.number, offset=offset))
+            offset += size
+        return staged
 
-    async def _stage(self, one: Input, spool: Spool, name: str) -> LocalInput | Unreadable:
+    async def _blame_outputs(
+        self, node: str, selection: Selection, inputs: Sequence[Input], error: Exception | None
+    ) -> list[Unreadable]:
+        cause = await self.shuffle.diagnose(node, selection, error)
+        reasons = (f"segment: {cause}",)
+        if isinstance(cause, OutputsMissing):
+            return [Unreadable(inputs[number], reasons) for number in cause.lost]
+        if isinstance(cause, LookupError):
+            return []
+        return [Unreadable(one, reasons, is_gone=False) for one in inputs]
+
+    async def _stage(self, one: Input, staging: Staging, name: str) -> LocalInput | Unreadable:
         reasons, is_gone = [], True
         for url in self._nearest_first(one.urls):
             try:
-                return await self._open(url, one, spool, name)
+                return await self._open(url, one, staging, name)
             except SpoolFull:
                 raise
             except Exception as error:  # any error of a source; the next replica may work
@@ -203,8 +274,8 @@ class Stager:
             sorted(urls, key=lambda url: (not url.startswith(ours), _prefix(url) not in STAGED))
         )
 
-    async def _open(self, url: str, one: Input, spool: Spool, name: str) -> LocalInput:
-        prefix = _prefix(url)
+    async def _open(self, url: str, one: Input, staging: Staging, name: str) -> LocalInput:
+        prefix, spool = _prefix(url), staging.spool
         if prefix == RAW:
             return LocalInput(url, InputKind.TEXT, text=raw_text(url))
         if prefix == FILE:
@@ -217,7 +288,7 @@ class Stager:
             path = await self.blob(blob_id(url), spool, name)
             return LocalInput(url, InputKind.LINES, path, size=one.size)
         if prefix == SEGMENT:
-            path = await self._segment(url, one.digest, spool, name)
+            path = await self._segment(url, spool, name)
             return LocalInput(url, InputKind.RECORDS, path, size=one.size)
         if prefix in WEB:
             file = await spool.create(name)
@@ -230,11 +301,11 @@ class Stager:
             return LocalInput(url, InputKind.LINES, size=one.size)
         raise ValueError("unsupported URL scheme for an input")
 
-    async def _segment(self, url: str, digest: str, spool: Spool, name: str) -> str:
+    async def _segment(self, url: str, spool: Spool, name: str) -> str:
         node, path = split_segment_url(url)
         if node != self._me:
-            return await self._segments.fetch(node, SegmentRead(path, 0, digest), spool, name)
-        async with aclosing(self._local.check(path, digest)) as pieces:
+            return await self._segments.fetch(node, path, spool, name)
+        async with aclosing(self._local.check(path, "")) as pieces:
             async for _ in pieces:
                 pass
         return path

@@ -1,10 +1,10 @@
 """The messages between a node and its worker processes.
 
 The node sends a RunTask; the worker responds with any number of Progress and one Completed. The
-node responds to each SideResultWanted with a SideResultFound, and to each InputsWanted with an
-InputsArrived. Frames are CBOR arrays like those of `peerdisco/messages.py`. Paths are relative to
-the node's data directory, which is the worker's working directory; only `file://` inputs have
-absolute ones.
+node responds to each SideResultWanted with a SideResultFound, to each InputsWanted with an
+InputsArrived, and to each ExtentWanted with an Extent. Frames are CBOR arrays like those of
+`peerdisco/messages.py`. Paths are relative to the node's data directory, which is the worker's
+working directory; only `file://` inputs have absolute ones.
 """
 
 from __future__ import annotations
@@ -23,6 +23,33 @@ class InputKind(enum.StrEnum):
     TEXT = "text"
 
 
+class Extent(Message, frozen=True, array_like=True, gc=False):
+    """A range of a file."""
+
+    path: str
+    offset: int
+    size: int
+
+
+class Stream(Message, frozen=True, array_like=True):
+    """Bytes of which inputs are ranges. Without `extents` and `data`, they are being downloaded.
+
+    Attributes:
+        number: From 1, within the attempt.
+        extents: Where they are on this node.
+        data: The bytes themselves, if they are few.
+        table: The outputs in it (`output_index.py`), unless each is a LocalInput of its own.
+        home: How the URLs of these outputs begin.
+    """
+
+    number: int
+    size: int
+    extents: tuple[Extent, ...] = ()
+    data: bytes = b""
+    table: bytes = b""
+    home: str = ""
+
+
 class LocalInput(Message, frozen=True, array_like=True):
     """An input that the worker can open by itself.
 
@@ -37,6 +64,9 @@ class LocalInput(Message, frozen=True, array_like=True):
         origin: Its display name, such as that of a file; empty if that is its URL.
         name: Of the job's named input that it is a part of.
         split: The part to read; None for all.
+        stream: The Stream in which it begins at `offset`, if any; `path` is then only a name.
+        checksum: Of an output of a task, which is in a stream.
+        label: Of an output that the Assignment does not list.
     """
 
     url: str
@@ -49,6 +79,10 @@ class LocalInput(Message, frozen=True, array_like=True):
     origin: str = ""
     name: str = ""
     split: Split | None = None
+    stream: int = 0
+    offset: int = 0
+    checksum: bytes = b""
+    label: int | None = None
 
 
 class RunTask(Message, frozen=True, array_like=True, tag="run"):
@@ -73,6 +107,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     node: str = ""
     client: str = ""
     ranges_path: str = ""
+    streams: tuple[Stream, ...] = ()
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):
@@ -89,11 +124,13 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
         outcome: Finished, whose output URLs are paths in the output directory, or Failed.
         again: Whether the process may run another task of the same job.
         opaque: Outputs whose corruption no reader would detect: not record streams, not indexed.
+        damaged: The Stream that made it fail, if one did.
     """
 
     outcome: Finished | Failed
     again: bool = False
     opaque: tuple[str, ...] = ()
+    damaged: int = 0
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
@@ -130,9 +167,18 @@ class InputsArrived(Message, frozen=True, array_like=True):
     inputs: tuple[LocalInput, ...]
     labels: tuple[int, ...]
     is_last: bool
+    streams: tuple[Stream, ...] = ()
 
 
-InterimResponse = Progress | SideResultWanted | InputsWanted
+class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
+    """The task waits for a stream's bytes from an offset on; with `keep` it reads them later."""
+
+    stream: int
+    offset: int
+    keep: bool = False
+
+
+InterimResponse = Progress | SideResultWanted | InputsWanted | ExtentWanted
 """A frame from a worker that continues with its task."""
 
 Response = InterimResponse | Completed
@@ -149,6 +195,11 @@ def decode_response(frame: bytes) -> Response:
     return decode(frame, Response)  # type: ignore[arg-type]  # a union is a type to msgspec, not to mypy
 
 
+def waits_for_node(frame: bytes) -> bool:
+    """Whether a frame of `Service.handle` needs the node's response before the next one."""
+    return frame[1:].startswith((encode("inputs"), encode("extent")))
+
+
 def escape_surrogates(text: str) -> str:
     """The text with its lone surrogates escaped, since these cannot be encoded as UTF-8."""
     return text.encode("utf-8", "backslashreplace").decode()
@@ -163,6 +214,10 @@ __all__ = [
     "SideResultFound",
     "InputsWanted",
     "InputsArrived",
+    "Extent",
+    "ExtentWanted",
+    "Stream",
+    "waits_for_node",
     "InterimResponse",
     "Completed",
     "Response",

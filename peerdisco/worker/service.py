@@ -8,17 +8,22 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator
+from typing import Any
+
+from msgspec.structs import replace
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
-from peerdisco.output_index import INDEX, Checksum, Contents, digest_of, encode_index
+from peerdisco.output_index import INDEX, digest_of, encode_index
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain
+from peerdisco.worker.input_streams import Ask, InputStreams
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
     Completed,
+    Extent,
     InputsArrived,
     InputsWanted,
     Progress,
@@ -27,6 +32,7 @@ from peerdisco.worker.messages import (
     decode_request,
     encode,
 )
+from peerdisco.worker.ranged_file import InputError
 from peerdisco.worker.stages import TaskKind, no_foreign_task, task_for
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode
@@ -35,9 +41,6 @@ PROGRESS_SECONDS = 0.5
 """Progress is reported after this time or after `PROGRESS_STEPS` steps, whichever is first."""
 
 PROGRESS_STEPS = 256
-
-PIECE_BYTES = 1 << 18
-"""Read size for the checksums of outputs; it fits the processor's cache."""
 
 
 def _no_clock() -> float:
@@ -53,6 +56,7 @@ class Service:
         cpu_clock: CPU seconds that the process has used.
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
+        ask: Lets a task wait for its streams while it reads them. Else it waits before it begins.
     """
 
     def __init__(
@@ -65,6 +69,7 @@ class Service:
         cpu_clock: Callable[[], float] = _no_clock,
         warnings: tuple[str, ...] = (),
         foreign: TaskKind = no_foreign_task,
+        ask: Ask | None = None,
     ) -> None:
         self._files = files
         self._functions = functions or FunctionCache(files)
@@ -73,12 +78,13 @@ class Service:
         self._cpu_clock = cpu_clock
         self._warnings = warnings
         self._foreign = foreign
+        self._ask = ask
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
         """Run the task of a request frame; yields the response frames, the last being Completed.
 
         The first one is yielded before any work, so a node that gets none knows that the process
-        had exited while it was idle. The node's response to InputsWanted must be sent into the
+        had exited while it was idle. The node's responses (`waits_for_node`) must be sent into the
         generator.
         """
         try:
@@ -93,29 +99,39 @@ class Service:
             if sent is None:
                 response = next(responses, None)
             else:
-                response = responses.send(decode(sent, InputsArrived))
+                response = responses.send(
+                    decode(sent, InputsArrived if isinstance(response, InputsWanted) else Extent)
+                )
 
-    def run(self, request: RunTask) -> Generator[Response, InputsArrived | None, None]:
+    def run(self, request: RunTask) -> Generator[Response, Any, None]:
         """Like `handle`, with messages instead of frames."""
         yield Progress(0, 0)
-        attempt = _Attempt(request, self._functions, self._files, self._foreign)
+        files = InputStreams(self._files, self._ask)
+        request = replace(request, inputs=files.add(request.streams, request.inputs))
+        attempt = _Attempt(request, self._functions, files, self._foreign)
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
         try:
+            yield from files.wait_for_all()
             while (segments := attempt.step()) is None:
                 if attempt.task.is_waiting:
                     arrived = yield InputsWanted()
                     assert arrived is not None
+                    files.add(arrived.streams, arrived.inputs)
+                    yield from files.wait_for_all()
                     attempt.add_inputs(arrived)
                 steps += 1
                 if steps >= PROGRESS_STEPS or self._clock() - reported >= PROGRESS_SECONDS:
                     yield attempt.progress()
                     steps, reported = 0, self._clock()
-            digest = attempt.write_index(segments)
+            if files.damaged:
+                raise InputError(str(files.damaged[1]))  # noqa: TRY301 - it fails like any other
+            segments, digest = attempt.write_index(segments)
         except GeneratorExit:
             raise
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
-            yield Completed(attempt.failed(error, self._name, self._warnings))
+            damaged = files.damaged[0] if files.damaged else 0
+            yield Completed(attempt.failed(error, self._name, self._warnings), damaged=damaged)
             return
         finally:
             try:
@@ -184,36 +200,40 @@ class _Attempt:
     def progress(self) -> Progress:
         return Progress(self.task.records_in, self.task.records_out)
 
-    def write_index(self, segments: list[Segment]) -> str:
-        """The digest of the outputs; empty if the job asks for no index."""
+    def write_index(self, segments: list[Segment]) -> tuple[list[Segment], str]:
+        """The segments as they are kept, and their digest; empty if the job asks for no index."""
         if not self._request.assignment.indexed:
-            return ""
+            return segments, ""
+        directory = self._request.output_directory
+        segments = in_one_file(self._files, directory, segments)
         index = encode_index(
-            (part.path.rpartition("/")[2], part.label, self._contents(part)) for part in segments
+            (one.label, one.offset, one.size, one.records, one.checksum, one.by_url)
+            for one in segments
         )
         if index:
-            with self._files.open_write(f"{self._request.output_directory}/{INDEX}") as file:
+            with self._files.open_write(f"{directory}/{INDEX}") as file:
                 file.write(index)
-        return digest_of(index)
+        return segments, digest_of(index)
 
-    def _contents(self, segment: Segment) -> Contents:
-        checksum = Checksum()
-        with self._files.open_read(segment.path) as file:
-            while piece := file.read(min(segment.size + 1, PIECE_BYTES)):
-                checksum.add(piece)
-        if (contents := checksum.contents).size != segment.size:
-            raise OSError(f"{segment.path} has {contents.size} bytes instead of {segment.size}")
-        return contents
+    def _outputs(self, segments: list[Segment]) -> tuple[Output, ...]:
+        """Outputs in an index are named by their position in it."""
+        assignment, directory = self._request.assignment, self._request.output_directory
+        if 0 < assignment.outputs_listed_max < len(segments):
+            size, records = sum(one.size for one in segments), sum(one.records for one in segments)
+            label = segments[0].label
+            return (Output(label, f"{directory}/0", size, records, count=len(segments)),)
+        return tuple(
+            Output(one.label, path, one.size, one.records, one.by_url)
+            for position, one in enumerate(segments)
+            for path in (f"{directory}/{position}" if assignment.indexed else one.path,)
+        )
 
     def finished(
         self, segments: list[Segment], digest: str, cpu_s: float, warnings: tuple[str, ...]
     ) -> Finished:
         assert self._context is not None
-        outputs = tuple(
-            Output(part.label, part.path, part.size, part.records, part.by_url) for part in segments
-        )
         return Finished(
-            outputs,
+            self._outputs(segments),
             self.task.records_in,
             self.task.records_out,
             cpu_s,

@@ -75,7 +75,10 @@ class Task:
         self._files = files
         self._params = functions.params()
         given = self._assignment.inputs
-        labels = [one.label for one in given] or [self._assignment.label] * len(request.inputs)
+        labels = [one.label for one in given] or [
+            self._assignment.label if local.label is None else local.label
+            for local in request.inputs
+        ]
         self.arrived = list(zip(labels, request.inputs, strict=True))
         self.lacks_inputs = bool(self._assignment.missing)
         self.is_waiting = False
@@ -337,7 +340,7 @@ class Task:
         directory = self._request.output_directory
         if streams := self._stage.output_stream:
             return OwnSegments(self._files, directory, streams, self._params)
-        return SegmentWriter(self._files, directory)
+        return SegmentWriter(self._files, directory, one_file=self._assignment.indexed)
 
     def _initialize(self, function: Function | None, records: Iterator[Any]) -> None:
         if function is not None:

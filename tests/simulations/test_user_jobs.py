@@ -103,7 +103,7 @@ def test_the_functions_may_come_as_a_class_or_a_mapping(program):
     text = program.parent / "text"
     by_class = load_program(Words, [text], nodes=2)
     by_name = load_program({"map": split, "reduce": total, "input": text}, nodes=2)
-    assert 3 == by_class.plan.partitions
+    assert 3 == by_class.plan.values["partitions"]
     assert run_alone(by_class) == run_alone(by_name)
 
 

@@ -35,6 +35,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.coordination.state.grouping import Part, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
+from peerdisco.job_options import AUTO
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
 from peerdisco.splits import split_inputs
@@ -62,7 +63,7 @@ class InlineJob:
     ends_with_us = True
 
     def __init__(self, peer: Peer, name: str, arguments: dict[str, Any]) -> None:
-        if arguments["partitions"] == 1 and arguments["reduce"] is not None:
+        if arguments["partitions"] in (1, AUTO) and arguments["reduce"] is not None:
             arguments = arguments | {"partitions": TASKS_MIN}
         plan = planned(arguments)
         self.cluster = _Workspace(peer)
@@ -176,6 +177,11 @@ def _task_inputs(
         places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
         parts = [Part(one.task, one.label, node_of(url)) for one, url in places]
         read = [Input((url,), one.label, producer=one.task) for one, url in places]
+        if spec.auto_partitions:
+            for task in cluster.tasks(spec.name, stage, first=number, limit=1).tasks:
+                first, last = task.labels or (0, -1)
+                return first, [one for one in read if first <= one.label <= last]
+            raise NotFound(404, f"the reduce of job {spec.name} has no task {number}")
     else:
         read = list(_first_inputs(cluster, spec))
         if len(read) != view.inputs:  # nodes of earlier releases do not split

@@ -76,11 +76,6 @@ class Plan(NamedTuple):
         return self.functions, f"{first}_reader"
 
     @property
-    def partitions(self) -> int:
-        """The number of labels that the map of a classic job writes; 0 for other jobs."""
-        return int(self.values.get("partitions", 0))
-
-    @property
     def options(self) -> RunOptions:
         """The options for failures and resources."""
         return RunOptions(**sent_to(Destination.RUN_OPTIONS, self.values))

@@ -57,6 +57,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
         attempts: The latest attempts; running ones come last.
         results: URLs of its results in DDFS (the first ones).
         outputs: How many outputs it has.
+        labels: The first and last label that it reads, in a job with automatic partitions.
     """
 
     number: int
@@ -73,6 +74,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
     results: tuple[str, ...] = ()
     outputs: int = 0
     bytes_out: int = 0
+    labels: tuple[int, int] | None = None
 
 
 class TaskPage(Message, frozen=True, array_like=True):

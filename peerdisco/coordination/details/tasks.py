@@ -59,8 +59,9 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
         tries=task.attempts,
         attempts=(*task.past, *running),
         results=tuple(results[:RESULTS_SHOWN_MAX]),
-        outputs=len(task.outputs),
+        outputs=sum(output.count or 1 for output in task.outputs),
         bytes_out=task.bytes_out,
+        labels=None if task.last_label is None else task.label_range,
     )
 
 
@@ -97,4 +98,6 @@ def _input(state: JobState, stage: int, task: Task) -> tuple[str, str, int]:
         sources = len(state.stages[stage - 1].tasks)
     has_label = grouping in (Grouping.GROUP_LABEL, Grouping.GROUP_NODE_LABEL)
     part = f"partition {task.label} of" if has_label else "all of"
+    if task.last_label not in (None, task.label):
+        part = f"partitions {task.label} to {task.last_label} of"
     return f"{part} {before}", task.node if grouping in BY_NODE else "", sources

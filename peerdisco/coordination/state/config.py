@@ -115,6 +115,7 @@ class CoordinationConfig:
             least 100 bytes each. The node is then offered the rest.
         unreached_max: How often a task may miss inputs that only one node cannot reach, until they
             are recomputed.
+        sum_timeout_s: After how long the outputs of a node that does not sum them are recomputed.
         archive_pause_s: Pause between attempts to archive a job while DDFS is unavailable.
         records_cached_max: Archived jobs that a node caches.
         summaries_cached_max: Summaries of archived jobs that a node caches.
@@ -163,6 +164,7 @@ class CoordinationConfig:
     turn_attempts_max: int = 500
     answer_inputs_max: int = 50_000
     unreached_max: int = 4
+    sum_timeout_s: float = 30.0
     archive_pause_s: float = 0.5
     records_cached_max: int = 128
     summaries_cached_max: int = 10_000

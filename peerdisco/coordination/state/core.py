@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from peerdisco.coordination.state.batching import CommitBatcher
+from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.disks import Disks
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
@@ -45,6 +46,7 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     NodesPaused,
     OutputsLost,
+    OutputsSummed,
     Printed,
     RangesFixed,
     StageOpened,
@@ -53,12 +55,13 @@ from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, 
 from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import BY_NODE, Attempt, TaskKey
+from peerdisco.coordination.state.tasks import BY_NODE, Attempt, Stage, TaskKey, has_output
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
     YIELDED,
     Assignment,
+    BundleContents,
     ErrorKind,
     Failed,
     Finished,
@@ -66,6 +69,7 @@ from peerdisco.messages import (
     InputsLost,
     JobSpec,
     Outcome,
+    Sums,
     TaskError,
 )
 from peerdisco.sampling import keys_per_task
@@ -263,12 +267,31 @@ class CoordinatorCore:
             number
             for number, task in done.items()
             if (not task.available and self._draft.serves_readers(stage))
-            or (lost and any(one.url in lost for one in task.outputs))
+            or any(has_output(task, url) for url in lost)
         )
         if not gone or self._draft.ended:
             return False
         self._record(OutputsLost(stage, gone, self._wall))
         return True
+
+    @property
+    def wants_sums(self) -> tuple[int, Stage] | None:
+        """The stage whose outputs are to be summed now, with its number."""
+        stages = () if self._draft.ended else enumerate(self._draft.stages)
+        return next(((n, stage) for n, stage in stages if stage.lacks_sums and stage.is_done), None)
+
+    def summed(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
+        """The nodes have summed the outputs of a stage, unless those of some tasks are lost."""
+        if lost:
+            self._record(OutputsLost(stage, tuple(lost), self._wall))
+        else:
+            self._record(OutputsSummed(stage, changes, sums, self._wall))
+
+    def bundle(self, stage: int, bundle: str) -> BundleContents:
+        """What a bundle that a stage reads contains; nothing if there is no such one."""
+        if not self._draft.reads_bundles(stage):
+            return BundleContents((), ())
+        return self._draft.bundles(stage).contents(bundle)
 
     def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
         """A node reports and requests work; False if a later heartbeat of it arrived first."""
@@ -428,7 +451,7 @@ class CoordinatorCore:
                 if stage == 0 and not (draft.ended or draft.is_sampling):
                     self._warn(self._forecasts.map_finished(outcome))
             elif attempt is not None:
-                outcome = self._without_doubtful(attempt, outcome)
+                outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
                 self._check_hopeless(attempt, outcome)
                 if _may_fail_all(outcome) and not fitness.has_absent:
@@ -477,6 +500,17 @@ class CoordinatorCore:
             reason = draft.attributed(attempt, error)
         if reason is not None:
             self.end(JobPhase.DEAD, reason, self._wall)
+
+    def _unbundled(self, attempt: Attempt, outcome: Outcome) -> Outcome:
+        """The outcome with the tasks of its unreached bundles, except those known to be lost."""
+        draft = self._draft
+        if not isinstance(outcome, InputsLost) or not draft.reads_bundles(attempt.stage):
+            return outcome
+        before, bundles = draft.stages[attempt.stage - 1].tasks, draft.bundles(attempt.stage)
+        named = (number for bundle in outcome.bundles for number in bundles.tasks(bundle))
+        unreached = [number for number in named if before[number].available]
+        lost = (n for n in outcome.producers if 0 <= n < len(before) and before[n].available)
+        return InputsLost((*lost, *unreached), (*outcome.unreached, *unreached))
 
     def _without_doubtful(self, attempt: Attempt, outcome: Outcome) -> Outcome:
         """The outcome, without lost inputs that may be unreachable for this node only.
@@ -573,7 +607,7 @@ class CoordinatorCore:
         given = draft.first_inputs(key)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
-        sample_keys = keys_per_task(draft.spec.partitions, len(draft.stages[0].tasks))
+        sample_keys = keys_per_task(draft.partitions, len(draft.stages[0].tasks))
         return Assignment(
             job=self._job,
             pack=draft.pack,
@@ -583,7 +617,7 @@ class CoordinatorCore:
             attempt=number,
             label=draft.task(key).label,
             inputs=given.inputs,
-            partitions=draft.spec.partitions,
+            partitions=draft.partitions,
             final=draft.is_final(stage),
             wire=draft.wire,
             timeout_s=draft.spec.options.timeout_s or 0.0,
@@ -593,6 +627,8 @@ class CoordinatorCore:
             indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
             sample_keys=sample_keys if draft.is_sampling else 0,
             ranges="" if stage else draft.ranges or "",
+            bundled=draft.bundled(key),
+            outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
         )
 
     def _respond(self, pull: _Request) -> DueResponse:

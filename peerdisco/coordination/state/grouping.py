@@ -14,7 +14,8 @@ from typing import assert_never
 import msgspec
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.tasks import BY_NODE, Task
+from peerdisco.coordination.state.partitions import label_ranges
+from peerdisco.coordination.state.tasks import BY_NODE, Stage, Task
 from peerdisco.messages import Grouping
 
 
@@ -40,12 +41,18 @@ class InputGroup:
     Attributes:
         label: The common label, 0 when the grouping ignores labels.
         node: The common node, empty when the grouping ignores nodes.
-        sources: (producer, label) of each part.
+        sources: (producer, label) of each part; none if the stage before is bundled.
+        last_label: As of a Task.
     """
 
     label: int
     node: str
     sources: tuple[tuple[int, int], ...]
+    last_label: int | None = None
+
+    def task(self) -> Task:
+        """A new task for it."""
+        return Task(self.label, self.node, self.sources, last_label=self.last_label)
 
 
 def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> list[InputGroup]:
@@ -70,6 +77,16 @@ def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> li
             return group_all(parts, predecessors=predecessors)
         case _:
             assert_never(grouping)
+
+
+def group_bundles(grouping: Grouping, before: Stage, *, auto: bool) -> list[InputGroup]:
+    """The groups of a stage that reads bundles; with `auto`, adjacent labels are joined."""
+    if grouping is Grouping.GROUP_ALL:
+        return group_all((), predecessors=sum(not task.is_void for task in before.tasks))
+    if auto:
+        ranges = label_ranges(before.sums, len(before.tasks))
+        return [InputGroup(first, "", (), last) for first, last in ranges]
+    return [InputGroup(label, "", ()) for label in before.sums.labels]
 
 
 def grow(

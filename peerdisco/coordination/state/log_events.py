@@ -7,7 +7,7 @@ state, so that another version comes to the same state. Events that are committe
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`ForecastMade` and `RangesFixed`: 3).
+`OutputsSummed`, `ForecastMade` and `RangesFixed`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.messages import Input, JobSpec, Outcome, TaskError
+from peerdisco.messages import Input, JobSpec, Outcome, Sums, TaskError
 from peerdisco_common.codec import Message
 
 
@@ -186,6 +186,19 @@ class ForecastMade(Message, frozen=True, array_like=True, tag="forecast"):
     at: float
 
 
+class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
+    """What the tasks of a large stage have written under each label, as their nodes report it.
+
+    Attributes:
+        changes: That of the stage when the nodes were asked.
+    """
+
+    stage: int
+    changes: int
+    sums: Sums
+    at: float
+
+
 class NodeLost(Message, frozen=True, array_like=True, tag="node_lost"):
     """A node is dead: its attempts and the segments on it are lost."""
 
@@ -242,6 +255,7 @@ LogEvent = (
     | OutputsLost
     | OutputsReleased
     | ForecastMade
+    | OutputsSummed
     | NodeLost
     | NodesPaused
     | JobRestarted

@@ -315,6 +315,13 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
     attempt: int = 0
 
 
+class BundleRequest(JobRequest, frozen=True, array_like=True):
+    """A node asks what it holds in a bundle that a stage reads."""
+
+    stage: int
+    bundle: str
+
+
 class Report(Message, frozen=True, array_like=True):
     """The outcome of an attempt.
 

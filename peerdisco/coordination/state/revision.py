@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.state.grouping import InputGroup, Part, group
+from peerdisco.coordination.state.grouping import InputGroup, Part, group, group_bundles
 from peerdisco.coordination.state.tasks import READING_ALL, Stage, Task
 from peerdisco.messages import Grouping
 
@@ -35,13 +35,19 @@ class Revision:
     order: list[int] = field(default_factory=list)
 
 
-def revise(grouping: Grouping, before: Stage, stage: Stage) -> Revision:
+def revise(grouping: Grouping, before: Stage, stage: Stage, *, auto: bool = False) -> Revision:
     """The changes that let a stage read exactly the outputs that the one before has now."""
     assert before.complete
     changed = {number for number, task in enumerate(before.tasks) if task.is_changed}
     unmatched = {_key(grouping, task): number for number, task in enumerate(stage.tasks)}
     revision = Revision()
-    for found in _groups(grouping, before, stage):
+    is_bundled = before.is_bundled
+    groups = (
+        group_bundles(grouping, before, auto=auto)
+        if is_bundled
+        else _groups(grouping, before, stage)
+    )
+    for found in groups:
         number = unmatched.pop(_key(grouping, found), None)
         if number is None:
             number = len(stage.tasks) + len(revision.added)

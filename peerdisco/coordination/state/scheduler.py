@@ -340,8 +340,8 @@ class Scheduler:
                     weights[node] = weights.get(node, 0) + max(1, item.size)
         elif task.node:  # its inputs were grouped by node
             return frozenset((state.task((stage - 1, task.sources[0][0])).holder,))
-        elif not state.has_all_inputs(stage):  # most will follow from anywhere
-            return frozenset()
+        elif not state.has_all_inputs(stage) or state.reads_bundles(stage):
+            return frozenset()  # they are on all nodes, or most will follow from anywhere
         else:
             weights = self._holders(state, stage - 1).get(task.label, {})
         best = max(weights.values(), default=0)
@@ -469,7 +469,9 @@ class Scheduler:
         if stage == 0 or not median:
             return 1.0
         assert state.spec is not None
-        if state.spec.stages[stage].grouping is Grouping.GROUP_LABEL:
+        if state.reads_bundles(stage):
+            size = state.stages[stage - 1].sums.between(*task.label_range)[0]
+        elif state.spec.stages[stage].grouping is Grouping.GROUP_LABEL:
             size = sum(self._holders(state, stage - 1).get(task.label, {}).values())
         else:
             size = sum(one.size for one in state.inputs_of(key))

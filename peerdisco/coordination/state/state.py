@@ -12,6 +12,7 @@ from typing import Self
 
 import msgspec
 
+from peerdisco.coordination.state.bundles import Bundles
 from peerdisco.coordination.state.giving_up import out_of_memory
 from peerdisco.coordination.state.history import History
 from peerdisco.coordination.state.input_list import InputList
@@ -23,6 +24,7 @@ from peerdisco.coordination.state.kept_outputs import (
 )
 from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.coordination.state.messages import InputsRequest
+from peerdisco.coordination.state.partitions import label_count
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
     READING_ALL,
@@ -38,7 +40,15 @@ from peerdisco.coordination.state.tasks import (
     sources_of,
 )
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
-from peerdisco.messages import LOGGED_BYTES_MAX, Grouping, Input, JobSpec, MoreInputs, TaskError
+from peerdisco.messages import (
+    LOGGED_BYTES_MAX,
+    Bundled,
+    Grouping,
+    Input,
+    JobSpec,
+    MoreInputs,
+    TaskError,
+)
 from peerdisco.sampling import STAGE_NAMES
 from peerdisco_common.codec import decode, encode
 
@@ -121,6 +131,8 @@ class JobState:
         """Cached for the stages whose totals were requested."""
         self._grouped: dict[int, dict[tuple[int, str], int]] = {}
         """For concurrent stages: the tasks by the label and node of their groups."""
+        self._bundles: dict[int, Bundles] = {}
+        """Cached, by the stage that reads them."""
 
     @property
     def is_draft(self) -> bool:
@@ -151,7 +163,8 @@ class JobState:
             return None
         number = len(self.stages)
         if number == 0:
-            return None if self.lacks_inputs and not self.grows else 0
+            needs_all = not self.grows or self.has_auto_partitions
+            return None if self.lacks_inputs and needs_all else 0
         may_open = self.spec.stages[number].concurrent or self.stages[number - 1].complete
         return number if may_open else None
 
@@ -169,6 +182,18 @@ class JobState:
         """Whether the first stage begins before all inputs are listed, as each is a task."""
         is_split = self.grouping(0) is Grouping.SPLIT and not self.is_sampling
         return is_split and isinstance(self.inputs, InputList)
+
+    @property
+    def has_auto_partitions(self) -> bool:
+        """Whether the job's reduces are sized by the data."""
+        return self.spec is not None and self.spec.auto_partitions
+
+    @property
+    def partitions(self) -> int:
+        """How many labels the first stage may write."""
+        assert self.spec is not None
+        is_auto = self.has_auto_partitions
+        return label_count(len(self.inputs or ())) if is_auto else self.spec.partitions
 
     @property
     def is_kept(self) -> bool:
@@ -243,13 +268,43 @@ class JobState:
         )
 
     def inputs_of(self, key: TaskKey) -> tuple[Input, ...]:
-        """The current inputs of a ready task."""
+        """The current inputs of a ready task, unless they are bundled."""
         assert self.ready(key), "a task that receives only part of its inputs would lose records"
         if key[0] == 0:
             assert self.inputs is not None
             return tuple(self.inputs[number] for number, _ in self.task(key).sources)
+        if self.reads_bundles(key[0]):
+            return ()
         before, reads_all = self.stages[key[0] - 1], self.grouping(key[0]) in READING_ALL
         return self._outputs_for(key, before.numbers if reads_all else range(len(before.tasks)))
+
+    def may_bundle(self, stage: int) -> bool:
+        """Whether the stage after this one can do without a list of its outputs."""
+        assert self.spec is not None
+        if self.wire < EXACT_WIRE or stage + 1 == len(self.spec.stages):
+            return False
+        return self.grouping(stage + 1) in READING_ALL and not self.is_concurrent(stage + 1)
+
+    def reads_bundles(self, stage: int) -> bool:
+        """Whether the inputs of a stage's tasks are bundled."""
+        return 0 < stage < len(self.stages) and self.stages[stage - 1].is_bundled
+
+    def bundles(self, stage: int) -> Bundles:
+        """The bundles that a stage reads."""
+        if stage not in self._bundles:
+            self._bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage])
+        return self._bundles[stage]
+
+    def bundled(self, key: TaskKey) -> Bundled | None:
+        """The inputs of a ready task, if they are bundled."""
+        stage, labels = key[0], self.task(key).label_range
+        if not self.reads_bundles(stage):
+            return None
+        before, bundles = self.stages[stage - 1], self.bundles(stage).encoded
+        if self.grouping(stage) is Grouping.GROUP_LABEL:
+            return Bundled(bundles, labels, before.sums.between(*labels)[1])
+        records = sum(output.records for task in before.tasks for output in task.outputs)
+        return Bundled(bundles, None, records)
 
     def first_inputs(self, key: TaskKey) -> MoreInputs:
         """The inputs with which an attempt begins, and the producers of those that follow."""
@@ -452,11 +507,13 @@ class JobState:
         self.with_side_results.clear()
         self._totals.clear()
         self._grouped.clear()
+        self._bundles.clear()
         self.blocks.clear()
 
     def count_done(self, stage: int, task: Task) -> None:
         """Count a task that has just become done."""
         self.stages[stage].done += 1
+        self._bundles.pop(stage + 1, None)
         if stage in self._totals:
             self._totals[stage].add(task)
 
@@ -464,6 +521,7 @@ class JobState:
         """Drop what is cached of a stage, since tasks of it were re-opened or regrouped."""
         self._totals.pop(stage, None)
         self._grouped.pop(stage, None)
+        self._bundles.pop(stage, None)
 
     # Copies.
 

@@ -26,6 +26,7 @@ from peerdisco.messages import (
     Outcome,
     Output,
     SideResults,
+    Sums,
     TaskError,
 )
 from peerdisco_common.urls import SEGMENT
@@ -107,6 +108,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         is_outdated: Whether its inputs have changed since it was last done.
         is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
         put_version: The job's version when it first had these side results.
+        last_label: If it reads a range of labels, which begins with `label`.
     """
 
     label: int
@@ -137,11 +139,20 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     is_outdated: bool = False
     is_void: bool = False
     put_version: int = 0
+    last_label: int | None = None
 
     @property
     def labels(self) -> Iterable[int]:
-        """The distinct labels of its outputs; a worker in another language may repeat one."""
+        """The distinct labels of its outputs, unless its stage is bundled.
+
+        A worker in another language may repeat one.
+        """
         return dict.fromkeys(output.label for output in self.outputs)
+
+    @property
+    def label_range(self) -> tuple[int, int]:
+        """The first and last label that it reads, if its stage groups by label."""
+        return self.label, self.label if self.last_label is None else self.last_label
 
     @property
     def bytes_out(self) -> int:
@@ -174,6 +185,10 @@ class Stage(msgspec.Struct, array_like=True):
         runs_again: Whether all its tasks run again then: any may have read a changed side result.
         order: The numbers of its tasks in the order of their groups, once it was revised.
         released: The outputs of its attempts up to this number may be deleted (`disks.py`).
+        opened_version: The job's version when it was opened, if it reads bundles.
+        is_bundled: Whether it is so large that the next stage reads bundles (`bundles.py`).
+        lacks_sums: Whether the next stage needs `sums`, and these are not of the current outputs.
+        changes: How often a task has made a new version of its outputs, while it was bundled.
     """
 
     tasks: list[Task]
@@ -185,9 +200,19 @@ class Stage(msgspec.Struct, array_like=True):
     runs_again: bool = False
     order: tuple[int, ...] = ()
     released: int = 0
+    opened_version: int = 0
+    is_bundled: bool = False
+    lacks_sums: bool = False
+    sums: Sums = Sums()
+    changes: int = 0
 
     @property
     def complete(self) -> bool:
+        """Whether it is done, and the tasks of the next stage follow from its outputs."""
+        return self.is_done and not self.lacks_sums
+
+    @property
+    def is_done(self) -> bool:
         """Whether every task is done, and all have read the same version of the earlier stages."""
         return self.done == len(self.tasks) and not (self.is_growing or self.is_outdated)
 
@@ -307,6 +332,15 @@ def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
 def holds_segments(task: Task) -> bool:
     """Whether some output of a task exists only on its node."""
     return any(output.url.startswith(SEGMENT) for output in task.outputs)
+
+
+def has_output(task: Task, url: str) -> bool:
+    """Whether a URL is that of an output of a task, listed or not."""
+    directory = url.rpartition("/")[0]
+    return any(
+        one.url == url or (one.count and one.url.rpartition("/")[0] == directory)
+        for one in task.outputs
+    )
 
 
 def sources_of(

@@ -15,9 +15,10 @@ from typing import assert_never
 
 import msgspec
 
+from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
-from peerdisco.coordination.state.grouping import InputGroup, Part, group, grow
+from peerdisco.coordination.state.grouping import InputGroup, Part, group, group_bundles, grow
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.log_events import (
     Assigned,
@@ -37,6 +38,7 @@ from peerdisco.coordination.state.log_events import (
     NodesPaused,
     OutputsLost,
     OutputsReleased,
+    OutputsSummed,
     RangesFixed,
     ResultsWithheld,
     StageOpened,
@@ -126,6 +128,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             apply_release(state, event)
         case ForecastMade():
             state.history.add_forecast(event.at, event.text)
+        case OutputsSummed():
+            _summed(state, event)
         case NodeLost():
             _node_lost(state, event)
         case NodesPaused():
@@ -234,10 +238,14 @@ def _opened(state: JobState, event: StageOpened) -> None:
                 _pass_on(state, event.stage - 1, number)
         _add_opened(state, event.stage, event.at)
         return
-    predecessors = len(state.stages[-1].tasks) if state.stages else 1
-    groups = group(state.grouping(event.stage), _parts(state), predecessors=predecessors)
-    tasks = [Task(found.label, found.node, found.sources) for found in groups]
-    state.stages.append(Stage(tasks, event.at))
+    grouping = state.grouping(event.stage)
+    if state.stages and state.stages[-1].is_bundled:
+        groups = group_bundles(grouping, state.stages[-1], auto=state.has_auto_partitions)
+    else:
+        predecessors = len(state.stages[-1].tasks) if state.stages else 1
+        groups = group(grouping, _parts(state), predecessors=predecessors)
+    tasks = [found.task() for found in groups]
+    state.stages.append(Stage(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
     _add_opened(state, event.stage, event.at)
 
@@ -364,8 +372,11 @@ def _complete(
     changes |= {"digest": digest, "side_results": side_results, "is_outdated": False}
     if side_results != state.task((attempt.stage, attempt.task)).side_results:
         changes["put_version"] = state.version
+    is_new = digest != state.task((attempt.stage, attempt.task)).digest
     _compare(state, (attempt.stage, attempt.task), digest, side_results)
     task = state.change_task(attempt.stage, attempt.task, **changes)
+    if is_new:
+        _bundle(state, attempt.stage, task)
     _pass_on(state, attempt.stage, attempt.task)
     if holds_segments(task):
         state.segments_on[attempt.node] = None
@@ -375,6 +386,25 @@ def _complete(
         state.blocks.finished(attempt.stage, attempt.task, stage.tasks)
     if stage.complete:
         _add_complete(state, attempt.stage, at)
+
+
+def _bundle(state: JobState, number: int, task: Task) -> None:
+    """A task has new outputs: its stage may be large by now, and its sums are outdated."""
+    stage = state.stages[number]
+    is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(one.count for one in task.outputs)
+    if stage.is_bundled or ((is_large or state.has_auto_partitions) and state.may_bundle(number)):
+        stage.is_bundled, stage.changes = True, stage.changes + 1
+        stage.lacks_sums = state.grouping(number + 1) is Grouping.GROUP_LABEL
+
+
+def _summed(state: JobState, event: OutputsSummed) -> None:
+    if not 0 <= event.stage < len(state.stages):
+        return
+    stage = state.stages[event.stage]
+    if stage.lacks_sums and stage.changes == event.changes:
+        stage.sums, stage.lacks_sums = event.sums, False
+        if stage.complete:
+            _add_complete(state, event.stage, event.at)
 
 
 def _compare(state: JobState, key: TaskKey, digest: str, side_results: SideResults | None) -> None:
@@ -392,7 +422,7 @@ def _compare(state: JobState, key: TaskKey, digest: str, side_results: SideResul
 def _revise(state: JobState, number: int, at: float) -> None:
     """Let a stage read the version of the outputs that the one before it has now."""
     before, stage = state.stages[number - 1], state.stages[number]
-    revision = revise(state.grouping(number), before, stage)
+    revision = revise(state.grouping(number), before, stage, auto=state.has_auto_partitions)
     affected = dict.fromkeys((*revision.outdated, *revision.void))
     begun = sum(stage.tasks[one].done or bool(stage.tasks[one].running) for one in affected)
     for lost, attempt in list(state.lost_attempts.items()):
@@ -400,7 +430,8 @@ def _revise(state: JobState, number: int, at: float) -> None:
             del state.lost_attempts[lost]  # its success would come from the earlier version
     for task, found in revision.outdated.items():
         _undo(state, (number, task), at)
-        state.change_task(number, task, sources=found.sources, is_outdated=True, is_void=False)
+        reads = {"sources": found.sources, "last_label": found.last_label}
+        state.change_task(number, task, **reads, is_outdated=True, is_void=False)
     for task in revision.void:
         _make_void(state, (number, task), at)
     _append(state, number, revision.added)
@@ -440,7 +471,7 @@ def _make_void(state: JobState, key: TaskKey, at: float) -> None:
     """A task's inputs are no longer made, so it counts as if it had never existed."""
     _undo(state, key, at)
     _compare(state, key, NO_OUTPUTS, None)
-    state.change_task(key[0], key[1], **VOID)
+    _bundle(state, key[0], state.change_task(key[0], key[1], **VOID))
     state.idle[key[0]].take(key[1])
     state.stages[key[0]].done += 1
 
@@ -451,8 +482,8 @@ def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
     state.blocks.grows(stage, len(tasks))
     for found in groups:
         state.idle[stage].untried[len(tasks)] = None
-        place = found.label, found.node, found.sources
-        tasks.append(Task(*place, passed_on=True, digest=NO_OUTPUTS, is_outdated=True))
+        new = {"passed_on": True, "digest": NO_OUTPUTS, "is_outdated": True}
+        tasks.append(msgspec.structs.replace(found.task(), **new))
 
 
 def _pass_on(state: JobState, stage: int, number: int) -> None:
@@ -549,7 +580,8 @@ def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float)
         # A task that ran again since the attempt was assigned has new outputs.
         if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
             _lose(state, (attempt.stage - 1, number))
-    _reopen(state, at)
+    if producers or not state.reads_bundles(attempt.stage):  # thousands may miss the same node
+        _reopen(state, at)
 
 
 def _attempt_lost(state: JobState, event: AttemptLost) -> None:
@@ -682,7 +714,11 @@ def _reopen(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
     """
     for number, stage in reversed(list(enumerate(state.stages))):
         needed: Sequence[int] = range(len(stage.tasks))
-        if number + 1 < len(state.stages):
+        if state.reads_bundles(number + 1):  # which labels a task has is not known
+            following = state.stages[number + 1]
+            is_read = stage.lacks_sums or following.done < len(following.tasks)
+            needed = needed if is_read else ()
+        elif number + 1 < len(state.stages):
             readers = state.stages[number + 1].tasks
             needed = _needed_by(readers, state.grouping(number + 1), stage.tasks)
         reopened = 0

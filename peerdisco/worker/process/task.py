@@ -33,6 +33,8 @@ from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
+    Extent,
+    ExtentWanted,
     InputsArrived,
     InputsWanted,
     Response,
@@ -147,7 +149,10 @@ class _TaskProcess:
             cpu_clock=time.process_time,
             warnings=warnings,
             foreign=ForeignTask,
+            ask=self._ask_for_extent,
         )
+        self._talking = threading.RLock()
+        """Libraries read inputs in threads of their own."""
 
     def run(self) -> None:
         ready.Task.ask = self._ask
@@ -169,10 +174,10 @@ class _TaskProcess:
                     is_short = clock.now() - began < SHORT_TASK_S
                     again = response.again and is_short and not _has_threads_or_children()
                     response = msgspec.structs.replace(response, again=again)
-                self._send(response)
                 if not isinstance(response, InputsWanted):
+                    self._send(response)
                     response = next(responses, None)
-                elif (frame := _read_frame(self._source)) is None:
+                elif (frame := self._call(response)) is None:
                     return
                 else:
                     response = responses.send(decode(frame, InputsArrived))
@@ -184,12 +189,21 @@ class _TaskProcess:
             with suppress(Exception):  # the user's code may have closed or replaced it
                 stream.flush()
         frame = encode(response)
-        self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
+        with self._talking:
+            self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
+
+    def _call(self, request: Response) -> bytes | None:
+        """The node's response; None when it has closed the socket."""
+        with self._talking:
+            self._send(request)
+            return _read_frame(self._source)
+
+    def _ask_for_extent(self, request: ExtentWanted) -> Extent:
+        return decode(self._call(request) or b"", Extent)
 
     def _ask(self, key: str) -> bytes | None:
         """Request a side result from the node, for `get`."""
-        self._send(SideResultWanted(key))
-        found = decode(_read_frame(self._source) or b"", SideResultFound)
+        found = decode(self._call(SideResultWanted(key)) or b"", SideResultFound)
         if found.error:
             raise ConnectionError(found.error)
         if found.records is None:

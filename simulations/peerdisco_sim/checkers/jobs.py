@@ -30,6 +30,7 @@ from peerdisco.coordination.state.log_events import (
     LogEvent,
     NodeLost,
     OutputsLost,
+    OutputsSummed,
     RangesFixed,
     ResultsWithheld,
     StageOpened,
@@ -200,6 +201,8 @@ class JobChecker:
                 rules.restarted(job)
                 self._reported.pop(job, None)
                 self._digests = {key: one for key, one in self._digests.items() if key[0] != job}
+            case OutputsSummed():
+                self.marks["job.summed"] += 1
             case OutputsLost() | InputsResolved():
                 pass
             case StageOpened():
@@ -230,6 +233,7 @@ class JobChecker:
         def ended(outcome: Outcome) -> None:
             if isinstance(outcome, Finished) and assignment.stage > 0:
                 written = sum(each.records for each in assignment.inputs)
+                written += assignment.bundled.records if assignment.bundled else 0
                 written += self._followed[job, attempt]
                 self.rules.read(job, attempt, me, outcome.records_in, written)
 

@@ -14,10 +14,10 @@ from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, TaskKey
-from peerdisco.execution.spool import Spool
-from peerdisco.execution.staging import Stager
-from peerdisco.messages import WIRE, Finished, Input
+from peerdisco.messages import WIRE, Finished
 from peerdisco.peers.service import Peers
+from peerdisco.worker.input_streams import InputStreams
+from peerdisco.worker.messages import LocalInput, Stream
 from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.calls import NOTHING, Nothing
@@ -145,12 +145,21 @@ def stale_consumer() -> None:
 @bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "foreign"))
 def unchecked_outputs() -> None:
     """Readers trust outputs as they find them, although nothing has synced them."""
-    original = Stager.inputs
+    original = InputStreams.add
 
-    async def inputs(self: Stager, given: Sequence[Input], spool: Spool, first: int = 0) -> object:
-        return await original(self, [replace(one, digest="") for one in given], spool, first)
+    def add(self: InputStreams, streams: Sequence[Stream], inputs: Sequence[LocalInput]) -> object:
+        return original(self, streams, [replace(one, checksum=b"") for one in inputs])
 
-    put(Stager, "inputs", inputs)
+    def read(self: InputStreams, local: LocalInput, offset: int, size: int) -> bytes:
+        try:
+            return reading(self, local, offset, size)
+        except OSError:
+            self.damaged = None
+            return b""
+
+    reading = InputStreams.read
+    put(InputStreams, "add", add)
+    put(InputStreams, "read", read)
 
 
 @bug("B8 too many calls", "M6", "N5", schedule=with_work("small_jobs"))

@@ -92,6 +92,7 @@ RANGES: Mapping[str, Range] = {
     "execution.worker_tasks_max": Range(1, 1000),
     "execution.memory_bytes_max": Range(1 << 16, 256 << 20),
     "execution.fetches_max": Range(1, 8),
+    "execution.fetch_buffer_bytes": Range(512, 1 << 20),
     "execution.fetch_tries": Range(1, 4),
     "storage.repair_bytes_per_s": Range(1 << 18, 1 << 30),
     "storage.repair_busy_bytes_per_s": Range(1 << 18, 1 << 30),

@@ -325,7 +325,10 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         inputs=inputs or tuple((raw_url(text),) for text in program.texts),
         partitions=program.partitions,
         python=PYTHON,
-        wire=WIRE if is_new or any(one.startswith(JOB) for one, *_ in inputs) else 1,
+        wire=WIRE
+        if is_new or program.auto_partitions or any(one.startswith(JOB) for one, *_ in inputs)
+        else 1,
+        auto_partitions=program.auto_partitions,
         by_ranges=program.is_total,
         temporary=program.temporary,
         options=program.options,

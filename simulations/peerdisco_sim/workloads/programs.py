@@ -47,6 +47,7 @@ class SampleProgram:
         side_results: What its tasks `put`.
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
+        auto_partitions: Whether its reduces are sized by the data.
     """
 
     functions: Functions
@@ -61,6 +62,7 @@ class SampleProgram:
     side_results: Mapping[str, bytes] = field(default_factory=dict)
     temporary: bool = False
     is_total: bool = False
+    auto_partitions: bool = False
 
 
 # -- word count -----------------------------------------------------------------------------
@@ -91,7 +93,11 @@ def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
     )
     truth = Counter(word for text in texts for word in text.split())
     functions = {"map": count_words, "reduce": add_up}
-    return SampleProgram(functions, texts, draws.choice((1, 3, 8)), truth=Counter(truth.items()))
+    partitions = draws.choice((1, 3, 8, messages.AUTO_LABELS_MIN))
+    is_auto = partitions == messages.AUTO_LABELS_MIN
+    return SampleProgram(
+        functions, texts, partitions, truth=Counter(truth.items()), auto_partitions=is_auto
+    )
 
 
 # -- sort -----------------------------------------------------------------------------------

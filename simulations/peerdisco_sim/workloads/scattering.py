@@ -20,6 +20,9 @@ from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.programs import SampleProgram
 
 INPUTS = 6
+WIDE_SHARE, WIDE_INPUTS, WIDE_LABELS = 0.3, 36, 22
+"""A wide job has so many outputs that the log lists few of them, and nodes merge them."""
+WIDE_GROUPINGS = (Grouping.GROUP_LABEL, Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
 FLAKY = 9
 """One attempt in this many fails, so that stages stay half done for a while."""
 
@@ -64,23 +67,27 @@ def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
 def scattered(draws: Stream) -> SampleProgram:
     """Two to four stages with random groupings. With few records, the set of labels varies."""
     each = draws.choice((1, 3, 40))
-    numbers = range(INPUTS * each)
-    texts = tuple(" ".join(map(str, numbers[first::INPUTS])) for first in range(INPUTS))
-    count = draws.randint(2, 4)
+    is_wide = draws.random() < WIDE_SHARE
+    inputs = WIDE_INPUTS if is_wide else INPUTS
+    numbers = range(inputs * (draws.choice((20, 40)) if is_wide else each))
+    texts = tuple(" ".join(map(str, numbers[first::inputs])) for first in range(inputs))
+    count = draws.randint(2, 3 if is_wide else 4)
+    groupings = WIDE_GROUPINGS if is_wide else list(Grouping)
     pipeline = [
         (
-            draws.choice(list(Grouping)).value if number else "split",
+            draws.choice(groupings).value if number else "split",
             Stage(
                 f"s{number}",
                 init=label_count,
                 process=scatter,
                 output_chain=[as_lines] if number < count - 1 and draws.random() < 0.4 else [],
             ),
-            number > 0 and draws.random() < 0.3,
+            number > 0 and not is_wide and draws.random() < 0.3,
         )
         for number in range(count)
     ]
-    plan = planned({"pipeline": pipeline, "params": 2 if count > 2 else 5, "retries": 20})
+    labels = WIDE_LABELS if is_wide else 2 if count > 2 else 5
+    plan = planned({"pipeline": pipeline, "params": labels, "retries": 20})
     truth: Counter[Any] = Counter((number, 1) for number in numbers)
     return SampleProgram(
         plan.functions,

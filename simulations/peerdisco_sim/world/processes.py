@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from peerdisco.machine import Output
-from peerdisco.worker.messages import InputsWanted, Progress, encode
+from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.files import SimFiles
 
 if TYPE_CHECKING:
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 _OUTBOX_FRAMES_MAX = 16
 _INBOX_BYTES_MAX = 64 * 1024
 _FIRST_PID = 1000
-_INPUTS_WANTED = encode(InputsWanted())
 _LIES = (-1, 0, 7, 1 << 60)
 
 
@@ -264,7 +263,7 @@ class SimProcess:
         response = (
             next(self._responses, None) if next_input is None else self._responses.send(next_input)
         )
-        self._wants_input = response == _INPUTS_WANTED
+        self._wants_input = response is not None and waits_for_node(response)
         return response
 
     def _next_frame(self) -> bytes:

@@ -26,20 +26,24 @@ from peerdisco.coordination import (
     Ports,
 )
 from peerdisco.coordination.state.scheduler import SchedulerConfig
+from peerdisco.execution.shuffle.messages import Summed
 from peerdisco.messages import (
     LOGGED_BYTES_MAX,
     WIRE,
     YIELDED,
     Assignment,
+    Bundle,
     ErrorKind,
     Failed,
     Finished,
     Grouping,
+    Input,
     InputsLost,
     JobSpec,
     Outcome,
     Output,
     Stage,
+    Sums,
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
@@ -495,6 +499,25 @@ class FakeExecution:
         self.lines: dict[str, dict[int, tuple[str, ...]]] = {}
         """What attempts of a job have printed and nobody has asked for yet."""
 
+    @property
+    def shuffle(self):
+        return self
+
+    async def sum(self, node, members):
+        return encode(Summed(Sums.of(dict.fromkeys(range(2), (10 * len(members), 1)))))
+
+    async def _unbundled(self, assignment):
+        inputs, bundled = [], assignment.bundled
+        for bundle in decode(bundled.bundles, tuple[Bundle, ...]) if bundled else ():
+            outputs = self.world.nodes[self.me].room.outputs
+            contents = await outputs.bundle(assignment.job, assignment.stage, bundle.id)
+            inputs += (
+                Input((f"segment://{bundle.node}/{one.directory}/{label}",), producer=one.task)
+                for one in contents.members
+                for label in dict.fromkeys(bundled.labels or range(2))
+            )
+        return inputs
+
     def printed(self, job):
         return self.lines.pop(job, {})
 
@@ -535,7 +558,7 @@ class FakeExecution:
             assignment = msgspec.structs.replace(assignment, inputs=inputs, missing=more.missing)
         counts: Counter[str] = Counter()
         lost: list[int] = []
-        for item in assignment.inputs:
+        for item in (*assignment.inputs, *await self._unbundled(assignment)):
             found = self.world.fetch(item.urls[0], assignment.job)
             if found is None:
                 lost.append(item.producer)

@@ -18,6 +18,7 @@ from peerdisco.coordination.state.log_events import (
     JobSubmitted,
     NodeLost,
     OutputsLost,
+    OutputsSummed,
     StageOpened,
 )
 from peerdisco.coordination.state.messages import InputsRequest
@@ -26,6 +27,7 @@ from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     YIELDED,
+    Bundle,
     ErrorKind,
     Failed,
     Finished,
@@ -37,9 +39,11 @@ from peerdisco.messages import (
     RunOptions,
     SideResults,
     Stage,
+    Sums,
     TaskError,
 )
-from peerdisco.output_index import Checksum, digest_of, encode_index
+from peerdisco.output_index import digest_of
+from peerdisco_common.codec import decode
 
 NODES = ("n0", "n1", "n2")
 INPUTS, EACH, LABELS = 3, 2, 4
@@ -56,9 +60,11 @@ class Job:
     """A state, and workers that give each record a label by `choose(attempt, record)`.
 
     A record is its number, followed by the task and the version of each output that it was in.
+    With a `width`, a task with more outputs does not list them, and with `auto` labels are joined.
     """
 
-    def __init__(self, stages, choose, *, temporary=False, **options):
+    def __init__(self, stages, choose, *, temporary=False, width=LABELS, auto=False, **options):
+        self.width, self.outputs, self.sums = width, {}, []
         self.state, self.choose, self.log = JobState(), choose, []
         self.files, self.read, self.missing, self.attempts = {}, {}, {}, {}
         self.put = lambda attempt: None
@@ -66,7 +72,15 @@ class Job:
         for number, (url,) in enumerate(urls):
             self.files[url] = [(record,) for record in RECORDS[number::INPUTS]]
         spec = JobSpec(
-            "j", "me", stages, urls, 0, "3.11", temporary=temporary, options=RunOptions(**options)
+            "j",
+            "me",
+            stages,
+            urls,
+            0,
+            "3.11",
+            temporary=temporary,
+            options=RunOptions(**options),
+            auto_partitions=auto,
         )
         self.tell(JobSubmitted(spec, "pack", 1.0, wire=3))
         self.tell(InputsResolved(tuple(map(Input, urls)), ("",) * INPUTS, 1.0))
@@ -83,10 +97,37 @@ class Job:
 
     def assign(self, key, node="n0"):
         number, first = self.state.attempts_given + 1, self.state.first_inputs(key)
-        self.read[number], self.missing[number] = first.inputs, first.missing
+        self.read[number], self.missing[number] = first.inputs + self.unbundled(key), first.missing
         self.tell(Assigned(*key, number, node, 3.0))
         self.attempts[number] = self.state.attempts[number]
         return number
+
+    def unbundled(self, key):
+        if (bundled := self.state.bundled(key)) is None:
+            return ()
+        first, last = bundled.labels or (0, LABELS)
+        found = tuple(
+            Input((one.url,), records=one.records)
+            for bundle in decode(bundled.bundles, tuple[Bundle, ...])
+            for member in self.state.bundles(key[0]).contents(bundle.id).members
+            for one in self.outputs[f"segment://{bundle.node}/{member.directory}"]
+            if first <= one.label <= last
+        )
+        assert bundled.records == sum(one.records for one in found)
+        return found
+
+    def listed(self, output):
+        return self.outputs[output.url.rpartition("/")[0]] if output.count else [output]
+
+    def ask_for_sums(self):
+        """The responses of the nodes, which may arrive at any later time."""
+        for number, stage in enumerate(self.state.stages):
+            if stage.lacks_sums and stage.is_done:
+                totals = Counter()
+                for output in (one for task in stage.tasks for one in task.outputs):
+                    totals.update({one.label: one.records for one in self.listed(output)})
+                sums = Sums.of({label: (count << 21, count) for label, count in totals.items()})
+                self.sums.append(OutputsSummed(number, stage.changes, sums, 4.0))
 
     def finish(self, number):
         """Let an attempt succeed, unless it still lacks inputs."""
@@ -104,8 +145,8 @@ class Job:
         labelled = {}
         for record in sorted(records):
             labelled.setdefault(self.choose(number, record[0]), []).append(record)
-        contents = [(str(n), n, Checksum(repr(labelled[n]).encode()).contents) for n in labelled]
-        digest, is_final = digest_of(encode_index(contents)), self.state.is_final(attempt.stage)
+        digest = digest_of(repr(labelled).encode() if labelled else b"")
+        is_final = self.state.is_final(attempt.stage)
         outputs = []
         for label, some in labelled.items():
             url = (
@@ -115,6 +156,9 @@ class Job:
             )
             self.files[url] = [(*one, ((attempt.stage, attempt.task), digest)) for one in some]
             outputs.append(Output(label, url, 1, len(some)))
+        self.outputs[f"segment://{attempt.node}/{number}"] = outputs
+        if len(outputs) > self.width and self.state.may_bundle(attempt.stage):
+            outputs = [Output(0, outputs[0].url, 1, len(records), count=len(outputs))]
         side = self.put(number)
         return Finished(tuple(outputs), side_results=side, digest="" if is_final else digest)
 
@@ -128,6 +172,9 @@ class Job:
             before = self.state.version
             for number in list(self.state.attempts):
                 self.finish(number)
+            self.ask_for_sums()
+            while self.sums:
+                self.tell(self.sums.pop())
             for key in self.ready()[:1]:
                 ran.append(key)
                 self.run(key)
@@ -136,7 +183,8 @@ class Job:
 
     def records(self, stage=-1):
         kept = self.state.kept_outputs(stage % len(self.state.stages), ())
-        return [record for one in kept.outputs for record in self.files[one.output.url]]
+        urls = (one.url for summary in kept.outputs for one in self.listed(summary.output))
+        return [record for url in urls for record in self.files[url]]
 
     def is_whole(self, stage):
         return self.state.kept_outputs(stage, ()).complete
@@ -157,7 +205,11 @@ def storm(job, rng, steps):
     for _ in range(steps):
         state, ready, move = job.state, job.ready(), rng.random()
         running, stage = list(state.attempts), rng.randrange(len(state.stages))
-        if move < 0.35 and ready:
+        if rng.random() < 0.3:
+            job.ask_for_sums()
+        if job.sums and rng.random() < 0.4:
+            job.tell(job.sums.pop(rng.randrange(len(job.sums))))
+        elif move < 0.35 and ready:
             job.assign(rng.choice(ready), rng.choice(NODES))
         elif move < 0.75 and running:
             job.finish(rng.choice(running))
@@ -186,7 +238,9 @@ def scattering(seed, stages, temporary):
         variant = random.Random(f"{seed} {attempt}").choice((0, 0, attempt))
         return random.Random(f"{seed} {variant} {record}").randrange(LABELS)
 
-    return Job(stages, choose, temporary=temporary)
+    return Job(
+        stages, choose, temporary=temporary, width=(1, 2, LABELS)[seed % 3], auto=seed % 5 == 1
+    )
 
 
 @settings(max_examples=200)

@@ -69,7 +69,7 @@ def values(records):
 
 def segments(nodes, job):
     found = (path for node in nodes for path in node.root.glob(f"**/segments/{job.name}/*/*"))
-    return [path for path in found if path.name.isdigit()]
+    return [path for path in found if path.name == "data"]
 
 
 def flip(path):

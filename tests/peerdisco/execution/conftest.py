@@ -18,7 +18,7 @@ from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.host.disk import HostDisk
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
 from peerdisco.worker.local_files import LocalFiles
-from peerdisco.worker.messages import InputsWanted, encode
+from peerdisco.worker.messages import waits_for_node
 from peerdisco.worker.service import Service
 
 STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
@@ -171,7 +171,7 @@ class LocalProcess:
             return None
         with redirect_stdout(io.StringIO()) as printed:
             frame = self._frames.send(self._respond) if self._respond else next(self._frames)
-        self._respond, self._is_asking = None, frame == encode(InputsWanted())
+        self._respond, self._is_asking = None, waits_for_node(frame)
         self._output.write(printed.getvalue().encode())
         return frame
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import nullcontext
 
 import pytest
 
@@ -19,18 +20,13 @@ from peerdisco.execution.segments import (
     METHOD,
     MISSING,
     SIZE_BYTES,
-    SMALL_METHOD,
     SegmentFetcher,
     SegmentMissing,
     SegmentRead,
-    SmallRead,
-    SmallSegments,
 )
 from peerdisco.execution.spool import PIECE_BYTES, Spool
-from peerdisco.execution.staging import Stager, Unreadable
-from peerdisco.messages import Input
-from peerdisco.output_index import Checksum, digest_of, encode_index
-from peerdisco_common.codec import decode, encode
+from peerdisco.output_index import checksum_of, digest_of, encode_index
+from peerdisco_common.codec import encode
 
 PATH = "segments/job@1/3.0/7"
 DATA = bytes(range(256)) * 20
@@ -73,8 +69,6 @@ async def test_a_segment_is_served_with_its_size_from_any_offset(server):
 )
 async def test_nothing_else_is_served(server, path):
     assert await ask(server, encode(SegmentRead(path))) == MISSING.to_bytes(SIZE_BYTES, "big")
-    small = await server.rpc.call(server.id, SMALL_METHOD, encode(SmallRead((path,))), timeout=1.0)
-    assert decode(small, SmallSegments).segments == (None,)
 
 
 async def test_nonsense_and_negative_offsets_are_answered_as_missing(server):
@@ -84,11 +78,11 @@ async def test_nonsense_and_negative_offsets_are_answered_as_missing(server):
 
 @pytest.fixture
 def fetch(world, server):
-    async def run(path=PATH, node="server", digest=""):
+    async def run(path=PATH, node="server"):
         config = ExecutionConfig(fetch_pause_s=0.001)
         fetcher = SegmentFetcher(server.rpc, config)
         spool = Spool(server.disk, "spool/x/1.0", 1 << 20)
-        copy = await fetcher.fetch(node, SegmentRead(path, 0, digest), spool, "in-0")
+        copy = await fetcher.fetch(node, path, spool, "in-0")
         data: bytes = await server.disk.read(copy)
         return data
 
@@ -120,18 +114,22 @@ async def test_a_missing_segment_is_not_asked_for_twice(world, fetch):
 
 
 async def indexed(node, data):
-    """Store a segment with its index, and return the digest."""
-    others = [(name, int(name), Checksum(b"other").contents) for name in ("17", "-7", "70")]
-    index = encode_index([*others[:2], ("7", 7, Checksum(data).contents), others[2]])
-    await node.disk.write(PATH, data)
+    """Store a segment as the last of eight outputs, and return the digest of their index."""
+    parts = [b"other"] * 7 + [data]
+    index = encode_index(
+        (n, 5 * n, len(part), 1, checksum_of(part), False) for n, part in enumerate(parts)
+    )
+    await node.disk.remove(PATH)
+    await node.disk.write(FILE, b"".join(parts))
     await node.disk.write(INDEX, index)
     return digest_of(index)
 
 
-async def test_a_stream_that_broke_is_checked_as_a_whole(world, server, fetch):
-    digest = await indexed(server, DATA)
+async def test_a_segment_in_an_index_is_served_alone(world, server, fetch):
+    await indexed(server, DATA)
     world.network.cuts = [12, 2000]
-    assert await fetch(digest=digest) == DATA
+    assert await fetch() == DATA
+    assert await fetch(PATH.replace("/7", "/3")) == b"other"
 
 
 async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server, monkeypatch):
@@ -146,44 +144,30 @@ async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server, 
         )
 
 
-INDEX = "segments/job@1/3.0/index"
+FILE, INDEX = "segments/job@1/3.0/data", "segments/job@1/3.0/index"
 DAMAGE = {
-    "emptied": (PATH, lambda data: b""),
-    "shortened": (PATH, lambda data: data[:-1]),
-    "grown": (PATH, lambda data: data + b"\n"),
-    "changed": (PATH, lambda data: data[:-1] + b"?"),
-    "removed": (PATH, None),
+    "emptied": (FILE, lambda data: b""),
+    "shortened": (FILE, lambda data: data[:-1]),
+    "changed": (FILE, lambda data: data[:-1] + b"?"),
+    "removed": (FILE, None),
     "index emptied": (INDEX, lambda data: b""),
-    "index changed": (INDEX, lambda data: data.replace(b"70", b"71")),
+    "index changed": (INDEX, lambda data: b"?" + data[1:]),
     "index removed": (INDEX, None),
 }
 
 
 @pytest.mark.parametrize("damage", [None, *DAMAGE])
 @pytest.mark.parametrize("size", [10, PIECE_BYTES, 2 * PIECE_BYTES + 1])
-@pytest.mark.parametrize("is_local", [True, False])
-async def test_only_what_was_written_can_be_read(world, server, damage, size, is_local):
-    data = b"x" * size
-    digest = await indexed(server, data)
+async def test_only_what_was_written_passes_a_check(server, damage, size):
+    request = SegmentRead(PATH, 0, await indexed(server, b"x" * size))
     if damage:
         path, change = DAMAGE[damage]
         if change is None:
             await server.disk.remove(path)
         else:
             await server.disk.write(path, change(await server.disk.read(path)))
-    node = server if is_local else await world.start("reader", workers_warm=0)
-    stager = Stager(node.id, node.disk, node.rpc, world.blobs, ExecutionConfig())
-    url = segment_url(server.id, PATH)
-    given = Input((url,), size=size, producer=0, digest=digest)
-    [staged] = await stager.inputs([given], Spool(node.disk, "staging/1.0", 1 << 30))
-    if damage:
-        assert isinstance(staged, Unreadable)
-        assert staged.is_gone
-        with pytest.raises(SegmentMissing):
-            await stager.check_segment(url, digest)
-    else:
-        assert data == (staged.data or await node.disk.read(staged.path))
-        await stager.check_segment(url, digest)
+    with pytest.raises(SegmentMissing) if damage else nullcontext():
+        await SegmentFetcher(server.rpc, ExecutionConfig()).check("server", request)
 
 
 def test_any_job_name_makes_one_safe_directory():

@@ -5,8 +5,9 @@ import asyncio
 import pytest
 from aiohttp import web
 
+from peerdisco.execution import staging as module
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.segments import SMALL_BYTES_MAX, SMALL_METHOD
+from peerdisco.execution.downloads import Downloads
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import Stager, Unreadable
 from peerdisco.messages import Input
@@ -26,7 +27,9 @@ class Staging:
         task = self.world.assignment("b3-pack", "map", list(inputs))
         # Not under "spool", which a node that starts clears.
         spool = Spool(self.node.disk, "staging/x/1.0", limit)
-        return await self._stager.inputs(task.inputs, spool)
+        return await self._stager.inputs(
+            task.inputs, module.Staging(Downloads(spool, asyncio.ensure_future, ExecutionConfig()))
+        )
 
     async def one(self, *urls):
         [staged] = await self.stage(Input(urls))
@@ -129,48 +132,6 @@ async def test_only_what_a_server_refuses_for_good_is_gone(staging, web_server):
     assert (await staging.one("http:///nowhere")).is_gone
     assert not (await staging.one(f"{web_server}/busy")).is_gone
     assert not (await staging.one(f"{web_server}/none", "http://127.0.0.1:1/refused")).is_gone
-
-
-async def test_small_segments_of_a_node_come_in_one_call_and_need_no_file(
-    staging,
-):
-    other = await staging.world.start("other", workers_warm=0)
-    paths = [f"segments/job@1/3.0/{label}" for label in range(5)]
-    for path in paths:
-        await other.disk.write(path, path.encode())
-    inputs = [Input((f"segment://other/{path}",), size=len(path)) for path in paths]
-    staged = await staging.stage(*inputs, Input(("raw://x",)))
-    assert [local.data.decode() for local in staged[:5]] == paths
-    assert (staging.world.network.calls, staging.world.network.fetches) == (1, 0)
-    assert not (staging.node.root / "staging").exists()
-
-
-async def test_what_a_call_for_small_segments_does_not_bring_is_fetched(staging):
-    other = await staging.world.start("other", workers_warm=0)
-    long = bytes(SMALL_BYTES_MAX + 1)
-    await other.disk.write(SEGMENT, long)
-    url = f"segment://other/{SEGMENT}"
-    local, gone = await staging.stage(
-        Input((url,), size=9), Input((f"{url}1",), size=9, producer=3), limit=1 << 20
-    )
-    assert staging.read(local) == long
-    assert isinstance(gone, Unreadable)
-    assert gone.is_gone
-    staging.world.network.called.clear()  # a node of an earlier version
-    [local] = await staging.stage(Input((url,), size=9))
-    assert staging.read(local) == long
-
-
-async def test_a_node_that_is_silent_is_asked_for_small_segments_once(staging):
-    async def silence(peer, body):
-        await asyncio.get_running_loop().create_future()
-        return body
-
-    staging.world.network.called["other", SMALL_METHOD] = silence
-    [silent] = await staging.stage(Input((f"segment://other/{SEGMENT}",), size=9, producer=3))
-    assert isinstance(silent, Unreadable)
-    assert not silent.is_gone
-    assert staging.world.network.fetches == 0
 
 
 async def test_replicas_are_tried_until_one_answers_ours_first(staging):

@@ -63,6 +63,7 @@ class TaskView(View, frozen=True, kw_only=True):
         results: URLs of its results (the first ten).
         outputs: Number of its outputs; those of all stages but the last stay on the node.
         bytes_out: Their size.
+        labels: The first and last label that it reads, in a job with automatic partitions.
     """
 
     task: int
@@ -81,6 +82,7 @@ class TaskView(View, frozen=True, kw_only=True):
     results: tuple[str, ...] = ()
     outputs: int = 0
     bytes_out: int = 0
+    labels: tuple[int, int] | None = None
 
 
 class TaskList(View, frozen=True, kw_only=True):

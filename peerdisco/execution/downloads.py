@@ -1,0 +1,215 @@
+"""`Downloads`: inputs of one attempt that its worker reads while they arrive.
+
+Such an input is a *stream*. It is fetched into the spool in windows: the one that the worker reads
+and the next, while the one before is still kept. So a slow task slows its download, holds no
+connection meanwhile, and takes a bounded part of the disk whatever the size of its inputs. A worker
+that keeps jumping back gets a whole copy instead. Its side is `worker/input_streams.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.spool import PIECE_BYTES, Spool, SpoolFile
+from peerdisco.worker.messages import Extent, Stream
+from peerdisco_common.background import Spawn
+from peerdisco_common.backoff import Backoff
+
+T = TypeVar("T")
+
+WINDOWS_HELD = 3
+FETCHES_OF_WINDOW_MAX = 2
+"""A worker may read a large output twice, since it checks it first."""
+INLINE_BYTES_MAX = 1 << 20
+"""Streams of one attempt that are small enough together go to its worker without a file."""
+
+Source = Callable[[int, int], AsyncGenerator[bytes, None]]
+"""Takes an offset and a size, and yields these bytes of an input. After a ConnectionError it is
+called for the rest."""
+
+
+class SourceFailed(Exception):
+    """The source of a stream has raised `error`; errors of the spool stay as they are."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(str(error))
+        self.error = error
+
+
+async def with_retries(fetch: Callable[[], Awaitable[T]], config: ExecutionConfig) -> T:
+    """The result of a function, which is called again after a ConnectionError."""
+    backoff = Backoff(config.fetch_pause_s, math.inf)
+    for _ in range(config.fetch_tries - 1):
+        try:
+            return await fetch()
+        except ConnectionError:
+            await asyncio.sleep(backoff.next())
+    return await fetch()
+
+
+@dataclass(slots=True)
+class _Window:
+    """A range of a stream in a file, which has `arrived` bytes so far."""
+
+    path: str = ""
+    arrived: int = 0
+    error: Exception | None = None
+    is_over: bool = False
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass(slots=True)
+class _Download:
+    size: int
+    source: Source
+    window_bytes: int
+    windows: dict[int, _Window] = field(default_factory=dict)
+    fetches: Counter[int] = field(default_factory=Counter)
+    keeps_all: bool = False
+
+
+class Downloads:
+    """The streams of one attempt.
+
+    Attributes:
+        window_bytes: For the next streams; see `expect`.
+        turns: For sources, to limit how many are read at a time.
+    """
+
+    def __init__(self, spool: Spool, spawn: Spawn, config: ExecutionConfig) -> None:
+        self.spool = spool
+        self._spawn = spawn
+        self._config = config
+        self._downloads: dict[int, _Download] = {}
+        self._count = 0
+        self._files = 0
+        self._inline_bytes = min(INLINE_BYTES_MAX, config.fetch_buffer_bytes)
+        self.turns = asyncio.Semaphore(config.fetches_max)
+        self.expect(1)
+
+    def expect(self, streams: int) -> None:
+        """Share the buffer among so many streams."""
+        buffer = self._config.fetch_buffer_bytes
+        share = buffer // (WINDOWS_HELD * max(1, streams))
+        self.window_bytes = max(share, min(PIECE_BYTES, buffer))
+
+    def local(self, extents: Sequence[Extent]) -> Stream:
+        """A stream of bytes that are on this node already."""
+        self._count += 1
+        return Stream(self._count, sum(extent.size for extent in extents), tuple(extents))
+
+    async def add(
+        self,
+        size: int,
+        source: Source,
+        *,
+        begun: AsyncGenerator[bytes, None] | None = None,
+        window_bytes: int = 0,
+    ) -> Stream:
+        """Begin to download an input; `begun` yields its first window, if that is under way.
+
+        Raises what the source of a small input raises.
+        """
+        self._count += 1
+        number, window_bytes = self._count, window_bytes or self.window_bytes
+        if size <= min(self._inline_bytes, window_bytes):
+            self._inline_bytes -= size
+            async with aclosing(begun or source(0, size)) as pieces:
+                data = b"".join([piece async for piece in pieces])
+            if len(data) != size:
+                raise ConnectionResetError(f"received {len(data)} of {size} bytes")
+            return Stream(number, size, data=data)
+        download = self._downloads[number] = _Download(size, source, window_bytes)
+        self._fetch(download, 0, begun)
+        return Stream(number, size)
+
+    async def extent(self, stream: int, offset: int, *, keep: bool = False) -> Extent:
+        """Where a stream's bytes from an offset on are, once some have arrived.
+
+        With `keep` they stay there. Raises SourceFailed, and OSError of the spool.
+        """
+        download = self._downloads[stream]
+        download.keeps_all |= keep
+        number, within = divmod(offset, download.window_bytes)
+        window = download.windows.get(number) or self._fetch(download, number)
+        has_next = (number + 1) * download.window_bytes < download.size
+        if has_next and number + 1 not in download.windows:
+            self._fetch(download, number + 1)
+        for other, one in list(download.windows.items()):
+            if abs(other - number) > 1 and one.is_over and not download.keeps_all:
+                del download.windows[other]
+                await self.spool.remove(one.path, one.arrived)
+        while window.arrived <= within:
+            if window.error is not None:
+                raise window.error
+            window.changed.clear()
+            await window.changed.wait()
+        return Extent(window.path, within, window.arrived - within)
+
+    def _fetch(
+        self, download: _Download, number: int, begun: AsyncGenerator[bytes, None] | None = None
+    ) -> _Window:
+        download.fetches[number] += 1
+        download.keeps_all |= download.fetches[number] > FETCHES_OF_WINDOW_MAX
+        window = download.windows[number] = _Window()
+        self._spawn(self._fill(download, number * download.window_bytes, window, begun))
+        return window
+
+    async def _fill(
+        self,
+        download: _Download,
+        start: int,
+        window: _Window,
+        begun: AsyncGenerator[bytes, None] | None,
+    ) -> None:
+        size = min(download.window_bytes, download.size - start)
+
+        async def fetch_rest() -> None:
+            nonlocal begun
+            pieces, begun = begun or download.source(start + file.size, size - file.size), None
+            await _copy(pieces, file, window)
+            if file.size != size:
+                raise ConnectionResetError(f"received {file.size} of {size} bytes")
+
+        self._files += 1
+        try:
+            file = await self.spool.create(f"window-{self._files}")
+            window.path = file.path
+            try:
+                await with_retries(fetch_rest, self._config)
+            except _SpoolFailed as failed:
+                window.error = failed.args[0]
+            except Exception as error:  # any error of a source
+                window.error = SourceFailed(error)
+            finally:
+                await file.close()
+        except OSError as error:
+            window.error = error
+        finally:
+            window.is_over = True
+            window.changed.set()
+            if begun is not None:
+                with suppress(OSError):
+                    await begun.aclose()
+
+
+class _SpoolFailed(Exception):
+    """Carries an OSError of this node's disk past the handling of a source's errors."""
+
+
+async def _copy(pieces: AsyncGenerator[bytes, None], file: SpoolFile, window: _Window) -> None:
+    async with aclosing(pieces):
+        async for piece in pieces:
+            try:
+                await file.write(piece)
+            except OSError as error:
+                raise _SpoolFailed(error) from None
+            window.arrived = file.size
+            window.changed.set()

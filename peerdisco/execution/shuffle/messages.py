@@ -1,0 +1,79 @@
+"""The requests and responses of the shuffle.
+
+A response is a stream: `WORKING` from time to time, so that a long merge causes no timeout; then
+`DONE`, the length of a message in 4 bytes and that message; and after a `Head` the requested bytes.
+"""
+
+from __future__ import annotations
+
+from peerdisco.messages import Member, Sums
+from peerdisco_common.codec import Message
+
+READ_METHOD = "shuffle/read"
+SUM_METHOD = "shuffle/sum"
+INDEX_METHOD = "shuffle/index"
+
+WORKING, DONE = b".", b"+"
+LENGTH_BYTES = 4
+
+
+class Selection(Message, frozen=True, array_like=True):
+    """Outputs on one node. Read one after the other they are a stream, always of the same bytes.
+
+    Attributes:
+        outputs: The path and digest of each; they are their own numbers in a table and in `lost`.
+        bundle: Instead of these, the id of a bundle that this stage of this job reads.
+        labels: The first and last label in the bundle; None for all.
+    """
+
+    outputs: tuple[tuple[str, str], ...] = ()
+    job: str = ""
+    stage: int = 0
+    bundle: str = ""
+    labels: tuple[int, int] | None = None
+
+
+class Read(Message, frozen=True, array_like=True):
+    """Requests a range of a selection's stream; it may end before `size`.
+
+    Attributes:
+        is_first: Whether the reader still needs the table.
+        verifies: Whether the node reads the outputs itself, to find the damaged ones.
+        was_damaged: Whether the reader has got bytes with a wrong checksum.
+    """
+
+    selection: Selection
+    offset: int = 0
+    size: int = 0
+    is_first: bool = False
+    verifies: bool = False
+    was_damaged: bool = False
+
+
+class Head(Message, frozen=True, array_like=True):
+    """The response to a Read. No bytes follow if anything is lost or unknown.
+
+    Attributes:
+        size: Of the whole stream.
+        table: See `peerdisco/output_index.py`.
+        lost: The tasks, or numbers of outputs, that are gone or damaged.
+        is_unknown: The job's coordinator has no such bundle any more, or does not respond.
+    """
+
+    size: int = 0
+    table: bytes = b""
+    lost: tuple[int, ...] = ()
+    is_unknown: bool = False
+
+
+class SumRequest(Message, frozen=True, array_like=True):
+    """Requests how much some tasks have written under each label."""
+
+    members: tuple[Member, ...]
+
+
+class Summed(Message, frozen=True, array_like=True):
+    """The response to a SumRequest: `sums`, or the tasks whose index is gone or damaged."""
+
+    sums: Sums = Sums()
+    lost: tuple[int, ...] = ()

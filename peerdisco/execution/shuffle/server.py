@@ -1,0 +1,355 @@
+"""`ShuffleServer`: serves selections of this node's outputs, and sums their sizes.
+
+A reader names a *bundle* by its id alone. This node asks the job's coordinator once which tasks are
+in it, and merges their outputs if they are tiny (`merging.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.paths import SPOOL, is_segment_path, job_directory
+from peerdisco.execution.segments import LocalSegments, SegmentMissing
+from peerdisco.execution.shuffle import merging
+from peerdisco.execution.shuffle.merging import Indexed, Merge, MergedFile
+from peerdisco.execution.shuffle.messages import (
+    DONE,
+    INDEX_METHOD,
+    LENGTH_BYTES,
+    READ_METHOD,
+    SUM_METHOD,
+    WORKING,
+    Head,
+    Read,
+    Selection,
+    Summed,
+    SumRequest,
+)
+from peerdisco.execution.spool import PIECE_BYTES, read_file
+from peerdisco.machine import Disk
+from peerdisco.messages import BundleContents, Member, Sums
+from peerdisco.output_index import (
+    DATA,
+    ENTRY,
+    count_of,
+    label_of,
+    positions_of,
+    section,
+    span_of,
+)
+from peerdisco.peers import Peers
+from peerdisco.worker.messages import Extent
+from peerdisco_common.background import Spawn, background, set_within
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import decode, encode
+
+logger = logging.getLogger(__name__)
+
+BUNDLES_MAX = 1000
+"""Bundles that a node remembers; it asks for others again."""
+
+FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
+"""Takes a job, the stage that reads a bundle, and its id; None if it cannot be found."""
+
+
+@dataclass(slots=True)
+class Selected:
+    """Where the bytes of a selection are, and what they are; see `Head`."""
+
+    sections: list[bytes] = field(default_factory=list)
+    extents: list[Extent] = field(default_factory=list)
+    lost: list[int] = field(default_factory=list)
+    is_unknown: bool = False
+
+    def add(self, table: bytes, extent: Extent) -> None:
+        """Append outputs; adjacent ones are read together."""
+        self.sections.append(table)
+        last = self.extents[-1] if self.extents else None
+        if last and (last.path, last.offset + last.size) == (extent.path, extent.offset):
+            self.extents[-1] = Extent(last.path, last.offset, last.size + extent.size)
+        elif extent.size:
+            self.extents.append(extent)
+
+    def head(self, *, with_table: bool = True) -> Head:
+        """The response."""
+        if self.lost or self.is_unknown:
+            return Head(lost=tuple(self.lost), is_unknown=self.is_unknown)
+        size = sum(extent.size for extent in self.extents)
+        return Head(size, b"".join(self.sections) if with_table else b"")
+
+
+@dataclass(slots=True)
+class _Bundle:
+    """A bundle, which `prepared` says to be found and merged, or not to be found.
+
+    Attributes:
+        starts: As in `BundleContents`.
+        groups: Its tasks, each with the file that they are merged into.
+    """
+
+    prepared: asyncio.Event = field(default_factory=asyncio.Event)
+    preparing: asyncio.Future[None] | None = None
+    starts: Sequence[int] = ()
+    groups: list[tuple[Sequence[Member], MergedFile | None]] | None = None
+
+    def unmerge(self) -> None:
+        """Serve the original outputs from now on."""
+        self.groups = [(members, None) for members, _ in self.groups or ()]
+
+
+async def _no_bundle(_job: str, _stage: int, _bundle: str) -> None:
+    return None
+
+
+class ShuffleServer:
+    """This node's side of all shuffles.
+
+    Attributes:
+        find_bundle: Asks a job's coordinator; set by `node.py`.
+    """
+
+    def __init__(
+        self, disk: Disk, segments: LocalSegments, rpc: Peers, config: ExecutionConfig
+    ) -> None:
+        self._disk = disk
+        self._segments = segments
+        self._working_s = config.fetch_timeout_s / 4
+        self._bundles: BoundedDict[tuple[str, str], _Bundle] = BoundedDict(BUNDLES_MAX)
+        self._merging = asyncio.Lock()
+        self._merges = 0
+        self._spawn: Spawn | None = None
+        self.find_bundle: FindBundle = _no_bundle
+        rpc.serve_fetch(READ_METHOD, self._serve_read)
+        rpc.serve_fetch(SUM_METHOD, self._serve_sum)
+        rpc.serve(INDEX_METHOD, self._serve_index)
+
+    async def run(self) -> None:
+        """Prepare bundles until cancelled: that must not end with the reader that asked first."""
+        async with background() as self._spawn:
+            await asyncio.Event().wait()
+
+    def forget(self, job: str) -> bool:
+        """Drop the bundles of a job, whose files are about to be removed; whether it had any."""
+        keys = [key for key in self._bundles if key[0] == job]
+        for key in keys:
+            if (preparing := self._bundles.pop(key).preparing) is not None:
+                preparing.cancel()
+        return bool(keys)
+
+    async def select(self, selection: Selection) -> Selected:
+        """Where a selection is on this node's disk. Raises OSError."""
+        selected = Selected()
+        async for _ in self._select(Read(selection), selected):
+            pass
+        return selected
+
+    async def _serve_read(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+        request, selected = decode(body, Read), Selected()
+        async with aclosing(self._paced(self._select(request, selected))) as signs:
+            async for sign in signs:
+                yield sign
+        head = selected.head(with_table=request.is_first)
+        pieces = [_framed(head)]
+        held, stop = 0, min(head.size, request.offset + request.size)
+        try:
+            for path, start, end in _ranges(selected.extents, request.offset, stop):
+                async with aclosing(read_file(self._disk, path, start, end)) as parts:
+                    async for part in parts:
+                        pieces.append(part)
+                        held += len(part)
+                        if held >= PIECE_BYTES // 4:
+                            yield b"".join(pieces)
+                            pieces, held = [], 0
+        except OSError:
+            self._unmerge(request.selection)
+            raise
+        yield b"".join(pieces)
+
+    async def _serve_sum(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
+        totals: dict[bytes, list[int]] = {}
+        lost: list[int] = []
+
+        async def add_all() -> AsyncGenerator[None, None]:
+            for member in decode(body, SumRequest).members:
+                index = await self._index(member, lost)
+                for key, _, size, records, _, _ in ENTRY.iter_unpack(index):
+                    if (total := totals.get(key)) is None:
+                        totals[key] = [size, records]
+                    else:
+                        total[0] += size
+                        total[1] += records
+                await asyncio.sleep(0)
+                yield
+
+        async with aclosing(self._paced(add_all())) as signs:
+            async for sign in signs:
+                yield sign
+        sums = Sums.of({label_of(key): total for key, total in totals.items()})
+        yield _framed(Summed(lost=tuple(lost)) if lost else Summed(sums))
+
+    async def _serve_index(self, _peer: str, body: bytes) -> bytes:
+        """The index of a Member; empty if it is gone or damaged."""
+        return await self._index(decode(body, Member), [])
+
+    async def _paced(self, steps: AsyncGenerator[None, None]) -> AsyncGenerator[bytes, None]:
+        """Take all steps, with signs of life for the reader."""
+        loop = asyncio.get_running_loop()
+        since = loop.time()
+        async with aclosing(steps):
+            async for _ in steps:
+                if loop.time() - since >= self._working_s:
+                    yield WORKING
+                    since = loop.time()
+
+    async def _select(self, request: Read, selected: Selected) -> AsyncGenerator[None, None]:
+        """Fill `selected`, in steps."""
+        selection = request.selection
+        for number, (path, digest) in enumerate(selection.outputs):
+            directory, _, name = path.rpartition("/")
+            member = Member(number, number, directory, digest)
+            index = await self._index(member, selected.lost)
+            if name.isdecimal() and int(name) < count_of(index):
+                positions = range(int(name), int(name) + 1)
+                async for _ in self._add(member, index, positions, request, selected):
+                    yield
+            elif index:
+                selected.lost.append(number)
+            yield
+        if not selection.bundle:
+            return
+        bundle = self._bundle(selection)
+        while not bundle.prepared.is_set():
+            await set_within(bundle.prepared, self._working_s)
+            yield
+        selected.is_unknown = bundle.groups is None
+        for members, merged in bundle.groups or ():
+            if (
+                merged
+                and not request.verifies
+                and await self._add_merged(merged, request, selected)
+            ):
+                continue
+            for member in members:
+                index = await self._index(member, selected.lost)
+                labels = selection.labels
+                positions = positions_of(index, *labels) if labels else range(count_of(index))
+                async for _ in self._add(member, index, positions, request, selected):
+                    yield
+                yield
+        if request.was_damaged and not selected.lost:
+            bundle.unmerge()
+
+    async def _add(
+        self, member: Member, index: bytes, positions: range, request: Read, selected: Selected
+    ) -> AsyncGenerator[None, None]:
+        if not positions:
+            return
+        try:
+            for position in positions if request.verifies else ():
+                async for _ in self._segments.check(
+                    f"{member.directory}/{position}", member.digest
+                ):
+                    yield
+        except SegmentMissing:
+            selected.lost.append(member.task)
+            return
+        start, stop = positions.start, positions.stop
+        begin, end = span_of(index, start, stop)
+        selected.add(
+            section(member.place, member.attempt.encode(), index, start, stop),
+            Extent(f"{member.directory}/{DATA}", begin, end - begin),
+        )
+
+    async def _add_merged(self, merged: MergedFile, request: Read, selected: Selected) -> bool:
+        """Whether a merged file has what a reader wants of its tasks."""
+        selection = request.selection
+        bundle = self._bundles.get((selection.job, selection.bundle))
+        if bundle is None or selection.labels is None:
+            return False
+        try:
+            found = await merged.read(self._disk, bisect_left(bundle.starts, selection.labels[0]))
+        except OSError:
+            bundle.unmerge()
+            return False
+        if found is not None:
+            selected.add(*found)
+        return found is not None
+
+    async def _index(self, member: Member, lost: list[int]) -> bytes:
+        """The index of a task; empty if it is added to the lost ones. Raises OSError."""
+        with suppress(SegmentMissing):
+            if is_segment_path(f"{member.directory}/0"):
+                return await self._segments.index(member.directory, member.digest)
+        lost.append(member.task)
+        return b""
+
+    def _unmerge(self, selection: Selection) -> None:
+        if (bundle := self._bundles.get((selection.job, selection.bundle))) is not None:
+            bundle.unmerge()
+
+    def _bundle(self, selection: Selection) -> _Bundle:
+        key = selection.job, selection.bundle
+        bundle = self._bundles.use(key)
+        if bundle is None or (bundle.prepared.is_set() and bundle.groups is None):
+            bundle = self._bundles[key] = _Bundle()
+            if self._spawn is None:  # the node is starting
+                bundle.prepared.set()
+            else:
+                bundle.preparing = self._spawn(self._prepare(selection, bundle))
+                bundle.preparing.add_done_callback(lambda _: bundle.prepared.set())
+        return bundle
+
+    async def _prepare(self, selection: Selection, bundle: _Bundle) -> None:
+        contents = await self.find_bundle(selection.job, selection.stage, selection.bundle)
+        if contents is None:
+            return
+        groups: list[tuple[Sequence[Member], MergedFile | None]] = [(contents.members, None)]
+        if min(len(contents.members), len(contents.starts)) >= merging.MERGED_MIN:
+            try:
+                async with self._merging:
+                    groups = await self._merge(selection.job, contents)
+            except OSError as error:  # readers find out what is lost
+                logger.info("event=merge_failed job=%s error=%s", selection.job, error)
+        bundle.starts, bundle.groups = contents.starts, groups
+
+    async def _merge(
+        self, job: str, contents: BundleContents
+    ) -> list[tuple[Sequence[Member], MergedFile | None]]:
+        groups: list[tuple[Sequence[Member], MergedFile | None]] = []
+        tasks: list[Indexed] = []
+        held = 0
+        for number, member in enumerate(contents.members, 1):
+            tasks.append(
+                Indexed(member, await self._segments.index(member.directory, member.digest))
+            )
+            held += len(tasks[-1].index)
+            is_full = held >= merging.INDEXES_BYTES_MAX or len(tasks) == merging.MEMBERS_MAX
+            if is_full or number == len(contents.members):
+                self._merges += 1
+                path = f"{job_directory(SPOOL, job)}/merged/{self._merges}"
+                merged = await Merge(self._disk, tasks, contents.starts).write(path)
+                groups.append(([task.member for task in tasks], merged))
+                tasks, held = [], 0
+        return groups
+
+
+def _framed(message: Head | Summed) -> bytes:
+    data = encode(message)
+    return DONE + len(data).to_bytes(LENGTH_BYTES, "big") + data
+
+
+def _ranges(extents: Sequence[Extent], start: int, stop: int) -> list[tuple[str, int, int]]:
+    """The path, beginning and end of each part of a range of the extents' bytes."""
+    found, at = [], 0
+    for extent in extents:
+        first, last = max(start - at, 0), min(stop - at, extent.size)
+        if first < last:
+            found.append((extent.path, extent.offset + first, extent.offset + last))
+        at += extent.size
+    return found

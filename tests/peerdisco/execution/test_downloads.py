@@ -1,0 +1,67 @@
+"""A stream of any size takes a bounded part of the disk, and is fetched as fast as it is read."""
+
+import random
+
+import pytest
+
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.downloads import Downloads, SourceFailed
+from peerdisco.execution.spool import Spool
+from peerdisco.host.disk import HostDisk
+from peerdisco_common.background import background
+
+DATA = random.Random(1).randbytes(50_000)
+WINDOW = 1000
+
+
+class Reader:
+    def __init__(self, root, downloads):
+        self.root, self.downloads, self.fetched = root, downloads, 0
+
+    async def source(self, offset, size):
+        self.fetched += size
+        yield DATA[offset : offset + size]
+
+    async def read(self, offset):
+        extent = await self.downloads.extent(1, offset)
+        return (self.root / extent.path).read_bytes()[extent.offset :][: extent.size]
+
+
+@pytest.fixture
+async def disk(tmp_path):
+    disk = HostDisk(tmp_path)
+    yield disk
+    disk.close()
+
+
+def reader_on(tmp_path, disk, spawn):
+    config = ExecutionConfig(fetch_pause_s=0.001)
+    return Reader(tmp_path, Downloads(Spool(disk, "spool", 1 << 30), spawn, config))
+
+
+async def test_only_the_windows_near_the_reader_are_on_the_disk(tmp_path, disk):
+    async with background() as spawn:
+        reader, got = reader_on(tmp_path, disk, spawn), b""
+        await reader.downloads.add(len(DATA), reader.source, window_bytes=WINDOW)
+        while len(got) < len(DATA):
+            got += await reader.read(len(got))
+            assert reader.fetched <= len(got) + WINDOW
+            assert len(list((tmp_path / "spool").iterdir())) <= 4
+    assert (DATA, len(DATA)) == (got, reader.fetched)
+
+
+async def test_a_reader_that_jumps_around_fetches_nothing_more_than_three_times(tmp_path, disk):
+    async with background() as spawn:
+        reader, draws = reader_on(tmp_path, disk, spawn), random.Random(2)
+        await reader.downloads.add(len(DATA), reader.source, window_bytes=WINDOW)
+        for offset in draws.choices(range(len(DATA)), k=400):
+            assert DATA.startswith(await reader.read(offset), offset)
+    assert reader.fetched <= 3 * len(DATA)
+
+
+async def test_a_source_that_ends_early_is_an_error(tmp_path, disk):
+    async with background() as spawn:
+        reader = reader_on(tmp_path, disk, spawn)
+        await reader.downloads.add(len(DATA) + 1, reader.source, window_bytes=WINDOW)
+        with pytest.raises(SourceFailed):
+            await reader.read(len(DATA))
