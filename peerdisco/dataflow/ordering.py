@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, islice, pairwise, repeat
 from operator import le
+from sys import getsizeof
 from typing import Any
 
 from peerdisco import native
@@ -17,8 +18,9 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.record_stream import Batch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, BatchEncoder, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
+from peerdisco.dataflow.snapshot_records import PLAIN
 from peerdisco.nan_keys import has_nan, nan_last
 from peerdisco.native import Counts
 
@@ -27,7 +29,13 @@ SortKey = Callable[[Any], Any] | None
 _ORDERED = frozenset([str, bytes, int, bool])
 """Types of which any two values have an order, so that no check is needed."""
 
-_BATCH_ROWS = 4096
+_BATCH_ROWS = 2048
+_SAMPLE = 16
+_ROW_BYTES = 96
+"""What a record takes in lists and in the sort, and what the allocator adds to its objects."""
+
+RUN_LEVEL = -4
+"""Of the compression of runs, which are read once and on this node."""
 
 HEAVY_RECORDS, HEAVY_MAX = 1 << 16, 16
 """A record is heavy if it occurs so often, and at most so many of a run are."""
@@ -50,14 +58,14 @@ def sorted_records(
         held.add(batch)
         if held.bytes > memory_bytes_max:
             runs.append(f"{directory}/run-{len(runs)}")
-            _write_run([held.sorted()], files, runs[-1])
+            _write_run(held.pieces(), files, runs[-1])
             held = _SortBuffer(held.has_nan)
-    last = held.sorted()
-    if not runs:
-        return expand(last)
-    key = nan_last if held.has_nan else None
-    spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
-    return chain.from_iterable(map(expand, _merge([*spilled, _pieces(last)], key)))
+    ordered = held.pieces()
+    if runs:
+        key = nan_last if held.has_nan else None
+        spilled = [_read_run(files, path) for path in _merge_surplus(runs, files, key)]
+        ordered = _merge([*spilled, ordered], key)
+    return chain.from_iterable(map(expand, ordered))
 
 
 def sorted_batch(batch: Batch) -> Batch:
@@ -85,7 +93,7 @@ class _SortBuffer:
     def add(self, batch: Batch) -> None:
         """Take more records, and count their size."""
         self.extend(batch)
-        self.bytes += len(batch.keys) * entry_bytes(batch.keys, batch.values) if batch.keys else 0
+        self.bytes += len(batch.keys) * _record_bytes(batch) if batch.keys else 0
 
     def extend(self, batch: Batch) -> None:
         """Take more records."""
@@ -104,6 +112,19 @@ class _SortBuffer:
         keys, values, *counts = done or self._checked_sort(columns)
         return Batch(keys, values, counts[0] if counts else None)
 
+    def pieces(self) -> Iterator[Batch]:
+        """The same in small batches.
+
+        Sorted records lie all over the memory. Each batch is picked when it is needed, so that they
+        are fetched into the processor's cache only once.
+        """
+        loops = native.loops
+        if loops is None or (order := loops.order(self._keys)) is None:
+            return _pieces(self.sorted())
+        columns, step = (self._keys, self._values, self._counts), 4 * _BATCH_ROWS
+        starts = range(0, len(order), step)
+        return (Batch(*loops.pick(columns, order[start : start + step])) for start in starts)
+
     def _checked_sort(self, columns: list[list[Any]]) -> Sequence[list[Any]]:
         is_ordered = set(map(type, self._keys)) <= _ORDERED
         try:
@@ -119,6 +140,15 @@ class _SortBuffer:
             for one, other in pairwise(order):
                 _check_order(one, other)
         return done
+
+
+def _record_bytes(batch: Batch) -> int:
+    """The memory of one record while it is sorted. `entry_bytes` has to allow for containers."""
+    step = max(1, len(batch.keys) // _SAMPLE)
+    parts = [*batch.keys[::step], *batch.values[::step]]
+    if not PLAIN.issuperset(map(type, parts)):
+        return entry_bytes(batch.keys, batch.values)
+    return _ROW_BYTES + 2 * sum(map(getsizeof, parts)) // len(parts)
 
 
 def _not_comparable(error: TypeError) -> BadRecord:
@@ -205,10 +235,11 @@ def _merge_surplus(runs: list[str], files: Files, key: SortKey) -> list[str]:
 
 def _write_run(batches: Iterable[Batch], files: Files, path: str) -> None:
     with files.open_write(path) as file:
-        writer = RecordWriter(file)
+        writer, encoder = RecordWriter(file), BatchEncoder(RUN_LEVEL)
         for batch in batches:
             for piece in _pieces(batch):  # a merge holds one of each run
-                writer.write(piece)
+                for frame in encoder.encode(piece):
+                    writer.write(frame)
         writer.close()
 
 

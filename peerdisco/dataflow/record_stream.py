@@ -92,8 +92,8 @@ class Frame(NamedTuple):
 class BatchEncoder:
     """Turns columns into framed batches of a sensible size."""
 
-    def __init__(self) -> None:
-        self._compressor = zstandard.ZstdCompressor(level=1)
+    def __init__(self, level: int = 1) -> None:
+        self._compressor = zstandard.ZstdCompressor(level=level)
         self._step = _STEP_FIRST
 
     def encode(self, batch: Batch | Framed) -> Iterator[Framed]:

@@ -82,6 +82,12 @@ class Loops(Protocol):
         None for anything else, and for rare ones such as very long texts and numbers.
         """
 
+    def order(self, column: list[Any], /) -> bytes | None:
+        """The positions by which `sort` would pick, in 4 bytes each; None as there, or if empty."""
+
+    def pick(self, columns: tuple[list[Any] | None, ...], positions: bytes, /) -> Columns:
+        """The parts of each column at such positions; None for None."""
+
     def ranges(self, bounds: list[Any], keys: Sequence[Any], /) -> list[int] | None:
         """For each key, how many bounds are not above it; None unless all have one simple type."""
 

@@ -95,6 +95,8 @@ static PyMethodDef methods[] = {
     {"take", take, METH_VARARGS, NULL},
     {"snapshot", (PyCFunction)(void (*)(void))snapshot, METH_FASTCALL, NULL},
     {"sort", sort, METH_VARARGS, NULL},
+    {"order", order, METH_O, NULL},
+    {"pick", pick, METH_VARARGS, NULL},
     {"ranges", ranges, METH_VARARGS, NULL},
     {"split", split, METH_VARARGS, NULL},
     {"unzip", unzip, METH_O, NULL},

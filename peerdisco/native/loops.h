@@ -31,6 +31,8 @@ PyObject *types(PyObject *module, PyObject *column);
 PyObject *dumps(PyObject *module, PyObject *arguments);
 PyObject *is_small(PyObject *module, PyObject *arguments);
 PyObject *sort(PyObject *module, PyObject *columns);
+PyObject *order(PyObject *module, PyObject *column);
+PyObject *pick(PyObject *module, PyObject *arguments);
 PyObject *ranges(PyObject *module, PyObject *arguments);
 PyObject *split(PyObject *module, PyObject *arguments);
 PyObject *combine(PyObject *module, PyObject *arguments);

@@ -4,20 +4,27 @@
 
 #define ROWS_MAX ((Py_ssize_t)UINT32_MAX)
 #define AHEAD 8 /* objects are fetched into the cache so many steps before they are used */
+#define STEP 64 /* or so many of them at a time */
+#define LINE 64 /* bytes of a line of the cache */
 
 /* A list of the parts at some positions. */
 static PyObject *
 picked(PyObject *column, const uint32_t *positions, Py_ssize_t count)
 {
-    PyObject *list = PyList_New(count);
-    for (Py_ssize_t index = 0; list != NULL && index < count; index++) {
-        PyObject *part = PyList_GetItem(column, positions[index]);
-        if (index + AHEAD < count)
-            __builtin_prefetch(PyList_GetItem(column, positions[index + AHEAD]));
-        if (part == NULL)
-            Py_CLEAR(list);
-        else
-            PyList_SetItem(list, index, Py_NewRef(part));
+    PyObject *list = PyList_New(count), *parts[STEP];
+    for (Py_ssize_t start = 0; list != NULL && start < count; start += STEP) {
+        Py_ssize_t some = count - start < STEP ? count - start : STEP;
+        for (Py_ssize_t index = 0; index < some; index++) {
+            if ((parts[index] = PyList_GetItem(column, positions[start + index])) == NULL) {
+                Py_DECREF(list);
+                return NULL;
+            }
+            __builtin_prefetch(parts[index]);
+        }
+        for (Py_ssize_t index = 0; index < some; index++) {
+            __builtin_prefetch((char *)parts[index] + LINE); /* whoever picks a text reads it */
+            PyList_SetItem(list, start + index, Py_NewRef(parts[index]));
+        }
     }
     return list;
 }
@@ -93,6 +100,36 @@ sort_rows(Row *rows, Row *spare, size_t count, Compare compare)
         rows[next++] = is_right ? rows[right++] : spare[left++];
     }
     memcpy(rows + next, spare + left, (half - left) * sizeof(Row));
+}
+
+#define RADIX_MIN 48 /* fewer rows are merged */
+
+/* A stable sort by the highest 8 bits in which rows differ, and then of each bucket. */
+static void
+radix_sort(Row *rows, Row *spare, size_t count, Compare compare)
+{
+    uint64_t differing = 0;
+    int has_descent = 0;
+    for (size_t index = 1; count >= RADIX_MIN && index < count; index++) {
+        differing |= rows[index].first ^ rows[0].first;
+        has_descent |= rows[index].first < rows[index - 1].first;
+    }
+    if (!has_descent) {
+        sort_rows(rows, spare, count, compare);
+        return;
+    }
+    int shift = differing >> 8 ? 56 - __builtin_clzll(differing) : 0;
+    uint32_t next[257] = {0};
+    for (size_t index = 0; index < count; index++)
+        next[(rows[index].first >> shift & 255) + 1]++;
+    for (int bucket = 1; bucket < 256; bucket++)
+        next[bucket] += next[bucket - 1];
+    for (size_t index = 0; index < count; index++)
+        spare[next[rows[index].first >> shift & 255]++] = rows[index];
+    memcpy(rows, spare, count * sizeof(Row));
+    for (uint32_t bucket = 0, start = 0; bucket < 256; start = next[bucket++])
+        if (next[bucket] - start > 1)
+            radix_sort(rows + start, spare, next[bucket] - start, compare);
 }
 
 #define SAMPLE 16
@@ -181,38 +218,62 @@ fill_rows(Row *rows, PyObject *column, Py_ssize_t count, Compare *compare)
     return outcome;
 }
 
+/* The positions of a column's parts in their order, as the bytes of an array; or None. */
 PyObject *
-sort(PyObject *Py_UNUSED(module), PyObject *columns)
+order(PyObject *Py_UNUSED(module), PyObject *column)
 {
-    PyObject *sorted = NULL, *first = PyTuple_GetItem(columns, 0);
-    if (first == NULL)
-        return NULL;
-    if (!PyList_CheckExact(first)) {
-        PyErr_SetString(PyExc_TypeError, "sort() takes lists");
+    if (!PyList_CheckExact(column)) {
+        PyErr_SetString(PyExc_TypeError, "only lists can be sorted");
         return NULL;
     }
-    Py_ssize_t count = PyList_Size(first);
-    if (count < 2)
-        return Py_NewRef(columns);
-    if (count > ROWS_MAX)
+    Py_ssize_t count = PyList_Size(column);
+    if (count == 0 || count > ROWS_MAX)
         return Py_NewRef(Py_None);
-    Row *rows = PyMem_Malloc((size_t)(count + count / 2) * sizeof(Row));
+    Row *rows = PyMem_Malloc(2 * (size_t)count * sizeof(Row));
     if (rows == NULL)
         return PyErr_NoMemory();
     Compare compare;
-    int outcome = fill_rows(rows, first, count, &compare);
+    PyObject *ordered = NULL;
+    int outcome = fill_rows(rows, column, count, &compare);
     if (outcome == DONE) {
-        sort_rows(rows, rows + count, count, compare);
-        uint32_t *positions = (uint32_t *)rows; /* each is written where rows were read before */
-        int moved = 0;
-        for (Py_ssize_t index = 0; index < count; index++) {
-            moved |= rows[index].position != index;
+        radix_sort(rows, rows + count, count, compare);
+        uint32_t *positions = (uint32_t *)(rows + count);
+        for (Py_ssize_t index = 0; index < count; index++)
             positions[index] = rows[index].position;
-        }
-        sorted = moved ? all_picked(columns, positions, count) : Py_NewRef(columns);
+        ordered = PyBytes_FromStringAndSize((char *)positions, count * sizeof(uint32_t));
     }
     PyMem_Free(rows);
-    return outcome == UNKNOWN ? Py_NewRef(Py_None) : sorted;
+    return outcome == UNKNOWN ? Py_NewRef(Py_None) : ordered;
+}
+
+PyObject *
+pick(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *columns, *positions;
+    if (!PyArg_ParseTuple(arguments, "O!S:pick", &PyTuple_Type, &columns, &positions))
+        return NULL;
+    Py_ssize_t count = PyBytes_Size(positions) / sizeof(uint32_t);
+    return all_picked(columns, (const uint32_t *)PyBytes_AsString(positions), count);
+}
+
+PyObject *
+sort(PyObject *module, PyObject *columns)
+{
+    PyObject *first = PyTuple_GetItem(columns, 0);
+    if (first == NULL)
+        return NULL;
+    if (PyList_CheckExact(first) && PyList_Size(first) < 2)
+        return Py_NewRef(columns);
+    PyObject *ordered = order(module, first);
+    if (ordered == NULL || ordered == Py_None)
+        return ordered;
+    const uint32_t *positions = (const uint32_t *)PyBytes_AsString(ordered);
+    Py_ssize_t count = PyBytes_Size(ordered) / sizeof(uint32_t), kept = 0;
+    while (kept < count && positions[kept] == kept)
+        kept++;
+    PyObject *sorted = kept < count ? all_picked(columns, positions, count) : Py_NewRef(columns);
+    Py_DECREF(ordered);
+    return sorted;
 }
 
 /* How many of some sorted rows are not after another. */

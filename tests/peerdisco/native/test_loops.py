@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import gc
 import pickle
+import random
 import sys
 import time
 import weakref
+from bisect import bisect_right
 from collections import UserString
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -19,6 +21,7 @@ from peerdisco import native
 from peerdisco.dataflow.collect import RunCollector, columns, labeller, split
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.keys import labels_of
+from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.ranges import range_labels
 from peerdisco.dataflow.record_stream import Batch, dumps_columns
 from peerdisco.dataflow.runs import RunLengths, sorted_columns
@@ -219,6 +222,26 @@ def test_columns_are_sorted_alike(column):
 @given(COLUMNS, st.integers(1, 5), st.sampled_from([1, 2]))
 def test_keys_have_the_same_partitions(column, partitions, wire):
     in_both(labels_of, column, partitions, wire)
+
+
+@pytest.mark.parametrize(
+    "draw",
+    [
+        lambda draws: draws.randbytes(draws.randrange(12)),
+        lambda draws: "".join(draws.choices("ab\0é", k=draws.randrange(14))),
+        lambda draws: draws.randrange(-(2 ** draws.randrange(64)), 2 ** draws.randrange(63)),
+        lambda draws: draws.choice((0.0, -0.0, draws.gauss(0, 1e9))),
+    ],
+)
+def test_long_columns_are_sorted_stably_and_fall_into_their_ranges(draw):
+    draws = random.Random(1)
+    keys = [draw(draws) for _ in range(20_000)]
+    truth = sorted(zip(keys, range(len(keys)), strict=True))
+    batch = Batch(keys, list(range(len(keys))), None)
+    assert truth == list(sorted_records([batch], MemoryFiles(), "sort", 1 << 30))
+    assert truth == list(zip(*sorted_columns(keys, batch.values), strict=True))
+    bounds = sorted(keys[::30])
+    assert [bisect_right(bounds, key) for key in keys] == range_labels(bounds, keys)
 
 
 @given(COLUMNS, st.integers(1, 5))
