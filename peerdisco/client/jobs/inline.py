@@ -35,7 +35,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.coordination.state.grouping import Part, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
-from peerdisco.job_options import AUTO
+from peerdisco.job_options import AUTO, is_total
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
 from peerdisco.splits import split_inputs
@@ -63,7 +63,8 @@ class InlineJob:
     ends_with_us = True
 
     def __init__(self, peer: Peer, name: str, arguments: dict[str, Any]) -> None:
-        if arguments["partitions"] in (1, AUTO) and arguments["reduce"] is not None:
+        has_reduce = arguments["reduce"] is not None or is_total(arguments["sort"])
+        if arguments["partitions"] in (1, AUTO) and has_reduce:
             arguments = arguments | {"partitions": TASKS_MIN}
         plan = planned(arguments)
         self.cluster = _Workspace(peer)

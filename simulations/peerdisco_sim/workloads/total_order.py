@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 
 from peerdisco.job_options import TOTAL
+from peerdisco.messages import AUTO_LABELS_MIN
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.programs import SampleProgram, keyed, same
 
@@ -24,7 +25,13 @@ def total_order(draws: Stream) -> SampleProgram:
     lines = map(" ".join, pairs)
     texts = tuple("\n".join(next(lines) for _ in range(size)) for size in sizes)
     functions = {"map": keyed, "sort": TOTAL} | draws.choice(({}, {"reduce": same}))
-    partitions = draws.choice((2, 4, 9))
+    partitions = draws.choice((2, 4, 20, AUTO_LABELS_MIN))
     return SampleProgram(
-        functions, texts, partitions, truth=Counter(pairs), ordered=True, is_total=True
+        functions,
+        texts,
+        partitions,
+        truth=Counter(pairs),
+        ordered=True,
+        is_total=True,
+        auto_partitions=partitions == AUTO_LABELS_MIN,
     )

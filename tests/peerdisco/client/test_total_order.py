@@ -89,7 +89,7 @@ def test_inputs_count_by_their_sizes():
 
 
 @pytest.mark.parametrize("pieces", [[[]], [[], [(1, 1)], []], [[(1, 1)] * 9], [[(2, 1), (1, 1)]]])
-@pytest.mark.parametrize("partitions", [None, 1, 7])
+@pytest.mark.parametrize("partitions", [None, 7, "auto"])
 def test_few_records_or_none(pieces, partitions):
     sizes_of_sorted(run(pieces, partitions), pieces)
 
@@ -270,7 +270,7 @@ def test_tables_of_a_join_meet_whatever_their_names_and_types():
     assert [(n, n) for n in range(100)] == list(run([[left], [right]], reduce=join).result())
 
 
-@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("partitions", [None, 3])
 @pytest.mark.filterwarnings("ignore:sampling")
 def test_tables_need_keys(partitions):
     pa = pytest.importorskip("pyarrow")
@@ -296,6 +296,18 @@ def test_a_cluster_samples_some_of_many_inputs_and_shows_nothing_of_that(cluster
     assert "[sample:63]" in events
     assert "[sample:64]" not in events
     assert pieces[70] == list(job.debug("map:70"))
+
+
+@pytest.mark.parametrize("as_tables", [False, True])
+def test_automatic_partitions_are_ranges_too(cluster, monkeypatch, as_tables):
+    monkeypatch.setattr("peerdisco.coordination.state.partitions.TASK_RECORDS", 500)
+    yielded = pieces = cut(random.Random(1).choices(range(1000), k=3000))
+    if as_tables:
+        pa = pytest.importorskip("pyarrow")
+        tables = (pa.table(list(zip(*piece, strict=True)), ["key", "value"]) for piece in pieces)
+        yielded = [[Columns(table, "key")] for table in tables]
+    sizes = sizes_of_sorted(run(yielded, "auto", cluster), pieces)
+    assert 400 < max(sizes) < 600
 
 
 def test_an_error_of_the_map_names_its_own_task(cluster):
