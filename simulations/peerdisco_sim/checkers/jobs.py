@@ -198,6 +198,7 @@ class JobChecker:
                 self.marks["job.restarted"] += 1
                 rules.restarted(job)
             case RangesFixed():
+                self.marks["job.ranges_fixed"] += 1
                 rules.restarted(job)
                 self._reported.pop(job, None)
                 self._digests = {key: one for key, one in self._digests.items() if key[0] != job}
