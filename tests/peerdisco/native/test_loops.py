@@ -192,6 +192,7 @@ def test_names_of_attributes_are_pickled_once():
     rows = [Row(), Row()]
     for row in rows:
         setattr(row, f"field {len(rows)}", 1)
+    (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()  # it holds names
     in_both(dumps_columns, Batch([1, 2], [vars(row).copy() for row in rows], None))
 
 
