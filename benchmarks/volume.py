@@ -9,6 +9,7 @@
     save    3 GB of these lines as results, which the client saves to one Parquet file
     words   the README's program with automatic partitions, over 5 GB
     table   180 million rows of Parquet grouped by 60 million keys, and written; also on all peers
+    sim     80,000 maps and 20,000 reduces on 200 simulated machines, one of which is killed
 
 Every system runs in its own process, one at a time; peerdisco has three daemons of one slot. CPU
 seconds are those of all processes of a system, and memory is the peak of the largest process of a
@@ -43,7 +44,7 @@ LIBRARIES = ("fsspec", "numpy", "pyarrow")
 if not all(map(find_spec, LIBRARIES)):
     sys.exit(f"this needs libraries: .venv/bin/python -m pip install {' '.join(LIBRARIES)}")
 
-from volume_parts import lines, table, wide, words  # noqa: E402
+from volume_parts import lines, simulated, table, wide, words  # noqa: E402
 from volume_parts.run import Figures, Run  # noqa: E402
 
 PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
@@ -52,6 +53,10 @@ PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
     "save": (lines.measure, ("save_client_mb",)),
     "words": (words.measure, ("words_5gb_worker_mb",)),
     "table": (table.measure, ("table_x_polars", "table_x_peer")),
+    "sim": (
+        simulated.measure,
+        ("sim_10tb_coordinator_mb", "sim_10tb_callback_ms_max", "sim_10tb_terms"),
+    ),
 }
 """What measures each part, and its keys that have aims. A function of two parts is called once."""
 PEERS = ("polars", "dask", "spark", "ray")

@@ -3,7 +3,7 @@
 All daemons start and agree on a layout at no cost. Then the meter runs, one node accepts the job,
 and a client on another follows its status. The tasks only take time: no worker code runs. Some
 machines that do not hold the job's log may be killed meanwhile; their ports then refuse
-connections.
+connections. With partitions the job has reduces, too, and its shuffle is a model (`shuffle.py`).
 """
 
 from __future__ import annotations
@@ -17,13 +17,16 @@ import msgspec
 from peerdisco.config import NodeConfig
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobStatus
-from peerdisco.jobpack import PYTHON, build
+from peerdisco.coordination.state.state import JobState
+from peerdisco.jobpack import PYTHON, build, classic_stages
 from peerdisco.joining.identity import save_secret
-from peerdisco.messages import Finished, Grouping, JobSpec, Stage
+from peerdisco.messages import Finished, JobSpec
 from peerdisco.node import Node, run_node
 from peerdisco.worker.messages import Completed, encode
 from peerdisco_common.urls import raw_url
+from peerdisco_sim.measure.memory import bytes_held
 from peerdisco_sim.measure.meter import Callback, Meter
+from peerdisco_sim.measure.shuffle import ModelWorker, ShuffleModel
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, SECRET, ReadyNodes
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.files import SimFiles
@@ -49,7 +52,8 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         slots: Per node.
         task_s: The duration of each task.
         killed: The number of machines to kill; none of them holds the job's log.
-        killed_at: When, in seconds after the submission.
+        killed_at: When, in seconds after the submission, or after the reduces have begun.
+        partitions: How many reduces there are; 0 for none.
     """
 
     nodes: int = 200
@@ -59,11 +63,13 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     killed: int = 2
     killed_at: float = 3.0
     seed: int = 1
+    partitions: int = 0
 
     @property
     def ideal_s(self) -> float:
         """How long the job takes when coordination takes no time."""
-        return -(-self.tasks // (self.nodes * self.slots)) * self.task_s
+        slots = self.nodes * self.slots
+        return -(-self.tasks // slots + -self.partitions // slots) * self.task_s
 
 
 class Recording(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -91,6 +97,7 @@ class Measurements(msgspec.Struct, frozen=True):
         callback_ms_max: The longest time for which an event loop was blocked.
         busiest_s: CPU seconds of the busiest node's loop.
         digest: Covers all network traffic and its times.
+        coordinator_mb: What its coordinator holds of the job and its log, when few tasks are left.
     """
 
     makespan_s: float
@@ -99,6 +106,7 @@ class Measurements(msgspec.Struct, frozen=True):
     busiest_s: float
     slowest: list[Callback]
     digest: str
+    coordinator_mb: float = 0.0
 
 
 class Sleeper:
@@ -118,12 +126,17 @@ class Sleeper:
 def measure(plan: Plan, meter: Meter) -> Measurements:
     """Run the job once. Raises AssertionError when it does not succeed."""
     with World(plan.seed) as world:
-        cluster, ready = started(world, plan)
+        cluster, ready = started(world, plan, ModelWorker if plan.partitions else Sleeper)
+        model = ShuffleModel(plan.partitions)
+        for name, node in ready.nodes.items() if plan.partitions else ():
+            model.install(cluster.node(name), node)
         meter.start(world)
         began = world.now
-        world.after(plan.killed_at, lambda: _kill(cluster, ready, plan.killed))
+        watch = _Watch(
+            world, plan, ready, lambda: model.dead.extend(_kill(cluster, ready, plan.killed))
+        )
         submission = ready.nodes["n1"].coordination.jobs.submit(
-            pack_of(raw_url(str(number)) for number in range(plan.tasks))
+            pack_of((raw_url(str(number)) for number in range(plan.tasks)), plan.partitions)
         )
         world.run_until_done(cluster.node("n1").spawn(submission), JOB_S_MAX)
         following = cluster.node("n2").spawn(follow(ready.nodes["n2"]))
@@ -136,7 +149,35 @@ def measure(plan: Plan, meter: Meter) -> Measurements:
             busiest_s=round(max(meter.busy_s.values()), 2),
             slowest=meter.top,
             digest=world.digest,
+            coordinator_mb=round(watch.held_bytes / 1e6, 1),
         )
+
+
+class _Watch:
+    """Looks at the job's coordinator from outside, to kill machines and to measure its memory."""
+
+    def __init__(
+        self, world: World, plan: Plan, ready: ReadyNodes, kill: Callable[[], None]
+    ) -> None:
+        self._world = world
+        self._plan = plan
+        self._ready = ready
+        self._kill: Callable[[], None] | None = kill
+        self.held_bytes = 0
+        world.after(0.0, self._look)
+
+    def _look(self) -> None:
+        hosted = (node.coordination.groups._hosted.get(JOB) for node in self._ready.nodes.values())
+        coordinator = next((one.coordinator for one in hosted if one and one.coordinator), None)
+        state = coordinator._replica.state if coordinator else JobState()
+        is_last = len(state.stages) == 1 + bool(self._plan.partitions)
+        if self._kill is not None and (is_last or not self._plan.partitions):
+            self._world.after(self._plan.killed_at, self._kill)
+            self._kill = None
+        if is_last and not state.lacks_inputs and not any(map(len, state.idle)):
+            self.held_bytes = bytes_held(coordinator)
+        else:
+            self._world.after(STEP_S, self._look)
 
 
 def started(
@@ -189,14 +230,14 @@ def _until(world: World, holds: Callable[[], bool]) -> None:
         world.run_for(STEP_S)
 
 
-def pack_of(inputs: Iterable[str]) -> bytes:
-    """The pack of a job with a task for each input."""
+def pack_of(inputs: Iterable[str], partitions: int = 0) -> bytes:
+    """The pack of a job with a map for each input, and a reduce for each partition."""
     spec = JobSpec(
         name=JOB,
         owner="measured",
-        stages=(Stage("map", Grouping.SPLIT),),
+        stages=classic_stages(maps=True, reduces=bool(partitions), partitions=partitions),
         inputs=tuple((url,) for url in inputs),
-        partitions=0,
+        partitions=partitions,
         python=PYTHON,
     )
     return build(spec, {"map": None})
@@ -211,12 +252,14 @@ async def follow(node: Node, job: str = JOB) -> JobStatus:
     return status
 
 
-def _kill(cluster: Cluster, ready: ReadyNodes, count: int) -> None:
-    """Kill machines that do not hold the job's log."""
+def _kill(cluster: Cluster, ready: ReadyNodes, count: int) -> list[str]:
+    """Kill machines that do not hold the job's log; returns the ids of their nodes."""
     voters = [name for name in cluster.names if _hosts(ready.nodes[name])]
     others = [name for name in cluster.names[2:] if name not in voters]
+    killed = [ready.nodes[name].identity.node_id for name in others[:count]]
     for name in others[:count]:
         cluster.kill(name)
+    return killed
 
 
 def _hosts(node: Node) -> bool:

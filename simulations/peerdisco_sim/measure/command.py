@@ -39,6 +39,12 @@ DEFAULT = Plan()
     help="Number of tasks.",
 )
 @click.option(
+    "--partitions",
+    type=click.IntRange(min=0),
+    default=DEFAULT.partitions,
+    help="Number of reduces after these tasks, whose fetches are modelled.",
+)
+@click.option(
     "--task-seconds",
     type=click.FloatRange(min=0),
     default=DEFAULT.task_s,
@@ -59,6 +65,7 @@ def measure(
     nodes: int,
     slots: int,
     tasks: int,
+    partitions: int,
     task_seconds: float,
     killed: int,
     seed: int,
@@ -70,7 +77,7 @@ def measure(
     Callbacks take the CPU time that they cost on this machine. Those costs are part of a
     recording, and FILE repeats one exactly.
     """
-    plan = Plan(nodes, slots, tasks, task_seconds, killed, seed=seed)
+    plan = Plan(nodes, slots, tasks, task_seconds, killed, seed=seed, partitions=partitions)
     meter = Meter()
     if file is not None:
         try:
@@ -88,9 +95,11 @@ def measure(
 
 def _show(plan: Plan, measured: Measurements) -> None:
     click.echo(
-        f"{plan.tasks} tasks of {plan.task_s:g} s on {plan.nodes} nodes of {plan.slots} slots: "
+        f"{plan.tasks + plan.partitions} tasks of {plan.task_s:g} s on {plan.nodes} nodes "
+        f"of {plan.slots} slots: "
         f"{measured.makespan_s:.2f} s (ideal {plan.ideal_s:g} s), {measured.terms} coordinators, "
-        f"busiest event loop {measured.busiest_s:.2f} CPU s"
+        f"busiest event loop {measured.busiest_s:.2f} CPU s, "
+        f"coordinator {measured.coordinator_mb:.0f} MB"
     )
     click.echo("Slowest callbacks:")
     for one in measured.slowest:

@@ -1,0 +1,44 @@
+"""A shuffle of 10 TB on 200 simulated machines, whose callbacks take the time that they cost."""
+
+from __future__ import annotations
+
+from volume_parts.run import Figures, Run, listed
+
+from peerdisco_sim.measure.big_job import Plan
+from peerdisco_sim.measure.big_job import measure as simulate
+from peerdisco_sim.measure.meter import Meter
+
+NODES, MAPS, PARTITIONS = 200, 80_000, 20_000
+NODES_MIN = 6
+"""So that there is one to kill, beside the job's voters and its client."""
+TASK_S, KILLED_AT_S = 2.0, 3.0
+"""Tasks are shorter than real ones, which is harder for the coordinator. The reduces run in four
+waves, and a machine is killed in the second."""
+
+
+def measure(run: Run) -> Figures:
+    """The coordinator's memory, the longest callback of any node, and the coordinators it took."""
+    plan = Plan(
+        nodes=max(NODES_MIN, run.scaled(NODES)),
+        tasks=run.scaled(MAPS),
+        partitions=max(2, run.scaled(PARTITIONS)),
+        task_s=TASK_S,
+        killed=1,
+        killed_at=KILLED_AT_S,
+    )
+    measured = simulate(plan, Meter())
+    figures = {
+        "coordinator_mb": measured.coordinator_mb,
+        "callback_ms_max": measured.callback_ms_max,
+        "terms": measured.terms,
+    }
+    others = {
+        "seconds": measured.makespan_s,
+        "ideal_s": plan.ideal_s,
+        "busiest_cpu_s": measured.busiest_s,
+    }
+    run.works["simulated"] = {"peerdisco": figures | others}
+    print(f"{'simulated':12}{'peerdisco':10}{listed(figures | others)}", flush=True)
+    for one in measured.slowest[:3]:
+        print(f"{1000 * one.cost_s:20.1f} ms at {one.at:.1f} s: {one.name}", flush=True)
+    return {f"sim_10tb_{key}": value for key, value in figures.items()}

@@ -1,0 +1,112 @@
+"""A model of the shuffle, for a job whose data no simulation could hold.
+
+Maps report outputs that do not exist, equally much under every label. A node that is asked to sum
+them responds with a message of the real size. A reduce fetches nothing, but fails if a node of its
+bundles is dead, and the first one makes each node ask the coordinator for its bundle. All that the
+coordinator sends, receives and commits is real.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Generator, Sequence
+
+from peerdisco.execution.shuffle.messages import Summed, SumRequest
+from peerdisco.execution.staging import UNKNOWN_BUNDLE, Staging, Unreadable
+from peerdisco.messages import Assignment, Bundle, Finished, Input, Member, Output, Sums
+from peerdisco.node import Node
+from peerdisco.output_index import digest_of
+from peerdisco.worker.messages import Completed, decode_request
+from peerdisco_common.codec import decode, encode
+from peerdisco_sim.world.files import SimFiles
+from peerdisco_sim.world.node import SimNode
+
+MAP_BYTES = 125_000_000
+"""What a map writes: 80,000 of them make 10 TB."""
+RECORD_BYTES = 100
+SUM_METHOD = "model/sum"
+SUM_TIMEOUT_S = 10.0
+POLL_S = 0.25
+"""How often a reduce looks whether all nodes have found their bundles."""
+
+
+class ModelWorker:
+    """A worker whose maps only report outputs, and whose reduces have none."""
+
+    def __init__(self, files: SimFiles) -> None:
+        del files
+
+    def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
+        """Respond immediately: the simulated process adds the time."""
+        request = decode_request(frame)
+        task, finished = request.assignment, Finished(())
+        if task.stage == 0:
+            path, records = f"{request.output_directory}/0", MAP_BYTES // RECORD_BYTES
+            output = Output(0, path, MAP_BYTES, records, count=task.partitions)
+            finished = Finished((output,), digest=digest_of(b"%d" % task.task))
+        yield encode(Completed(finished, again=True))
+
+
+class ShuffleModel:
+    """Takes the place of the shuffle on all nodes.
+
+    Attributes:
+        dead: The ids of the nodes that were killed.
+    """
+
+    def __init__(self, partitions: int) -> None:
+        self._partitions = partitions
+        self._nodes: dict[str, tuple[SimNode, Node]] = {}
+        self._bundles: dict[bytes, dict[str, list[str]]] = {}
+        """The bundles of each node, by their encoding in assignments."""
+        self._asking: dict[str, str] = {}
+        """The node of each bundle that is being asked for."""
+        self._unknown: dict[str, None] = {}
+        self.dead: list[str] = []
+
+    def install(self, sim: SimNode, node: Node) -> None:
+        """Replace the shuffle of a node."""
+
+        async def ask_sum(holder: str, members: Sequence[Member]) -> bytes:
+            request = encode(SumRequest(tuple(members)))
+            async with node.peers.fetch(holder, SUM_METHOD, request, timeout=SUM_TIMEOUT_S) as got:
+                return b"".join([piece async for piece in got])
+
+        self._nodes[node.identity.node_id] = sim, node
+        node.peers.serve_fetch(SUM_METHOD, self._sum)
+        vars(node.runner.shuffle)["sum"] = ask_sum
+        vars(node.runner._stager)["bundles"] = self._read
+
+    async def _sum(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
+        size = MAP_BYTES * len(decode(body, SumRequest).members) // self._partitions
+        sizes, records = (size,) * self._partitions, (size // RECORD_BYTES,) * self._partitions
+        yield encode(Summed(Sums(tuple(range(self._partitions)), sizes, records)))
+
+    async def _read(self, assignment: Assignment, _staging: Staging) -> list[Unreadable]:
+        if assignment.bundled is None:
+            return []
+        by_node = self._bundles.get(assignment.bundled.bundles) or self._begin(assignment)
+        while any(node not in self.dead for node in self._asking.values()):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)  # an event would belong to one node's loop
+        missed = [one for node in self.dead for one in by_node.get(node, ())]
+        if self._unknown and any(one in self._unknown for ids in by_node.values() for one in ids):
+            missed.append(UNKNOWN_BUNDLE)
+        return [Unreadable(Input(()), (), is_gone=False, bundle=one) for one in missed]
+
+    def _begin(self, assignment: Assignment) -> dict[str, list[str]]:
+        """Let the nodes ask for the bundles that are new."""
+        assert assignment.bundled is not None
+        known = {one: None for old in self._bundles.values() for ids in old.values() for one in ids}
+        by_node = self._bundles[assignment.bundled.bundles] = {}
+        for bundle in decode(assignment.bundled.bundles, tuple[Bundle, ...]):
+            by_node.setdefault(bundle.node, []).append(bundle.id)
+            if bundle.id not in known and bundle.node not in self.dead:
+                self._asking[bundle.id] = bundle.node
+                self._nodes[bundle.node][0].spawn(self._ask(assignment, bundle))
+        return by_node
+
+    async def _ask(self, assignment: Assignment, bundle: Bundle) -> None:
+        find = self._nodes[bundle.node][1].runner.outputs.find_bundle
+        if await find(assignment.job, assignment.stage, bundle.id) is None:
+            self._unknown[bundle.id] = None
+        del self._asking[bundle.id]
