@@ -5,6 +5,9 @@ The base class and the exit codes are in `peerdisco.errors`.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from typing import TYPE_CHECKING
 
 from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
@@ -135,3 +138,14 @@ __all__ = [
     "BadJob",
     "WrongCluster",
 ]
+
+
+@contextmanager
+def as_bad_input() -> Iterator[None]:
+    """Raise BadInput for records that do not fit what the caller wants to make of them."""
+    from peerdisco.dataflow.errors import BadRecord  # its package loads zstandard
+
+    try:
+        yield
+    except BadRecord as error:
+        raise BadInput(str(error)) from error.__cause__

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from numbers import Integral
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, as_bad_input
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 FETCHED_RECORDS = 1024
-"""Batch size of `async for`, which reads in a thread, and of converting a table to rows."""
+"""Batch size of `async for`, which reads in a thread."""
 COLUMNS = ("key", "value")
 
 Parts = Callable[[Reader | None], Iterator[Iterator[Any]]]
@@ -84,12 +83,12 @@ class Records:
 
         Raises BadInput if the values of a column have no common type.
         """
-        import pyarrow as pa
+        from peerdisco.dataflow.writing.parquet import table_of
 
         if (table := self.table(columns)) is not None:
             return table
-        values = list(zip(*self.rows(columns), strict=True)) or [()] * len(columns)
-        return pa.table(list(map(_array, columns, values)), names=list(columns))
+        with as_bad_input():
+            return table_of(list(self), columns)
 
     def save(
         self,
@@ -99,7 +98,7 @@ class Records:
         *,
         spreadsheet: bool = False,
     ) -> None:
-        """Write the records to a file, replacing an existing one.
+        """Write the records to a file while they are read, replacing an existing one.
 
         Args:
             target: A path, a tag (`tag://name`) or any URL that fsspec can write, such as `s3://`.
@@ -114,11 +113,7 @@ class Records:
         """
         from peerdisco.client.jobs.saving import Content, save
 
-        if (table := self.table(columns)) is not None:
-            content = Content(table.column_names, _table_rows(table), tuple, lambda: table)
-        else:
-            row = partial(_row_of, columns=columns)
-            content = Content(columns, self, row, partial(self.to_arrow, columns))
+        content = Content(columns, self, self._tables)
         save(self.cluster, content, target, format, spreadsheet=spreadsheet)
 
     def table(self, columns: Sequence[str] = COLUMNS) -> pa.Table | None:
@@ -126,38 +121,35 @@ class Records:
 
         Raises BadInput if some did and others did not, and for another number of columns.
         """
+        if not (tables := list(self._tables())):
+            return None
+        from peerdisco.dataflow.columns.tables import joined
+        from peerdisco.dataflow.writing.cells import with_columns
+
+        table = joined(tables)
+        with as_bad_input():
+            return with_columns(table, columns)
+
+    def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
+        """The records as rows of a table with these columns. Raises BadInput."""
+        from peerdisco.dataflow.writing.cells import row_of
+
+        with as_bad_input():
+            yield from map(row_of, self, repeat(columns))
+
+    def _tables(self) -> Iterator[pa.Table]:
+        """The tables that functions have yielded, one at a time; none if they yielded pairs."""
         from peerdisco.dataflow.records import result_tables
 
         stored = chain.from_iterable(self._parts(result_tables))
         if (first := next(stored, None)) is None:
-            return None
-        tables = [first, *stored]
-        if None in tables:
-            raise BadInput("some tasks have yielded Columns and others pairs: iterate over them")
-        from peerdisco.dataflow.columns.tables import joined
-
-        table = joined(one.table for one in tables)
-        if columns == COLUMNS:
-            return table
-        if set(columns) <= set(table.column_names):
-            return table.select(list(columns))
-        if len(columns) != table.num_columns:
-            raise BadInput(
-                f"the result has {table.num_columns} columns: {', '.join(table.column_names)}; got "
-                f"{len(columns)} names: {', '.join(columns)}"
-            )
-        return table.rename_columns(list(columns))
-
-    def rows(self, columns: Sequence[str] = COLUMNS) -> Iterator[tuple[Any, ...]]:
-        """The records as rows of a table with these columns. Raises BadInput."""
-        return (_row_of(record, columns) for record in self)
-
-
-def _table_rows(table: pa.Table) -> Iterator[tuple[Any, ...]]:
-    from peerdisco.dataflow.columns.arrays import values_of
-
-    for start in range(0, table.num_rows, FETCHED_RECORDS):
-        yield from zip(*map(values_of, table.slice(start, FETCHED_RECORDS).columns), strict=True)
+            return
+        for one in chain([first], stored):
+            if one is None:
+                raise BadInput(
+                    "some tasks have yielded Columns and others pairs: iterate over them"
+                )
+            yield one.table
 
 
 def _integers(values: list[Any]) -> Any:
@@ -171,37 +163,6 @@ def _integers(values: list[Any]) -> Any:
         with suppress(OverflowError, TypeError):
             return pd.array(values, "Int64")
     return pd.Series(values, dtype=object)
-
-
-def _row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
-    """A record as a row of a table with these columns. Raises BadInput."""
-    if isinstance(record, str):
-        fields = record.removesuffix("\n").split("\t", len(columns) - 1)
-        return (*fields, *[None] * (len(columns) - len(fields)))
-    row = record if len(columns) == len(record) else tuple(chain(*map(_fields, record)))
-    if len(row) != len(columns):
-        raise BadInput(
-            f"the record {record!r:.100} has {len(row)} fields, but there are "
-            f"{len(columns)} columns: {', '.join(columns)}"
-        )
-    return row
-
-
-def _array(column: str, values: Sequence[Any]) -> pa.Array:
-    from peerdisco.dataflow.columns.arrays import array_of
-
-    try:
-        return array_of(values)
-    except ValueError as error:
-        raise BadInput(
-            f"the column {column!r}, which begins with {values[0]!r:.100}, has no type in Arrow: "
-            f"{error}. Yield values of one simple type; the parts of tuples get columns of their "
-            "own if `columns` names them all"
-        ) from error
-
-
-def _fields(part: Any) -> Sequence[Any]:
-    return part if isinstance(part, tuple | list) else (part,)
 
 
 def _take(records: Iterator[Any]) -> list[Any]:

@@ -6,6 +6,7 @@ Results may hold text of strangers, and a formula can send the rest of its sheet
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 _FORMULA = re.compile(
     r"""\s* (?! [+-] (?: (?:\d+(?:\.\d*)? | \.\d+) (?:e[+-]?\d+)? | inf | infinity | nan ) \s*\Z )
@@ -23,8 +24,11 @@ class Formulas:
         self._count = 0
         self._first = ""
 
-    def checked(self, cell: str) -> str:
-        """The cell to write."""
+    def checked(self, cells: Sequence[str]) -> Sequence[str]:
+        """The cells to write."""
+        return list(map(self._checked, cells)) if any(map(_FORMULA.match, cells)) else cells
+
+    def _checked(self, cell: str) -> str:
         if not _FORMULA.match(cell):
             return cell
         if self._as_text:

@@ -1,0 +1,168 @@
+"""Records as the rows of a table, and their values as cells of text and of JSON.
+
+Next: `texts.py` and `parquet.py`, which write them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import chain
+from operator import is_
+from typing import Any
+
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.snapshot_records import PairColumns
+
+COLUMNS = ("key", "value")
+"""The columns of pairs, unless the user names others."""
+NUMBERS = frozenset({int, float, bool})
+_SIMPLE = NUMBERS | {str, bytes, type(None)}
+
+
+def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:
+    """A record as a row of a table with these columns. Raises BadRecord."""
+    if isinstance(record, str):
+        fields = record.removesuffix("\n").split("\t", len(columns) - 1)
+        return (*fields, *[None] * (len(columns) - len(fields)))
+    row = record if len(columns) == len(record) else tuple(chain(*map(_spread, record)))
+    if len(row) != len(columns):
+        raise BadRecord(
+            f"the record {record!r:.100} has {len(row)} fields, but there are "
+            f"{len(columns)} columns: {', '.join(columns)}"
+        )
+    return row
+
+
+def columns_of(records: Sequence[Any], columns: Sequence[str]) -> Sequence[Sequence[Any]]:
+    """The values of each column in some records, as `row_of` has them. Raises BadRecord."""
+    if isinstance(records, PairColumns):
+        if len(columns) == len(COLUMNS):
+            return records.keys, records.values
+        records = list(zip(records.keys, records.values, strict=True))
+    if set(map(type, records)) != {tuple} or set(map(len, records)) != {len(columns)}:
+        records = [row_of(record, columns) for record in records]
+    return list(zip(*records, strict=True)) or [()] * len(columns)
+
+
+def _spread(part: Any) -> Sequence[Any]:
+    return part if isinstance(part, tuple | list) else (part,)
+
+
+def selects(columns: Sequence[str], own: Sequence[str]) -> bool:
+    """Whether `columns` finds those of a table by their names, rather than renaming them."""
+    return columns == COLUMNS or set(columns) <= set(own)
+
+
+def with_columns(table: Any, columns: Sequence[str]) -> Any:
+    """A table with the columns that are named, or else with these names. Raises BadRecord."""
+    if selects(columns, table.column_names):
+        return table if columns == COLUMNS else table.select(list(columns))
+    if len(columns) != table.num_columns:
+        raise BadRecord(
+            f"the result has {table.num_columns} columns: {', '.join(table.column_names)}; got "
+            f"{len(columns)} names: {', '.join(columns)}"
+        )
+    return table.rename_columns(list(columns))
+
+
+def texts_of(values: Sequence[Any], missing: str) -> Sequence[str]:
+    """`as_text` of each value, and `missing` for None. Usual columns need no Python call each."""
+    kinds = set(map(type, values))
+    if kinds == {str}:
+        return values
+    if kinds <= NUMBERS:
+        return list(map(str, values))
+    if kinds == {bytes}:
+        with suppress(UnicodeDecodeError):
+            return list(map(bytes.decode, values))
+    return [missing if value is None else as_text(value) for value in values]
+
+
+def as_text(value: Any) -> str:
+    """A value as a field of a text. Raises BadRecord."""
+    if isinstance(value, bytes):
+        return value.decode(errors="backslashreplace")
+    return str(_without_arrays(value))
+
+
+def _without_arrays(value: Any) -> Any:
+    """The value with lists for its arrays at any depth, since their text is shortened and rounded.
+
+    A value without arrays is returned itself. Raises BadRecord.
+    """
+    if type(value) in _SIMPLE:
+        return value
+    if isinstance(value, list | tuple | deque):
+        items = list(map(_without_arrays, value))
+        if all(map(is_, items, value)):
+            return value
+        return tuple(items) if isinstance(value, tuple) else items
+    if (fields := _fields(value)) is not None:
+        plain = {name: _without_arrays(one) for name, one in fields.items()}
+        return value if all(map(is_, plain.values(), fields.values())) else plain
+    return _without_arrays(_elements(value)) if _is_array(value) else value
+
+
+def _fields(value: Any) -> dict[Any, Any] | None:
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return value if isinstance(value, dict) else None
+
+
+def _is_array(value: Any) -> bool:
+    """Whether it is an array, a column or a table of any library. Numbers of numpy are not."""
+    if hasattr(type(value), "to_pylist"):  # arrays of Arrow have no shape
+        return True
+    shape = getattr(value, "shape", None)
+    return isinstance(shape, tuple) and bool(shape) and hasattr(type(value), "__getitem__")
+
+
+def _elements(array: Any) -> Any:
+    """A list, or a dictionary for a Series with labels. Raises BadRecord for a table."""
+    kind = type(array)  # pandas has an attribute for each label, so the class is asked
+    method = next((one for one in ("tolist", "to_list", "to_pylist") if hasattr(kind, one)), None)
+    if method is None or hasattr(kind, "columns"):
+        raise BadRecord(
+            f"a {kind.__name__} cannot be saved as one field: yield its content as lists or "
+            "dictionaries, or yield a table as Columns(table)"
+        )
+    elements = getattr(array, method)()
+    if not hasattr(kind, "to_dict"):
+        return elements
+    labels = array.index.tolist()
+    if array.index.name is None and labels == list(range(len(labels))):
+        return elements
+    if len(set(map(str, labels))) < len(labels) or not array.index.is_unique:
+        raise BadRecord(
+            f"a {kind.__name__} whose labels repeat cannot be saved: yield list(series.items())"
+        )
+    return dict(zip(labels, elements, strict=True))
+
+
+def as_json(value: Any) -> Any:
+    """The closest JSON value: null for NaN and infinity, and text if nothing else fits."""
+    if (fields := _fields(value)) is not None:
+        value = fields
+    elif _is_array(value):
+        value = _elements(value)
+    elif hasattr(value, "tolist"):  # numbers of numpy
+        value = value.tolist()
+    match value:
+        case dict():
+            return {_as_name(key): as_json(one) for key, one in value.items()}
+        case list() | tuple() | set() | frozenset():
+            return [as_json(one) for one in value]
+        case float():
+            return value if math.isfinite(value) else None
+        case None | int() | str():
+            return value
+        case _:
+            return as_text(value)
+
+
+def _as_name(key: object) -> object:
+    return key if key is None or isinstance(key, str | int) else as_text(key)

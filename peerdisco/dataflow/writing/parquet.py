@@ -1,0 +1,201 @@
+"""`ParquetWriter`: records and tables as Parquet, a row group at a time. It needs pyarrow.
+
+A file has one schema, but later rows may need a wider one: floats after integers, anything after
+nulls. So the writer begins another file then, and its caller has the earlier ones rewritten.
+
+A *shape* is a table without rows. Unlike a schema it has the categories of its columns.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, suppress
+from importlib import import_module
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.columns.arrays import array_of
+from peerdisco.dataflow.columns.categories import is_ordered
+from peerdisco.dataflow.columns.frames import NULLABLE, batches_of, with_pandas_metadata
+from peerdisco.dataflow.columns.tables import as_table, for_parquet, joined, pa
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.writing.cells import columns_of
+
+parquet: Any = import_module("pyarrow.parquet")
+
+GROUP_BYTES = 32 << 20
+"""Rows are buffered until they take this much memory, and then written as a row group."""
+TABLE_BYTES = 1 << 12
+"""The least memory that a buffered table counts as."""
+
+
+class ParquetWriter:
+    """Writes one table. Its methods raise BadRecord.
+
+    Args:
+        next_file: Opens a file, which the caller closes. The one before it is complete.
+        bytes_max: A file ends with the row group that reaches this size.
+        shape: The least that the files have.
+
+    Attributes:
+        counts: The records in each file.
+        shape: That of the last file, which holds the values of all.
+        narrow: How many files, from the first, have another shape.
+    """
+
+    def __init__(
+        self, next_file: Callable[[], BinaryIO], bytes_max: float = math.inf, shape: Any = None
+    ) -> None:
+        self._next_file = next_file
+        self._bytes_max = bytes_max
+        self._file: Any = None
+        self._writer: Any = None
+        self._tables: list[Any] = []
+        self._zones: dict[str, Any] = {}
+        self.buffered_bytes = 0
+        self.counts: list[int] = []
+        self.shape = shape
+        self.narrow = 0
+
+    def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
+        """Take a chunk of records, which may be empty."""
+        table = table_of(records, columns)
+        for place, field in enumerate(table.schema):
+            if pa.types.is_timestamp(field.type) and field.type.tz:  # as within one chunk
+                zone = self._zones.setdefault(field.name, field.type.tz)
+                column = table[place].cast(pa.timestamp(field.type.unit, zone))
+                table = table.set_column(place, field.name, column)
+        self.add_table(table)
+
+    def add_table(self, table: Any) -> None:
+        """Take the rows of an Arrow table, which may have none."""
+        self._tables.append(table)
+        self.buffered_bytes += max(TABLE_BYTES, table.get_total_buffer_size())
+        if self.buffered_bytes >= GROUP_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        """Write what is buffered."""
+        if not self._tables:
+            return
+        tables, self._tables, self.buffered_bytes = self._tables, [], 0
+        table = _storable(joined(tables))
+        if self.shape is not None:
+            table = joined([self.shape, table])
+        shape = shape_of(table)
+        is_wider = self.shape is None or encoded(shape) != encoded(self.shape)
+        if is_wider:
+            self.shape, self.narrow = shape, len(self.counts)
+        try:
+            if is_wider or self._writer is None or self._file.tell() >= self._bytes_max:
+                self._begin()
+            self._writer.write_table(table)
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+            raise BadRecord(f"Parquet cannot hold these records: {error}") from error
+        self.counts[-1] += table.num_rows
+
+    def finish(self) -> None:
+        """Make the last file complete."""
+        self.flush()
+        self._end()
+
+    def abandon(self) -> None:
+        """Let go of the file after a failure, or Arrow would write to it when it is collected."""
+        with suppress(Exception):
+            self._end()
+
+    def _begin(self) -> None:
+        self._end()
+        self._file = self._next_file()
+        self._writer = parquet.ParquetWriter(self._file, with_pandas_metadata(self.shape).schema)
+        self.counts.append(0)
+
+    def _end(self) -> None:
+        writer, self._writer = self._writer, None
+        if writer is not None:
+            try:
+                writer.close()
+            finally:
+                writer.is_open = False
+
+
+def table_of(records: Sequence[Any], columns: Sequence[str]) -> Any:
+    """Records as a table with these columns. Raises BadRecord."""
+    return pa.table(list(map(_array, columns, columns_of(records, columns))), names=list(columns))
+
+
+def _array(column: str, values: Sequence[Any]) -> Any:
+    try:
+        return array_of(values)
+    except ValueError as error:
+        raise BadRecord(
+            f"the column {column!r}, which begins with {values[0]!r:.100}, has no type in Arrow: "
+            f"{error}. Yield values of one simple type; the parts of tuples get columns of their "
+            "own if `columns` names them all"
+        ) from error
+
+
+def _storable(table: Any) -> Any:
+    """The table as Parquet can hold it, with a mark on the integers of which some are missing."""
+    try:
+        table = for_parquet(table).replace_schema_metadata()
+    except ValueError as error:
+        raise BadRecord(str(error)) from None
+    for place, field in enumerate(table.schema):
+        if pa.types.is_integer(field.type) and table[place].null_count:
+            marked = field.with_metadata({**(field.metadata or {}), NULLABLE: b""})
+            table = table.set_column(place, marked, table[place])
+    return table
+
+
+def rewrite(
+    sources: Iterable[Callable[[], AbstractContextManager[Any]]], target: BinaryIO, shape: Any
+) -> None:
+    """Write the rows of Parquet files as one with a shape that holds them all. Raises BadRecord."""
+    with parquet.ParquetWriter(target, with_pandas_metadata(shape).schema) as writer:
+        for opened in sources:
+            with opened() as file:
+                source = parquet.ParquetFile(file)
+                for group in range(source.num_row_groups):
+                    table = as_table(source.read_row_group(group, use_threads=False))
+                    writer.write_table(_conformed(table, shape))
+
+
+def _conformed(table: Any, shape: Any) -> Any:
+    table = joined([shape, table])
+    # Parquet has no seconds, for example, so what is read back may have another type.
+    return table if table.schema == shape.schema else table.cast(shape.schema)
+
+
+def shape_of(table: Any) -> Any:
+    """The shape of a table whose chunks have the same categories. It shares no rows with it."""
+    arrays = [
+        pa.DictionaryArray.from_arrays(
+            pa.nulls(0, one.type.index_type), one.chunk(0).dictionary, ordered=True
+        )
+        if is_ordered(one.type) and one.num_chunks
+        else pa.nulls(0, one.type)
+        for one in table.columns
+    ]
+    return pa.Table.from_arrays(arrays, schema=table.schema)
+
+
+def common_shape(tables: Iterable[Any]) -> Any:
+    """The shape that holds the values of all of at least one table. Raises BadRecord."""
+    shapes: list[Any] = []
+    for table in tables:
+        shapes = [shape_of(joined([*shapes, table]))]
+    return shapes[0]
+
+
+def encoded(shape: Any) -> bytes:
+    """A shape as bytes, which are equal for equal shapes."""
+    written = pa.BufferOutputStream()
+    with pa.ipc.new_stream(written, shape.schema) as stream:
+        stream.write_batch(batches_of(shape)[0])
+    return bytes(written.getvalue())
+
+
+def decoded(data: bytes) -> Any:
+    """The inverse of `encoded`."""
+    return shape_of(as_table(pa.ipc.open_stream(data).read_all()))

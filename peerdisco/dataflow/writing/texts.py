@@ -1,0 +1,143 @@
+"""`TextWriter`: records and tables as lines of text, CSV or JSON, a chunk at a time."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import math
+from collections.abc import Callable, Iterable, Sequence
+from itertools import repeat
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.snapshot_records import PairColumns
+from peerdisco.dataflow.writing.cells import (
+    NUMBERS,
+    as_json,
+    as_text,
+    columns_of,
+    row_of,
+    texts_of,
+)
+from peerdisco.dataflow.writing.formulas import Formulas
+
+ROWS_MAX = 2048
+ROWS_BYTES = 4 << 20
+"""So many rows of a table, or rows of this size, become Python objects at a time."""
+
+_JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
+
+
+class TextWriter:
+    """Writes one table. Its methods raise BadRecord.
+
+    Args:
+        next_file: Opens a file, which the caller closes. The one before it is complete.
+        bytes_max: A file ends with the chunk that reaches this size. Each has the header of CSV.
+
+    Attributes:
+        counts: The records in each file.
+    """
+
+    def __init__(
+        self,
+        form: str,
+        next_file: Callable[[], BinaryIO],
+        formulas: Formulas,
+        bytes_max: float = math.inf,
+    ) -> None:
+        self._form = form
+        self._next_file = next_file
+        self._formulas = formulas
+        self._bytes_max = bytes_max
+        self._file: BinaryIO | None = None
+        self._size = 0
+        self.counts: list[int] = []
+
+    def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
+        """Write a chunk of records, which may be empty."""
+        has_lines = not isinstance(records, PairColumns) and str in set(map(type, records))
+        if self._form == "text" and has_lines:  # they stay whole, whatever their fields
+            rows = ((one,) if isinstance(one, str) else row_of(one, columns) for one in records)
+            lines = ["\t".join(map(as_text, row)) for row in rows]
+            self._write(_lines(lines, records), len(records), columns)
+        else:
+            self._add(columns_of(records, columns), columns)
+
+    def add_table(self, table: Any) -> None:
+        """Write the rows of an Arrow table, which may have none."""
+        from peerdisco.dataflow.columns.arrays import values_of
+
+        step = max(1, min(ROWS_MAX, table.num_rows * ROWS_BYTES // max(1, table.nbytes)))
+        for start in range(0, max(1, table.num_rows), step):
+            self._add(list(map(values_of, table.slice(start, step).columns)), table.column_names)
+
+    def finish(self) -> None:
+        """Nothing is buffered."""
+
+    def abandon(self) -> None:
+        """Nothing is buffered."""
+
+    def _add(self, values: Sequence[Sequence[Any]], columns: Sequence[str]) -> None:
+        if self._form == "csv":
+            text = _csv(list(map(self._cells, values)))
+        elif self._form == "jsonl":
+            text = "".join(map(_json_line, zip(*values, strict=True), repeat(columns)))
+        else:
+            fields = zip(*(texts_of(one, "None") for one in values), strict=True)
+            text = _lines(map("\t".join, fields), zip(*values, strict=True))
+        self._write(text, len(values[0]), columns)
+
+    def _cells(self, values: Sequence[Any]) -> Sequence[str]:
+        cells = texts_of(values, "")  # readers of CSV take an empty field for a missing value
+        return cells if set(map(type, values)) <= NUMBERS else self._formulas.checked(cells)
+
+    def _write(self, text: str, count: int, columns: Sequence[str]) -> None:
+        if self._file is None or (count and self._size >= self._bytes_max):
+            self._file, self._size = self._next_file(), 0
+            self.counts.append(0)
+            if self._form == "csv":
+                text = _csv([self._cells([name]) for name in columns]) + text
+        # JSON must be UTF-8, and has this escape for the surrogates of undecodable bytes.
+        data = text.encode(
+            errors="backslashreplace" if self._form == "jsonl" else "surrogateescape"
+        )
+        self._file.write(data)
+        self._size += len(data)
+        self.counts[-1] += count
+
+
+def _lines(given: Iterable[str], records: Iterable[Any]) -> str:
+    lines = list(map(str.removesuffix, given, repeat("\n")))
+    text = "\n".join([*lines, ""])
+    if text.count("\n") != len(lines):
+        record = next(one for one, line in zip(records, lines, strict=True) if "\n" in line)
+        raise BadRecord(
+            f"the record {record!r:.100} has a line end within it, so it would be several "
+            "lines of a text: strip the line end, or save as CSV or JSON lines"
+        )
+    return text
+
+
+def _csv(cells: Sequence[Sequence[str]]) -> str:
+    text = _csv_rows(zip(*cells, strict=True), "\n")
+    if "\r" not in text:
+        return text
+    # With `\n` as its line end, a writer leaves a `\r` in a field unquoted before Python 3.13.
+    rows = (_csv_rows([row], "\r\n").removesuffix("\r\n") for row in zip(*cells, strict=True))
+    return "\n".join([*rows, ""])
+
+
+def _csv_rows(rows: Iterable[Sequence[str]], end: str) -> str:
+    text = io.StringIO(newline="")
+    csv.writer(text, lineterminator=end).writerows(rows)
+    return text.getvalue()
+
+
+def _json_line(row: Sequence[Any], columns: Sequence[str]) -> str:
+    fields = dict(zip(columns, row, strict=True))
+    try:
+        return _JSON.encode(fields) + "\n"
+    except (TypeError, ValueError):  # few records need the slower way
+        return _JSON.encode(as_json(fields)) + "\n"
