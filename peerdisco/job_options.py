@@ -14,6 +14,7 @@ from __future__ import annotations
 import enum
 import math
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from importlib import import_module
@@ -23,6 +24,8 @@ from typing import Any, NamedTuple
 
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.sizes import parse_size
+from peerdisco.written_output import FORMATS, shown
+from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
 
 NOT_ASYNC = (
     "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run"
@@ -289,6 +292,41 @@ def _schemes(name: str, schemes: Any) -> dict[str, Callable[..., Any]]:
     if not isinstance(schemes, Mapping) or not all(map(callable, schemes.values())):
         raise BadOption(f"{name} must map schemes of URLs to functions; got {schemes!r:.100}")
     return dict(schemes)
+
+
+def _output(name: str, value: Any) -> str:
+    url = _text(name, os.fspath(value) if isinstance(value, os.PathLike) else value)
+    if split_token(url)[1] is not None:
+        raise BadOption(f"{name} cannot have a tag's token, since every user can read a job")
+    if url.startswith(TAG) and not re.fullmatch(
+        r"(?!disco:)[\w@:-]{1,511}", tag_name(url), re.ASCII
+    ):
+        raise BadOption(
+            f"invalid {name} {shown(url)!r:.100}: a tag's name has A-Z a-z 0-9 _ - @ : and does "
+            "not begin with disco:"
+        )
+    if not (url.startswith((TAG, f"{FILE}/")) or is_foreign(url)):
+        raise BadOption(
+            f"{name} must be tag://name, file:///folder if all nodes share that, or a URL such as "
+            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file here, use result().save()"
+        )
+    return url
+
+
+def _output_format(name: str, value: Any) -> Any:
+    if not isinstance(value, str) or value not in FORMATS:
+        raise BadOption(f"{name} must be one of {', '.join(FORMATS)}; got {value!r:.100}")
+    return value
+
+
+def _columns(name: str, value: Any) -> list[str]:
+    names = [one.strip() for one in value.split(",")] if isinstance(value, str) else value
+    names = list(names) if isinstance(names, Iterable) else []
+    if not names or not all(one and isinstance(one, str) for one in names):
+        raise BadOption(f"{name} must be a list of names; got {value!r:.100}")
+    if len(set(names)) < len(names):
+        raise BadOption(f"{name} must be unique names; got {value!r:.100}")
+    return names
 
 
 def _entry_count(name: str, value: Any) -> Any:
@@ -581,6 +619,31 @@ _TABLE = (
         field="save_results",
         sources=Source.CLASS,
         flag=Flag("Keep the results under a tag.", bool),
+    ),
+    Option(
+        "output",
+        "Where the tasks write the records, in parts: `tag://name`, or the URL of a folder that "
+        "fsspec can write on the nodes. It is replaced if the job succeeds.",
+        Destination.WORKER,
+        _output,
+        wire=3,
+        flag=Flag("A tag or a folder that the tasks write.", metavar="URL"),
+    ),
+    Option(
+        "output_format",
+        "`parquet`, `csv`, `jsonl` or `text`. Default: as the extension of `output` says.",
+        Destination.WORKER,
+        _output_format,
+        wire=3,
+        flag=Flag("Format of the output.", metavar="|".join(FORMATS)),
+    ),
+    Option(
+        "output_columns",
+        "The columns of the output, as in `Records.save`: a list, or names with commas between.",
+        Destination.WORKER,
+        _columns,
+        wire=3,
+        flag=Flag("Columns of the output.", metavar="NAME,..."),
     ),
     Option(
         "temporary",

@@ -39,6 +39,7 @@ from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickled
 from peerdisco.program.pickling import Unpicklable as Unpicklable
 from peerdisco.splits import SPLITS_MAX
+from peerdisco.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import split_token
 
@@ -143,12 +144,14 @@ def new_spec(
         "owner": "",
         "inputs": (),
         "partitions": 0,
+        "output": shown(values.get("output", "")),
+        "output_format": values.get("output_format", ""),
         **sent_to(Destination.SPEC, values),
         "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values)),
     }
     wire = max(wire_version(values), fields.pop("wire", 1))
     if derived["partitions"] == AUTO:
-        is_shuffled = stages[-1].grouping is Grouping.GROUP_LABEL
+        is_shuffled = any(stage.grouping is Grouping.GROUP_LABEL for stage in stages)
         derived |= {
             "partitions": AUTO_LABELS_MIN if is_shuffled else 1,
             "auto_partitions": is_shuffled,

@@ -114,6 +114,8 @@ class JobSpec(Message, frozen=True, array_like=True):
             of its input and its URL. Below wire 3 this is ignored, and each file is one input.
         by_ranges: Whether its partitions are ranges of keys (`peerdisco/sampling.py`).
         auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
+        output: The tag or the folder that its tasks write, without credentials; may be empty.
+        output_format: That of the files there.
     """
 
     name: str
@@ -138,6 +140,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     splits: tuple[tuple[str, str, Split], ...] = ()
     by_ranges: bool = False
     auto_partitions: bool = False
+    output: str = ""
+    output_format: str = ""
 
 
 class Input(Message, frozen=True, array_like=True):

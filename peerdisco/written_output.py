@@ -32,10 +32,12 @@ MANIFEST = 0
 """The label of a manifest, and of the job's result. That of a part is a checksum of its columns."""
 SUCCESS = "_SUCCESS"
 """Lists the parts of a folder, a name on each line."""
+TEMPORARY = "_temporary"
+"""Has the parts of a folder until they are committed."""
 DIGITS_MIN = 5
 
 _PART = re.compile(r"part-[0-9]{5,}-[0-9a-f]{8}\.(txt|csv|jsonl|parquet)")
-_LOGIN = re.compile(r"(?<=://)[^/]*@")
+_LOGIN = re.compile(r"(?<=://)(?:[^/]*|[^/:]*:[^@]*)@")
 _QUERY = re.compile(r"\?.*?(?=::|$)")
 
 
@@ -61,11 +63,11 @@ def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[In
     return replaced or [one for one in written if one.label != MANIFEST]
 
 
-def part_names(job: str, form: str, count: int) -> list[str]:
-    """The names of a job's parts, which sort in their order and differ from those of other jobs."""
+def part_names(form: str, count: int, job: str = "") -> list[str]:
+    """Names that sort in the order of the parts. In a folder they differ from job to job."""
     digits = max(DIGITS_MIN, len(str(count - 1)))
-    end = f"{mark_of(job)}.{FORMATS[form]}"
-    return [f"part-{number:0{digits}}-{end}" for number in range(count)]
+    mark = f"-{mark_of(job)}" if job else ""
+    return [f"part-{number:0{digits}}{mark}.{FORMATS[form]}" for number in range(count)]
 
 
 def mark_of(job: str) -> str:
@@ -74,7 +76,7 @@ def mark_of(job: str) -> str:
 
 
 def is_part(name: str) -> bool:
-    """Whether a file's name is that of a part that some job has written."""
+    """Whether a file's name is that of a part that some job has written to a folder."""
     return _PART.fullmatch(name) is not None
 
 
@@ -85,7 +87,7 @@ def is_tag(output: str) -> bool:
 
 def shown(url: str) -> str:
     """A URL without its login and its query, which may be credentials."""
-    return _QUERY.sub("", _LOGIN.sub("", url))
+    return url if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
 
 
 def without_credentials(text: str, url: str) -> str:

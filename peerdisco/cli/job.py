@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 
+_PARAMETER = "job_"
+"""Goes before the name of a job option among the parameters of `submit`, which has an `output`."""
+
+
 @click.group(cls=Group)
 def job() -> None:
     """Submit, watch and stop jobs.
@@ -43,6 +47,7 @@ def _job_flags(command: Callable[..., None]) -> Callable[..., None]:
         if (flag := option.flag) is not None:
             command = click.option(
                 *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
+                _PARAMETER + option.name,
                 type=flag.kind,
                 metavar=flag.metavar,
                 callback=_function if option.is_function else None,
@@ -101,7 +106,8 @@ def submit(
     if limit := dict(options.pop("scheduler")).get("max_cores"):  # its only effective key
         arguments["max_cores"] = _value("max_cores", limit)
     arguments |= {key: _value(key, text) for key, text in settings}
-    arguments |= {key: value for key, value in options.items() if value is not None}
+    given = {key.removeprefix(_PARAMETER): value for key, value in options.items()}
+    arguments |= {key: value for key, value in given.items() if value is not None}
     has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
     if inputs == ("-",) or not (inputs or has_input):
         arguments["input"] = _listed_inputs()

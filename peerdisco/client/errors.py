@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-
 from typing import TYPE_CHECKING
 
 from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut

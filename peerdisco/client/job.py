@@ -29,6 +29,7 @@ from peerdisco.client.errors import (
 )
 from peerdisco.client.jobs.future import VERSION_NEVER, Future, JobHost
 from peerdisco.client.jobs.inputs import Input
+from peerdisco.client.jobs.output import check_target
 from peerdisco.client.jobs.packing import packed, worker_pack
 from peerdisco.client.jobs.planning import planned, takes_job_options
 from peerdisco.client.jobs.progress import (
@@ -153,6 +154,9 @@ class Job(Future):
         max_failed_inputs: float | None = None,
         max_cores: int | None = None,
         priority: int | None = None,
+        output: str | None = None,
+        output_format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
+        output_columns: Sequence[str] | None = None,
     ) -> Self:
         """Submit the job under a new unique name; returns when the cluster has stored it durably.
 
@@ -202,6 +206,7 @@ class Job(Future):
             self._inline_job, self.name = InlineJob(self._peer, name, arguments), name
             return self
         plan = planned(arguments)
+        check_target(self.cluster, plan.values.get("output", ""))
         pack, pushed = packed(self.cluster, name, plan)
         is_sent = False
         try:

@@ -169,6 +169,12 @@ class Coordinator:
         """
         self._finalizer.released.set()
         core = await self._ready()
+        if core.delays_kill(self._ports.wall_time()):
+            deadline = asyncio.get_running_loop().time() + self._config.settle_s
+            await self._until(lambda: core.ended, deadline)
+            await self._ready()  # it may have been deposed meanwhile
+            if not core.ended:
+                raise Deposed("it is committing its output")
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
         await self._committed()
         try:

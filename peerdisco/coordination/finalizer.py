@@ -22,6 +22,7 @@ from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.details.live import archived_tasks
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.output_tag import replace_output_tag
 from peerdisco.coordination.ports import RAFT_ERRORS, RAFT_OR_STORAGE_ERRORS, STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup
 from peerdisco.coordination.state.config import CoordinationConfig
@@ -29,6 +30,7 @@ from peerdisco.coordination.state.log_events import JobEnded, JobPhase, LogEvent
 from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
 from peerdisco.coordination.state.view import before_ready
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE
+from peerdisco.written_output import is_tag
 from peerdisco_common.background import Spawn, each
 
 logger = logging.getLogger(__name__)
@@ -72,8 +74,13 @@ class Finalizer:
         state = self._replica.state
         if state.phase is not JobPhase.READY or self._has_saved:
             return False
-        has_tag = state.spec is not None and state.spec.save_results
+        has_tag = self._writes_tag or (state.spec is not None and state.spec.save_results)
         return has_tag or state.is_withheld or self._may_be_killed or not self._has_stored()
+
+    @property
+    def _writes_tag(self) -> bool:
+        spec = self._replica.state.spec
+        return spec is not None and is_tag(spec.output)
 
     @cached_property
     def _may_be_killed(self) -> bool:
@@ -161,6 +168,12 @@ class Finalizer:
         if not self.is_saving:
             return
         await each(state.logged_results, self._store)
+        if self._writes_tag and (error := await replace_output_tag(state, self._ports.tags)):
+            now = self._ports.wall_time()
+            await self._commit(
+                ResultsWithheld(error.message, now), JobEnded(JobPhase.DEAD, (), error, now)
+            )
+            return
         if record.status.saved:
             status = replace(record.status, results=state.results)
             await self._archive.save_results(replace(record, status=status))
@@ -180,6 +193,8 @@ class Finalizer:
         """Commit that no client has seen the job ready, if that is so; False when that failed."""
         state = self._replica.state
         is_unseen = self.is_saving and not self.is_unknown and not state.ready_at
+        # Its output may be in place, whatever the response was, so it must not be killed.
+        is_unseen = is_unseen and not (state.spec is not None and state.spec.output)
         if is_unseen and not state.is_withheld and state.wire >= EXACT_WIRE:
             try:
                 await self._commit(ResultsWithheld(self.stall_reason, self._ports.wall_time()))
@@ -188,8 +203,8 @@ class Finalizer:
                 return False
         return True
 
-    async def _commit(self, event: LogEvent) -> None:
-        for entry in self._replica.entries([event]):
+    async def _commit(self, *events: LogEvent) -> None:
+        for entry in self._replica.entries(events):
             await self._group.propose(entry, timeout=self._config.commit_timeout_s)
 
     async def _keep_storing(self, data: bytes) -> None:

@@ -64,7 +64,7 @@ class TaskContext:
         """Run the task's steps; returns its segments."""
         self._write_required_files()
         self._facts = replace(self._facts, input_name=lambda: task.named.current)
-        steps = task.run()
+        steps = task.steps()
         reported = 0
         try:
             while True:

@@ -18,6 +18,7 @@ from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
 from peerdisco.program.extras import EXTRAS, STAGES
+from peerdisco.written_output import COMMIT
 from peerdisco_common.bounded import BoundedDict
 
 PACKS_MAX = 4
@@ -109,6 +110,9 @@ class WorkerOptions:
     stages: Mapping[str, StageOptions] | None = None
     warnings: Sequence[str] = ()
     verbatim_raw: bool = False
+    output: str = ""
+    output_format: str = ""
+    output_columns: Sequence[str] = ()
     by_input: Mapping[str, WorkerOptions] = field(default_factory=dict)
 
     @classmethod
@@ -125,6 +129,8 @@ class WorkerOptions:
 
     def stage(self, name: str) -> StageOptions:
         """The options of a stage, of a pipeline or a classic job. Raises BadFunctions."""
+        if self.output and name == COMMIT:
+            return StageOptions()
         if self.stages is not None:
             if name not in self.stages:
                 raise BadFunctions(f"the job has no functions for its stage {name!r}")

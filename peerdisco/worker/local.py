@@ -32,6 +32,7 @@ from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
+from peerdisco.written_output import is_writing
 from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
 
 MEMORY_BYTES_MAX = 256 << 20
@@ -101,7 +102,7 @@ class LocalRunner:
             label=label,
             inputs=tuple(inputs),
             partitions=spec.partitions,
-            final=stage == len(spec.stages) - 1,
+            final=stage == len(spec.stages) - 1 or is_writing(spec, stage),
             wire=WIRE,
             sample_keys=self._sample_keys,
         )

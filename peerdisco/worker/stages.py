@@ -36,9 +36,12 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.output.commit import CommitTask
+from peerdisco.worker.output.parts import TableParts
 from peerdisco.worker.returned import check_has_run, check_no_records
 from peerdisco.worker.sampling import SamplingTask
 from peerdisco.worker.tasks import Task
+from peerdisco.written_output import COMMIT
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.collect import TableCollector
@@ -56,6 +59,8 @@ def task_for(request: RunTask, functions: Functions, files: Files, foreign: Task
     """The task of a pipeline's stage, of a map and a reduce, or of a worker in another language."""
     if functions.payload.disco_pack:
         return foreign(request, functions, files)
+    if functions.options.output and request.assignment.stage_name == COMMIT:
+        return CommitTask(request, functions, files)
     if request.assignment.sample_keys:
         return SamplingTask(request, functions, files)
     kind = Task if functions.options.stages is None else StageTask
@@ -77,7 +82,7 @@ class StageTask(Task):
         self._written = LabelledRecords(self._segments(), memory, "a record")
         self._added: defaultdict[int, list[tuple[Any, Any]]] = defaultdict(list)
         self._added_count = 0
-        self._tables: TableCollector | None = None
+        self._tables: TableCollector | TableParts | None = None
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Pauses between inputs."""
@@ -183,9 +188,12 @@ class StageTask(Task):
         if self._tables is not None:
             raise BadRecord(f"{EITHER}; got a pair after Columns")
         added, self._added, self._added_count = self._added, defaultdict(list), 0
+        records = list(chain.from_iterable(added.values()))
+        if self._direct is not None:
+            self.collect(records, self._direct)
+            return
         for label, some in added.items():
             self._written.add(label, some)
-        records = list(chain.from_iterable(added.values()))
         try:
             size = entry_bytes(*columns(records))
         except BadRecord as error:

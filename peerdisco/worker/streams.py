@@ -102,7 +102,7 @@ class OwnSegments(SegmentWriter):
 
     def _converted(self, segment: Segment) -> Segment:
         path = f"{self._target}/{segment.label}"
-        file = _Counted(self._files.open_write(path))
+        file = CountedFile(self._files.open_write(path))
         out = self._opened(file, segment.label, path)
         with self._files.open_read(segment.path) as records:
             for key, value in read_records(records, trusted=True):
@@ -128,7 +128,7 @@ class OwnSegments(SegmentWriter):
         return stream
 
 
-class _Counted(io.RawIOBase):
+class CountedFile(io.RawIOBase):
     """A file being written, whose size is known when it is closed."""
 
     def __init__(self, file: BinaryIO) -> None:
@@ -138,6 +138,9 @@ class _Counted(io.RawIOBase):
     def writable(self) -> bool:
         return True
 
+    def tell(self) -> int:
+        return self.size
+
     def write(self, data: ReadableBuffer, /) -> int:
         self.size += memoryview(data).nbytes
         self._file.write(data)
@@ -145,5 +148,5 @@ class _Counted(io.RawIOBase):
 
     def close(self) -> None:
         if not self.closed:
+            super().close()
             self._file.close()
-        super().close()

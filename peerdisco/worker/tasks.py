@@ -40,6 +40,7 @@ from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functi
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
 from peerdisco.worker.named_inputs import NamedInputs
 from peerdisco.worker.ordered_input import OrderedInput, unchanged
+from peerdisco.worker.output.parts import BareParts, Parts, TableParts
 from peerdisco.worker.ranges import Ranges
 from peerdisco.worker.reduce_input import ReadContext, ReduceInput
 from peerdisco.worker.remote_inputs import RemoteInputs
@@ -114,6 +115,30 @@ class Task:
     def heavy_keys(self) -> tuple[tuple[str, int], ...]:
         """The most frequent keys that it has written for a reduce."""
         return self._heavy_keys.heaviest() if self._heavy_keys else ()
+
+    @cached_property
+    def parts(self) -> Parts | None:
+        """Takes its records if they are the job's output."""
+        if not (self._options.output and self._assignment.final) or self._assignment.sample_keys:
+            return None
+        return Parts(self._request, self._options, self._files, self._warn)
+
+    @cached_property
+    def _direct(self) -> Parts | None:
+        """`parts`, unless the records have to pass a combiner or output streams first."""
+        is_combined = self._assignment.stage_name == MAP and self._options.combiner is not None
+        return None if is_combined or self._stage.output_stream else self.parts
+
+    def steps(self) -> Generator[None, None, list[Segment]]:
+        """`run`, and what has to follow if the task writes the job's output."""
+        if (parts := self.parts) is None:
+            return (yield from self.run())
+        try:
+            parts.begin()
+            return (yield from parts.written((yield from self.run())))
+        except BaseException:
+            parts.abandon()
+            raise
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Run the task, with pauses; returns the segments in label order.
@@ -202,7 +227,7 @@ class Task:
         labels = lambda keys: [label] * len(keys)  # noqa: E731 - too short for a def
         memory = self._request.memory_bytes_max
         collector = EitherCollector(
-            RunCollector(self._segments(), labels, memory, ordered=True),
+            self._direct or RunCollector(self._segments(), labels, memory, ordered=True),
             lambda: self._table_collector(label=label),
         )
         records = self._grouped()
@@ -282,7 +307,9 @@ class Task:
         memory = self._request.memory_bytes_max
         job, labels = self._assignment, self._map_labels()
         pairs: Collector
-        if (combiner := options.combiner) is sum_combiner:
+        if self._direct is not None:
+            pairs = self._direct
+        elif (combiner := options.combiner) is sum_combiner:
             pairs = SummingCollector(self._segments(), labels, memory)
         elif combiner is not None:
             pairs = CombiningCollector(
@@ -319,7 +346,9 @@ class Task:
 
     def _table_collector(
         self, partitions: int = 0, label: int = 0, bounds: Any = None
-    ) -> TableCollector:
+    ) -> TableCollector | TableParts:
+        if self._direct is not None:
+            return TableParts(self._direct, self._categories.widened)
         from peerdisco.dataflow.columns.collect import TableCollector, Target
 
         target = Target(partitions, label, bounds=bounds)
@@ -333,6 +362,8 @@ class Task:
             raise BadRecord(
                 "out.append needs a pair (key, value) after other pairs, and with an output stream"
             )
+        if self._direct is not None:
+            return BareParts(self._direct)
         memory = self._request.memory_bytes_max
         return BareCollector(self._segments(), self._assignment.label, memory)
 

@@ -20,6 +20,7 @@ from typing import Any
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
+from peerdisco.client.jobs.output import check_target, store_parts
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.opening import open_any
@@ -41,6 +42,7 @@ from peerdisco.messages import Input, JobSpec
 from peerdisco.splits import split_inputs
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
+from peerdisco.written_output import MANIFEST, commit_inputs, final_parts, is_commit, is_tag
 from peerdisco_common.plural import plural
 from peerdisco_webui.rest.file_names import file_name, readable
 from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
@@ -68,6 +70,7 @@ class InlineJob:
             arguments = arguments | {"partitions": TASKS_MIN}
         plan = planned(arguments)
         self.cluster = _Workspace(peer)
+        check_target(self.cluster, plan.values.get("output", ""))
         # Packing also refuses the jobs that could not be sent to a cluster.
         pack, _ = packed(_LocalUploads(self.cluster), name, plan)
         self._outputs: list[list[str]] = []
@@ -105,6 +108,10 @@ class InlineJob:
         before, made = 1, {(number, 0): [one] for number, one in enumerate(inputs)}
         stages = []
         for stage, step in enumerate(spec.stages):
+            if is_commit(spec, stage):
+                self._commit(runner, spec, [one for some in made.values() for one in some])
+                stages.append(StageView(name=step.name, done=1))
+                break
             groups = group(step.grouping, parts, predecessors=before)
             parts, sources, made = [], made, {}
             for number, one in enumerate(groups):
@@ -126,6 +133,12 @@ class InlineJob:
             results=tuple((url,) for url in self._outputs[-1]),
             side_results=self._write_side_results(runner.side_results),
         )
+
+    def _commit(self, runner: LocalRunner, spec: JobSpec, written: list[Input]) -> None:
+        made = runner.run(len(spec.stages) - 1, 0, 0, commit_inputs(written))
+        if is_tag(spec.output):
+            store_parts(self.cluster, spec, final_parts(written, made))
+        self._outputs.append([one.urls[0] for one in made if one.label == MANIFEST])
 
     def _write_side_results(self, side_results: dict[str, bytes]) -> tuple[tuple[str, str], ...]:
         if not side_results:
@@ -164,6 +177,9 @@ def run_again(
         ) from error
     pack = parse(data)
     functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
+    if is_commit(pack.spec, names.index(stage)):
+        raise BadJob(f"the task {task} only commits the output, and runs no function of the job")
+    functions.pop("output", None)  # the records are returned instead
     index, workspace = names.index(stage), _Workspace(cluster)
     label, inputs = _task_inputs(cluster, pack.spec, view, index, int(number))
     outputs = workspace.runner(pack.spec, functions).run(index, int(number), label, inputs)

@@ -7,6 +7,7 @@ contains the replicas of one input.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
+from peerdisco.client.jobs.output import only_committed
 from peerdisco.client.jobs.remote_files import remote_files
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table
@@ -27,7 +29,17 @@ from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.job_options import BYTES
 from peerdisco.table_folders import name_in_table
-from peerdisco_common.urls import BLOB, DIR, READ_BY_NODES, TAG, has_scheme, is_foreign
+from peerdisco.written_output import SUCCESS, is_part
+from peerdisco_common.urls import (
+    BLOB,
+    DIR,
+    FILE,
+    READ_BY_NODES,
+    TAG,
+    file_path,
+    has_scheme,
+    is_foreign,
+)
 from peerdisco_webui.rest.disco_urls import blob_of
 from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
 from peerdisco_webui.rest.messages import BlobView
@@ -80,6 +92,7 @@ def find_inputs(
     found = [
         place for entry in _as_list(inputs) for place in _find(cluster, entry, protected, in_table)
     ]
+    found = only_committed(found)
     urls = [url for entry in found if isinstance(entry, tuple) for url in entry]
     if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
         _check_schemes(foreign, tuple(schemes))
@@ -222,6 +235,9 @@ def _find(
         return [(_readable_by_nodes(cluster, url),) for _, url, _ in read_index(cluster, entry)]
     if is_foreign(entry):
         return [(url,) for url in remote_files(entry, in_table)]
+    if entry.startswith(FILE) and os.path.isfile(f"{file_path(entry)}/{SUCCESS}"):
+        parts = sorted(filter(is_part, os.listdir(file_path(entry))))  # the output of a job
+        return [(f"{entry.rstrip('/')}/{name}",) for name in parts] or [(entry,)]
     if has_scheme(entry):
         return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import bind_options
+from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
@@ -154,9 +155,13 @@ def planned(arguments: Mapping[str, Any]) -> Plan:
     """The plan of a job with these arguments; missing ones are not set. Raises BadJob."""
     try:
         named = arguments_by_input(arguments)
-        return _plan_named(named) if named else _plan(arguments)
+        plan = _plan_named(named) if named else _plan(arguments)
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
+    stages = with_output(plan.stages, plan.values)
+    if "output" in plan.values:
+        plan.functions["output_format"] = plan.values["output_format"]
+    return plan._replace(stages=stages)
 
 
 def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> Plan:

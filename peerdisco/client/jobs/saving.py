@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import import_module
-from itertools import chain, islice
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 from urllib.parse import unquote, urlsplit
@@ -29,8 +29,7 @@ from peerdisco.client.storage.sources import sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
 from peerdisco.client.warnings import warn
-from peerdisco.dataflow.collect import CHUNK_BYTES, CHUNK_RECORDS, entry_bytes
-from peerdisco.dataflow.writing.cells import with_columns
+from peerdisco.dataflow.writing.cells import chunks_of, with_columns
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.written_output import EXTENSIONS, FORMATS, PARQUET
@@ -109,7 +108,7 @@ def _save_text(content: Content, writer: TextWriter) -> None:
     """Tables are read twice: a cell is `1.0` if any of them has floats in its column."""
     tables = content.tables()
     if (first := next(tables, None)) is None:
-        for records in _chunks(content.records):
+        for records in chain([[]], chunks_of(content.records)):
             writer.add_records(records, content.columns)
     else:
         from peerdisco.dataflow.columns.tables import joined
@@ -140,7 +139,7 @@ def _save_parquet(content: Content, path: Path) -> None:
         for table in content.tables():
             has_tables = True
             writer.add_table(with_columns(order.table(table, (), ""), content.columns))
-        for records in () if has_tables else _chunks(content.records):
+        for records in () if has_tables else chain([[]], chunks_of(content.records)):
             writer.add_records(records, content.columns)
         writer.finish()
         opened.close()
@@ -149,15 +148,6 @@ def _save_parquet(content: Content, path: Path) -> None:
             return
         with path.open("wb") as file:
             rewrite([partial(piece.open, "rb") for piece in pieces], file, writer.shape)
-
-
-def _chunks(records: Iterable[Any]) -> Iterator[list[Any]]:
-    """Lists of limited memory. The first is empty, so that there is a file without records too."""
-    yield []
-    rest, count = iter(records), 1
-    while chunk := list(islice(rest, count)):
-        yield chunk
-        count = max(1, min(2 * count, CHUNK_BYTES // entry_bytes(chunk, chunk), CHUNK_RECORDS))
 
 
 def _extension(name: str) -> tuple[str, str]:

@@ -53,6 +53,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
 from peerdisco.coordination.state.offers import Offers, Peer
+from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import BY_NODE, Attempt, Stage, TaskKey, has_output
@@ -253,6 +254,10 @@ class CoordinatorCore:
         """The job ends here, without results."""
         if not self._draft.ended:
             self._record(JobEnded(phase, (), error, wall))
+
+    def delays_kill(self, wall: float) -> bool:
+        """Whether the job commits its output, which must not be stopped halfway."""
+        return not self.ended and delays_kill(self._draft.spec, self._draft.stages, wall)
 
     def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
         """A reader outside the job wants the outputs of some tasks, and could not read `lost`.

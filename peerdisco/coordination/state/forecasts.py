@@ -14,6 +14,7 @@ from peerdisco.coordination.state.history import FORECAST, forecasts_in
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import Finished, Grouping
 from peerdisco.sizes import format_size
+from peerdisco.written_output import COMMIT
 
 TASKS_MIN = 3
 """With fewer done tasks, only what they have written counts: inputs may differ much in size."""
@@ -102,7 +103,9 @@ class Forecasts:
 
     def _single_reduce(self, size: int, records: int) -> Iterator[str]:
         spec = self._draft.spec
-        if spec is None or spec.worker or [one.name for one in spec.stages] != ["map", "reduce"]:
+        if spec is None or spec.worker:
+            return
+        if [one.name for one in spec.stages if one.name != COMMIT] != ["map", "reduce"]:
             return
         if spec.stages[1].grouping is Grouping.GROUP_ALL:
             yield (

@@ -24,6 +24,7 @@ from peerdisco.coordination.state.kept_outputs import (
 )
 from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.coordination.state.messages import InputsRequest
+from peerdisco.coordination.state.output_stage import is_committing, stored_outputs
 from peerdisco.coordination.state.partitions import label_count
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
@@ -50,6 +51,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.sampling import STAGE_NAMES
+from peerdisco.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
 
 LOGGING_TASKS_MAX = 16
@@ -165,6 +167,9 @@ class JobState:
         if number == 0:
             needs_all = not self.grows or self.has_auto_partitions
             return None if self.lacks_inputs and needs_all else 0
+        if is_commit(self.spec, number):
+            is_settled = all(stage.complete for stage in self.stages) and not self.is_sampling
+            return number if is_settled else None
         may_open = self.spec.stages[number].concurrent or self.stages[number - 1].complete
         return number if may_open else None
 
@@ -273,6 +278,8 @@ class JobState:
         if key[0] == 0:
             assert self.inputs is not None
             return tuple(self.inputs[number] for number, _ in self.task(key).sources)
+        if self.spec is not None and is_commit(self.spec, key[0]):
+            return tuple(commit_inputs(stored_outputs(self.stages[key[0] - 1])))
         if self.reads_bundles(key[0]):
             return ()
         before, reads_all = self.stages[key[0] - 1], self.grouping(key[0]) in READING_ALL
@@ -281,7 +288,7 @@ class JobState:
     def may_bundle(self, stage: int) -> bool:
         """Whether the stage after this one can do without a list of its outputs."""
         assert self.spec is not None
-        if self.wire < EXACT_WIRE or stage + 1 == len(self.spec.stages):
+        if self.wire < EXACT_WIRE or stage + 1 == len(self.spec.stages) or self.is_final(stage):
             return False
         return self.grouping(stage + 1) in READING_ALL and not self.is_concurrent(stage + 1)
 
@@ -353,13 +360,16 @@ class JobState:
     def is_final(self, stage: int) -> bool:
         """Whether the outputs of a stage become blobs."""
         assert self.spec is not None
-        return stage == len(self.spec.stages) - 1 and not (self.spec.temporary or self.is_sampling)
+        is_last = stage == len(self.spec.stages) - 1 or is_writing(self.spec, stage)
+        return is_last and not (self.spec.temporary or self.is_sampling)
 
     def logged_bytes_max(self, stage: int) -> int:
         """Each task's share of what the log takes of results."""
         known = self.stages[stage]
         is_small = not known.is_growing and len(known.tasks) <= LOGGING_TASKS_MAX
         may_log = is_small and self.is_final(stage) and self.wire >= SMALL_JOBS_WIRE
+        if self.spec is not None and is_writing(self.spec, stage):  # the commit reads them at once
+            return 0
         return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
 
     def final_results(self) -> tuple[tuple[str, ...], ...]:
@@ -372,6 +382,8 @@ class JobState:
         if self.spec is not None and self.spec.temporary:
             urls = output_urls(self.spec.name, len(self.stages) - 1, outputs)
             return tuple((url,) for url in dict.fromkeys(urls))
+        if self.spec is not None and self.spec.output:  # the others are parts
+            outputs = tuple(one for one in outputs if one.output.label == MANIFEST)
         return tuple((one.output.url,) for one in outputs)
 
     @property
@@ -387,6 +399,7 @@ class JobState:
         Once temporary results are ready, an earlier stage runs again only for their sake.
         """
         is_past = self.keeps_results and stage < len(self.stages) - 1
+        is_past |= is_committing(self.spec, self.stages)
         return self.wire >= EXACT_WIRE and not self.ended and not is_past
 
     def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:

@@ -72,6 +72,7 @@ from peerdisco.messages import (
 )
 from peerdisco.output_index import NO_OUTPUTS
 from peerdisco.sampling import sampled
+from peerdisco.written_output import is_commit
 
 LOST_ATTEMPTS_MAX = 1000
 """Lost attempts that stay known, since their node may only be unreachable and report a success."""
@@ -245,6 +246,8 @@ def _opened(state: JobState, event: StageOpened) -> None:
         predecessors = len(state.stages[-1].tasks) if state.stages else 1
         groups = group(grouping, _parts(state), predecessors=predecessors)
     tasks = [found.task() for found in groups]
+    if state.spec is not None and is_commit(state.spec, event.stage):
+        tasks = [Task(0, "", ())]  # also without any part
     state.stages.append(Stage(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
     _add_opened(state, event.stage, event.at)

@@ -8,12 +8,13 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, islice
 from operator import is_
 from typing import Any
 
+from peerdisco.dataflow.collect import CHUNK_BYTES, CHUNK_RECORDS, entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.snapshot_records import PairColumns
 
@@ -21,6 +22,14 @@ COLUMNS = ("key", "value")
 """The columns of pairs, unless the user names others."""
 NUMBERS = frozenset({int, float, bool})
 _SIMPLE = NUMBERS | {str, bytes, type(None)}
+
+
+def chunks_of(records: Iterable[Any]) -> Iterator[list[Any]]:
+    """Records in lists of limited memory."""
+    rest, count = iter(records), 1
+    while chunk := list(islice(rest, count)):
+        yield chunk
+        count = max(1, min(2 * count, CHUNK_BYTES // entry_bytes(chunk, chunk), CHUNK_RECORDS))
 
 
 def row_of(record: Any, columns: Sequence[str]) -> tuple[Any, ...]:

@@ -31,6 +31,8 @@ FOREIGN_SHARE = 0.5
 """The share of pipelines whose workers are in another language."""
 SCATTER_SHARE = 0.4
 """The share of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
+WRITTEN_SHARE = 0.3
+"""The share of seeds with such jobs in which they write a tag."""
 PLAIN_JOBS = ("wordcount", "sort", "join")
 TOTAL_ORDER_SHARE = 0.4
 """The share of the other seeds whose `PLAIN_JOBS` are replaced by sorts with a total order."""
@@ -151,7 +153,7 @@ def generate(
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
-    names = [name for name in workloads if name not in ("foreign", "total_order")]
+    names = [name for name in workloads if name not in ("foreign", "total_order", "written")]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # It runs alone: other workloads expect that unnamed blobs are kept for a day.
@@ -170,6 +172,8 @@ def generate(
             work = tuple(
                 WorkloadSpec("foreign") if spec.kind == "pipeline" else spec for spec in work
             )
+    if "written" in workloads and stream(seed, "swarm", "written").random() < WRITTEN_SHARE:
+        work = tuple(WorkloadSpec("written") if spec.kind == "scatter" else spec for spec in work)
     if [spec.kind for spec in work] == ["operator"]:
         # The operator needs data that a drained node could lose.
         work = (WorkloadSpec("blobs"), *work)

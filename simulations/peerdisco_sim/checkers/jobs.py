@@ -44,6 +44,7 @@ from peerdisco.worker.messages import RunTask
 from peerdisco_common.codec import decode
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.putting import BlobInfo, PutOptions
+from peerdisco_dht.tags.tags import OpId
 from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import DEAD, READY, Finish, JobModel
@@ -131,6 +132,14 @@ class JobChecker:
 
             return stored
 
+        def replacing(*_: object, op_id: OpId | None = None, **__: object) -> taps.Observer:
+            def replaced(_: object) -> None:
+                if op_id is not None and op_id[0] in self.rules.jobs:  # the job's output
+                    self._stored_at[op_id[0]] = self._arena.world.now
+
+            return replaced
+
+        taps.around_async(node.storage.tags, "replace", replacing)
         taps.around_async(node.storage.blobs, "put_bytes", put)
         taps.around_async(node.storage.blobs, "_tracked", storing)
         taps.before(node.groups, "_admit", admitted)

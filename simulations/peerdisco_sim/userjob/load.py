@@ -74,7 +74,8 @@ def load_program(
         raise BadInput(
             "the job has no input: give it an attribute `input`, or name files with `--input`"
         )
-    plan = planned(arguments)
+    # The records are compared, and a real output must not be touched.
+    plan = planned(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
     pieces = _pieces(listed, nodes, splits=plan.splits and not plan.rows)
     return Program(arguments["name"], plan, tuple(pieces))
 

@@ -6,6 +6,7 @@ turnover     unreferenced blobs, for the garbage collection
 wordcount    sort    join    ingest    pagerank    jobs one after the other
 pipeline     jobs of four stages that overlap; their functions fail, and some results are temporary
 scatter      pipelines whose tasks write something else in each attempt
+written      such pipelines, whose tasks write a tag; some are killed
 total_order  sorts by sampled ranges
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
@@ -36,6 +37,7 @@ from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.total_order import total_order
 from peerdisco_sim.workloads.turnover import TurnoverWork
+from peerdisco_sim.workloads.written import WrittenWork
 
 Factory = Callable[[Mapping[str, Value]], Workload]
 
@@ -48,6 +50,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "pipeline": partial(PipelineWork, "pipeline", pipeline),
     "scatter": partial(PipelineWork, "scatter", scattered),
     "total_order": partial(PipelineWork, "total_order", total_order),
+    "written": WrittenWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,
     "small_jobs": CrowdWork,

@@ -87,7 +87,7 @@ class JobRunner:
             return None
         self._work.operations += 1
         if view.state is JobState.DEAD or program.fails:
-            self._judge_death(view, program, began)
+            self.judge_death(view, program, began)
             return None
         finished = await self._fetch_newest(view)
         if finished is not None:
@@ -211,14 +211,14 @@ class JobRunner:
         """All results, read record by record; None when one could not be read."""
         records, urls = [], []
         for (url,) in view.results:
-            body = await self._blob(view.name, url)
+            body = await self.blob(view.name, url)
             if body is None:
                 return None
             urls.append(url)
             records.append(tuple(read_records(BytesIO(body))))
         return FinishedJob(view, tuple(records), tuple(urls))
 
-    async def _blob(self, job: str, url: str) -> bytes | None:
+    async def blob(self, job: str, url: str) -> bytes | None:
         """A result of a ready job. The read is retried only if faults explain the failure."""
         end = self._work.now + RESULT_TIMEOUT_S
         arena, is_kept = self._work.arena, url.startswith(JOB)
@@ -288,7 +288,7 @@ class JobRunner:
         """Check that each task's side results are present exactly once."""
         found: dict[str, bytes] = {}
         for url in dict.fromkeys(url for _, url in view.side_results):
-            body = await self._blob(view.name, url)
+            body = await self.blob(view.name, url)
             if body is None:
                 return
             found.update(read_records(BytesIO(body)))
@@ -296,7 +296,8 @@ class JobRunner:
             detail = f"{view.name}: {found} for {program.side_results}"
             self._work.wrong("J1 wrong side results", detail)
 
-    def _judge_death(self, view: JobView, program: SampleProgram, began: float) -> None:
+    def judge_death(self, view: JobView, program: SampleProgram, began: float) -> None:
+        """Check that a job has failed if its code is broken, and else only because of faults."""
         error = view.error
         if view.state is not JobState.DEAD:
             self._work.wrong("J3 not failed", f"{view.name} is {view.state}, its code is broken")
@@ -332,5 +333,7 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         by_ranges=program.is_total,
         temporary=program.temporary,
         options=program.options,
+        output=str(program.functions.get("output", "")),
+        output_format=str(program.functions.get("output_format", "")),
     )
     return build(spec, program.functions)

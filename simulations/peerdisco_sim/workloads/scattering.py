@@ -64,7 +64,7 @@ def as_lines(stream: BinaryIO, label: int, url: str) -> _Lines:
     return _Lines(stream, label, url)
 
 
-def scattered(draws: Stream) -> SampleProgram:
+def scattered(draws: Stream, output: str | None = None) -> SampleProgram:
     """Two to four stages with random groupings. With few records, the set of labels varies."""
     each = draws.choice((1, 3, 40))
     is_wide = draws.random() < WIDE_SHARE
@@ -86,8 +86,9 @@ def scattered(draws: Stream) -> SampleProgram:
         )
         for number in range(count)
     ]
+    written = {"output": output, "output_format": "csv"} if output else {}
     labels = WIDE_LABELS if is_wide else 2 if count > 2 else 5
-    plan = planned({"pipeline": pipeline, "params": labels, "retries": 20})
+    plan = planned({"pipeline": pipeline, "params": labels, "retries": 20} | written)
     truth: Counter[Any] = Counter((number, 1) for number in numbers)
     return SampleProgram(
         plan.functions,

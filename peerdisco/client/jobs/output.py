@@ -1,0 +1,137 @@
+"""The client's share in a job's `output`: early checks, inline jobs, and such output as an input.
+
+Next: `peerdisco/written_output.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Sequence
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, TypeVar
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput, BadJob, NotFound, TokenNeeded
+from peerdisco.client.storage.chunks import whole
+from peerdisco.client.storage.entries import entry_of
+from peerdisco.client.storage.upload import upload
+from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
+from peerdisco.client.warnings import warn
+from peerdisco.messages import Grouping, Input, JobSpec, Stage
+from peerdisco.written_output import (
+    COMMIT,
+    EXTENSIONS,
+    FORMATS,
+    SUCCESS,
+    TEMPORARY,
+    is_part,
+    is_tag,
+    part_names,
+    shown,
+    without_credentials,
+)
+from peerdisco_common.urls import FILE, file_path, is_foreign, tag_name
+
+L = TypeVar("L", bound=Path | tuple[str, ...])
+
+_STAGED = re.compile(rf"/{TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
+
+
+def with_output(stages: tuple[Stage, ...], values: dict[str, Any]) -> tuple[Stage, ...]:
+    """The stages of a job with these checked values, which get their format. Raises BadJob."""
+    if (output := values.get("output")) is None:
+        for name in values.keys() & {"output_format", "output_columns"}:
+            raise BadJob(f"{name} needs an output: pass output='tag://name' or a URL")
+        return stages
+    for name in values.keys() & {"temporary", "save", "save_results"}:
+        raise BadJob(f"a job with an output cannot have {name}: its results only name the parts")
+    if any(stage.name == COMMIT for stage in stages):
+        raise BadJob(f"a job with an output has its own stage {COMMIT!r}: rename yours")
+    extension = re.split(r"[.@]", shown(output).rstrip("/").rpartition("/")[2].lower())[1:][-1:]
+    if not values.setdefault("output_format", EXTENSIONS.get("".join(extension), "")):
+        raise BadJob(f"the output {shown(output)} needs an output_format: {', '.join(FORMATS)}")
+    return (*stages, Stage(COMMIT, Grouping.GROUP_ALL))
+
+
+def check_target(cluster: Cluster, output: str) -> None:
+    """Raises BadJob for an output that the job could not write, as far as that is known here."""
+    if is_tag(output):
+        _check_tag(cluster, output)
+    elif output.startswith(FILE) and find_spec("fsspec"):
+        from peerdisco.worker.loading import BadFunctions
+        from peerdisco.worker.output.folder import Folder
+
+        try:
+            Folder(output, "").check()
+        except BadFunctions as error:
+            raise BadJob(str(error)) from None
+
+
+def _check_tag(cluster: Cluster, output: str) -> None:
+    token, needs_token = default_token(write=True), False
+    try:
+        needs_token = cluster.tag(tag_name(output), token=token).write_protected
+    except NotFound:
+        needs_token = token is not None  # the user expects the new tag to get it
+    except TokenNeeded:
+        pass  # it may have a read token only; else the job fails at its end
+    if needs_token:
+        raise BadJob(
+            f"the output {output} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
+            ", but a job cannot hold a token, since every user can read it. Without one, write to "
+            "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
+        )
+
+
+def store_parts(cluster: Cluster, spec: JobSpec, parts: Sequence[Input]) -> None:
+    """Make the parts of an inline job, which are files here, the contents of its tag."""
+    name = tag_name(spec.output)
+    blobs = upload(cluster, [whole(Path(file_path(one.urls[0]))) for one in parts], tag=name)
+    names = part_names(spec.output_format, len(parts))
+    cluster.replace(name, list(map(entry_of, blobs, names)))
+
+
+def only_committed(found: Sequence[L]) -> list[L]:
+    """Inputs without those files of a job's output that are not its parts. Raises BadInput."""
+    names = [str(one) if isinstance(one, Path) else one[0] for one in found]
+    places = [name.rpartition("/") for name in names]
+    folders = dict.fromkeys(folder + slash for folder, slash, file in places if is_part(file))
+    listed = {folder: _listed(folder) for folder in folders}
+    kept = []
+    for one, name, (folder, slash, file) in zip(found, names, places, strict=True):
+        parts = listed.get(folder + slash)
+        if parts and is_part(file) and file not in parts:
+            warn(f"parts in {shown(folder) or '.'} are left out: its {SUCCESS} does not list them")
+        elif not (parts is not None and file == SUCCESS) and not _STAGED.search(name):
+            kept.append(one)
+    return kept
+
+
+def _listed(folder: str) -> set[str]:
+    """The parts in a folder's `_SUCCESS`; none if it has none, or cannot be listed here."""
+    read: Callable[[], bytes]
+    try:
+        if is_foreign(folder):
+            from fsspec.core import url_to_fs
+
+            system, path = url_to_fs(folder)
+            system.invalidate_cache()
+            files = {one.rstrip("/").rpartition("/")[2] for one in system.ls(path, detail=False)}
+            read = lambda: system.cat_file(f"{path.rstrip('/')}/{SUCCESS}")  # noqa: E731 - short
+        else:
+            place = Path(file_path(folder) if folder.startswith(FILE) else folder)
+            files, read = set(os.listdir(place)), (place / SUCCESS).read_bytes
+    except Exception:  # only the nodes may be able to; such files were named one by one
+        return set()
+    try:
+        parts = set(read().decode().split()) if SUCCESS in files else set()
+    except Exception as error:  # the errors of fsspec's file systems have no common base
+        reason = without_credentials(str(error), folder)
+        raise BadInput(f"cannot read {shown(folder)}{SUCCESS}: {reason}") from None
+    if not parts and TEMPORARY in files:
+        raise BadInput(f"{shown(folder)} has no {SUCCESS}: the job that writes it has not ended")
+    if missing := sorted(parts - files):
+        raise BadInput(f"{shown(folder)} lacks {missing[0]}, which its {SUCCESS} lists")
+    return parts

@@ -1,0 +1,106 @@
+"""`CommitTask`: makes one table of the parts that the tasks of a job have written.
+
+Its result, which is the job's, is a pair for each part: its name and its number of records.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Generator, Sequence
+from functools import partial
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
+from peerdisco.dataflow.segments import Segment
+from peerdisco.worker.messages import LocalInput
+from peerdisco.worker.output.folder import Folder
+from peerdisco.worker.output.parts import Manifest, Parts, check_same_columns
+from peerdisco.worker.tasks import Task
+from peerdisco.written_output import MANIFEST, PARQUET, part_names
+from peerdisco_common.codec import decode
+
+REWRITTEN = (
+    "tasks have written columns of different types, such as integers and floats or nothing but "
+    "nulls, so one task has rewritten their parts: yield Columns with the same types to save that"
+)
+
+
+class CommitTask(Task):
+    """One attempt at the only task of the stage `COMMIT`."""
+
+    def steps(self) -> Generator[None, None, list[Segment]]:
+        """Pauses between parts."""
+        assert self.parts is not None
+        try:
+            return (yield from self._commit(self.parts))
+        except BaseException:
+            self.parts.abandon()
+            raise
+
+    def _commit(self, own: Parts) -> Generator[None, None, list[Segment]]:
+        found = [self._manifest(local) for label, local in self.arrived if label == MANIFEST]
+        manifests = [one for one in found if one.parts]
+        check_same_columns(manifests, own.form, own.columns)
+        parts = [part for one in manifests for part in one.parts]
+        shape, narrow = self._common_shape(manifests) if own.form == PARQUET else (None, set())
+        outputs: list[Segment] = []
+        if not parts:
+            parts = _empty_part(own, found)
+            outputs = own.blobs(parts, MANIFEST + 1)
+        names = part_names(own.form, len(parts), self._assignment.job if own.folder else "")
+        if own.folder is not None:
+            prepared = partial(_prepared, own, own.folder, shape, narrow)
+            staged = dict(zip(names, (path for path, _ in parts), strict=True))
+            yield from own.folder.commit(staged, prepared, self._assignment.attempt)
+        elif given := [local for label, local in self.arrived if label != MANIFEST]:
+            for local, (_, count) in zip(given, parts, strict=True):
+                name = own.rewritten(partial(self._opened, local), shape)
+                outputs += own.blobs([(name, count)], MANIFEST + 1)
+                yield
+        elif narrow:  # two shapes have one label, by a chance of one in a billion
+            raise BadRecord("tasks have written columns of different types: yield the same types")
+        return [self._listing(names, [count for _, count in parts]), *outputs]
+
+    def _common_shape(self, manifests: Sequence[Manifest]) -> tuple[Any, set[str]]:
+        """The shape of the whole table, and the parts that have another; None if none has."""
+        shapes = dict.fromkeys(one.shape for one in manifests)
+        if len(shapes) < 2:
+            return None, set()
+        from peerdisco.dataflow.writing.parquet import common_shape, decoded, encoded
+
+        self._warn(REWRITTEN)
+        shape = common_shape(map(decoded, shapes))
+        data = encoded(shape)
+        return shape, {path for one in manifests if one.shape != data for path, _ in one.parts}
+
+    def _manifest(self, local: LocalInput) -> Manifest:
+        with self._opened(local) as file:
+            return decode(file.read(), Manifest)
+
+    def _opened(self, local: LocalInput) -> BinaryIO:
+        return self._files.open_read(local.path) if local.path else io.BytesIO(local.data)
+
+    def _listing(self, names: list[str], counts: list[int]) -> Segment:
+        path = f"{self._request.output_directory}/parts"
+        with self._files.open_write(path) as file:
+            writer = RecordWriter(file)
+            writer.write(Batch(names, counts, None))
+            writer.close()
+        self.records_out = len(names)
+        return Segment(MANIFEST, path, writer.size, len(names))
+
+
+def _empty_part(own: Parts, manifests: Sequence[Manifest]) -> list[tuple[str, int]]:
+    """A part without records, so that readers find the columns."""
+    if data := next((one.shape for one in manifests if one.shape), b""):
+        from peerdisco.dataflow.writing.parquet import decoded
+
+        own.writer.add_table(decoded(data))
+    else:
+        own.writer.add_records([], own.columns)
+    return own.completed()
+
+
+def _prepared(own: Parts, folder: Folder, shape: Any, narrow: set[str], path: str) -> str:
+    return own.rewritten(partial(folder.reading, path), shape) if path in narrow else path

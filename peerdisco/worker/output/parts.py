@@ -1,0 +1,273 @@
+"""`Parts`: what one task writes of a job's output, while its functions yield the records.
+
+Next: `commit.py`, which reads the manifests of all tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager, suppress
+from functools import cached_property, partial
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
+
+from peerdisco.dataflow.collect import CHUNK_BYTES, BareCollector, columns, entry_bytes
+from peerdisco.dataflow.columns import ColumnOrder, ManyRecords
+from peerdisco.dataflow.errors import BadRecord, shown
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.records import read_records
+from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.snapshot_records import PairColumns
+from peerdisco.dataflow.writing.cells import COLUMNS, chunks_of, selects, with_columns
+from peerdisco.dataflow.writing.formulas import Formulas
+from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.worker.loading import MissingHere, WorkerOptions
+from peerdisco.worker.messages import RunTask
+from peerdisco.worker.output.folder import Folder
+from peerdisco.worker.streams import CountedFile
+from peerdisco.written_output import MANIFEST, PARQUET, is_tag
+from peerdisco_common.codec import Message, encode
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.writing.parquet import ParquetWriter
+
+PART_BYTES = 128 << 20
+"""A task begins another part at this size, since each is a task of the next job."""
+FORMULAS = (
+    "a spreadsheet would run some cells of the output as formulas; if it is for one, save the "
+    "results with spreadsheet=True instead"
+)
+
+
+class Manifest(Message, frozen=True, array_like=True):
+    """What a task has written.
+
+    Attributes:
+        parts: The temporary name of each, and its number of records. None has no records.
+        columns: Their names as the functions have yielded them; none if they yielded nothing.
+        shape: Of all its Parquet files; see `dataflow/writing/parquet.py`.
+    """
+
+    parts: tuple[tuple[str, int], ...]
+    columns: tuple[str, ...]
+    shape: bytes = b""
+
+
+class Parts:
+    """The parts of one attempt, and a `Collector` of pairs. Labels make no difference to it."""
+
+    def __init__(
+        self, request: RunTask, options: WorkerOptions, files: Files, warn: Callable[[str], None]
+    ) -> None:
+        self._assignment = request.assignment
+        self._directory = request.output_directory
+        self._files = files
+        self._warn = warn
+        self.form = options.output_format
+        self.columns = options.output_columns or COLUMNS
+        job = request.assignment.job
+        self.folder = None if is_tag(options.output) else Folder(options.output, job)
+        self._formulas = Formulas(as_text=False)
+        self._order = ColumnOrder()
+        self._yielded: tuple[str, ...] = ()
+        self._without_rows: Any = None
+        self._open: CountedFile | None = None
+        self._made: dict[str, CountedFile] = {}
+
+    @cached_property
+    def writer(self) -> TextWriter | ParquetWriter:
+        """Writes the files. Raises MissingHere."""
+        if self.form != PARQUET:
+            return TextWriter(self.form, self._next_file, self._formulas, PART_BYTES)
+        try:
+            from peerdisco.dataflow.writing.parquet import ParquetWriter
+        except ImportError as error:
+            raise MissingHere(f"Parquet needs 'peerdisco[arrow]' on the nodes: {error}") from None
+        return ParquetWriter(self._next_file, PART_BYTES)
+
+    def add(self, pairs: Sequence[Any]) -> int:
+        keys, values = columns(pairs)
+        self.add_records(PairColumns(keys, values))
+        return entry_bytes(keys, values)
+
+    def add_records(self, records: Sequence[Any]) -> None:
+        """Write records that need not be pairs. Raises BadRecord."""
+        self._check_columns(self.columns)
+        self.writer.add_records(records, self.columns)
+
+    def add_table(self, table: Any) -> None:
+        """Write the rows of an Arrow table. Raises BadRecord."""
+        if not table.num_rows:  # it may have types that pandas has guessed
+            self._without_rows = table
+            return
+        table = self._order.table(table, (), "")
+        self._check_columns(table.column_names)
+        self.writer.add_table(with_columns(table, self.columns))
+
+    def finish(self) -> list[Segment]:
+        """Nothing: the files are those of `written`."""
+        return []
+
+    def begin(self) -> None:
+        """Let the first task find out whether the commit would refuse the folder."""
+        if self.folder is not None and self._assignment.task == 0:
+            self.folder.check()
+
+    def written(self, segments: Sequence[Segment]) -> Generator[None, None, list[Segment]]:
+        """Complete the parts; returns the task's outputs.
+
+        `segments` have the records that could not be written at once: those of a combiner, and of
+        output streams.
+        """
+        for segment in segments:
+            with self._files.open_read(segment.path) as file:
+                for chunk in chunks_of(read_records(file, trusted=True)):
+                    self.add_records(chunk)
+                    yield
+            self._files.remove(segment.path)
+        manifest = self._manifest() if self._yielded else self._empty_manifest()
+        if self._formulas.warning():
+            self._warn(FORMULAS)
+        path, data = f"{self._directory}/manifest", encode(manifest)
+        with self._files.open_write(path) as file:
+            file.write(data)
+        label = 1 + int.from_bytes(blake2b(manifest.shape, digest_size=4).digest()) // 4
+        return [Segment(MANIFEST, path, len(data), 0), *self.blobs(manifest.parts, label)]
+
+    def blobs(self, parts: Sequence[tuple[str, int]], label: int) -> list[Segment]:
+        """Complete files as outputs of the task; none if they are in a folder."""
+        return [
+            Segment(label, f"{self._directory}/{name}", self._made[name].size, count)
+            for name, count in (() if self.folder else parts)
+        ]
+
+    def completed(self) -> list[tuple[str, int]]:
+        """End the writer's last file; the name and the number of records of each."""
+        self.writer.finish()
+        self._close()
+        return list(zip(self._made, self.writer.counts, strict=True))
+
+    def rewritten(self, opened: Callable[[], AbstractContextManager[Any]], shape: Any) -> str:
+        """Copy a Parquet file with another shape; the name of the copy."""
+        from peerdisco.dataflow.writing.parquet import rewrite
+
+        rewrite([opened], self._next_file(), shape)
+        self._close()
+        return next(reversed(self._made))
+
+    def abandon(self) -> None:
+        """Remove the files of an attempt that has failed, as far as that is possible."""
+        if "writer" in vars(self):
+            self.writer.abandon()
+        with suppress(Exception):
+            self._close()
+        with suppress(Exception):
+            for name in self._made:
+                self._remove(name)
+
+    def _check_columns(self, names: Sequence[str]) -> None:
+        self._yielded = self._yielded or tuple(names)
+        if self._yielded != tuple(names):
+            raise other_columns(self._yielded, names)
+
+    def _manifest(self) -> Manifest:
+        parts, writer = self.completed(), self.writer
+        if isinstance(writer, TextWriter):
+            return Manifest(tuple(parts), self._yielded)
+        from peerdisco.dataflow.writing.parquet import encoded
+
+        for place, (name, count) in enumerate(parts[: writer.narrow]):
+            parts[place] = self.rewritten(partial(self._reading, name), writer.shape), count
+            self._remove(name)
+        return Manifest(tuple(parts), self._yielded, encoded(writer.shape))
+
+    def _empty_manifest(self) -> Manifest:
+        if self._without_rows is None:
+            return Manifest((), ())
+        from peerdisco.dataflow.writing.parquet import encoded, shape_of
+
+        shape = shape_of(with_columns(self._without_rows, self.columns))
+        return Manifest((), tuple(self._without_rows.column_names), encoded(shape))
+
+    def _next_file(self) -> BinaryIO:
+        self._close()
+        name = f"{self._assignment.task}-{self._assignment.attempt}-{len(self._made)}"
+        if self.folder is None:
+            file = self._files.open_write(f"{self._directory}/{name}")
+        else:
+            file = self.folder.open_write(name)
+        self._open = self._made[name] = CountedFile(file)
+        return cast("BinaryIO", self._open)
+
+    def _close(self) -> None:
+        file, self._open = self._open, None
+        if file is not None:
+            file.close()
+
+    def _reading(self, name: str) -> AbstractContextManager[BinaryIO]:
+        if self.folder is None:
+            return self._files.open_read(f"{self._directory}/{name}")
+        return self.folder.reading(name)
+
+    def _remove(self, name: str) -> None:
+        if self.folder is None:
+            self._files.remove(f"{self._directory}/{name}")
+        else:
+            self.folder.remove(name)
+
+
+class BareParts(BareCollector):
+    """The `Collector` of a task whose records need not be pairs."""
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+
+    def add(self, pairs: Sequence[Any]) -> int:
+        self._parts.add_records(pairs)
+        return entry_bytes(pairs, pairs)
+
+    def finish(self) -> list[Segment]:
+        return []
+
+
+class TableParts:
+    """The `Collector` of a task that yields Columns. `widened` gives a table all its categories."""
+
+    def __init__(self, parts: Parts, widened: Callable[[Any], Any]) -> None:
+        self._parts = parts
+        self._widened = widened
+
+    def aim(self, target: object) -> None:
+        """Labels make no difference."""
+
+    def add(self, pairs: Sequence[Any]) -> int:
+        for one in pairs:
+            if not isinstance(one, ManyRecords):
+                raise BadRecord(
+                    f"a task yields either Columns or pairs; got {shown(one)} after Columns"
+                )
+            self._parts.add_table(self._widened(cast("Any", one).table))
+        return CHUNK_BYTES
+
+    def finish(self) -> list[Segment]:
+        return []
+
+
+def check_same_columns(manifests: Sequence[Manifest], form: str, named: Sequence[str]) -> None:
+    """Raises BadRecord unless the parts of these tasks make one table."""
+    for one in manifests:
+        first = manifests[0].columns
+        if sorted(one.columns) != sorted(first):
+            raise other_columns(first, one.columns)
+        # The fields of a text have no names, and neither have columns that are renamed.
+        by_place = not selects(named, first) or (form == "text" and named == COLUMNS)
+        if by_place and one.columns != first:
+            raise other_columns(first, one.columns, " in the same order")
+
+
+def other_columns(first: Sequence[str], second: Sequence[str], how: str = "") -> BadRecord:
+    """The error for records that do not make one table."""
+    return BadRecord(
+        f"the output is one table, so all tasks must yield the same columns{how}; got "
+        f"({', '.join(first)}) and ({', '.join(second)})"
+    )

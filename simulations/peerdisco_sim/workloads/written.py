@@ -1,0 +1,88 @@
+"""Jobs whose tasks write one tag, each in turn; their records differ from attempt to attempt.
+
+J1  once a job is ready, the tag has each of its records once, in the parts that it names
+J1  a job that was killed or has failed leaves the tag as it was
+"""
+
+from __future__ import annotations
+
+import asyncio
+import csv
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+
+from peerdisco_common.urls import tag_url
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads.batch import BatchWork
+from peerdisco_sim.workloads.jobs import JobRunner
+from peerdisco_sim.workloads.programs import SampleProgram
+from peerdisco_sim.workloads.scattering import scattered
+from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S
+from peerdisco_webui.rest.file_names import file_name
+from peerdisco_webui.rest.jobs import JobState, JobView
+from peerdisco_webui.rest.messages import TagView
+
+TAG = "sim:written"
+KILLED_SHARE = 0.3
+KILL_AFTER_S = (0.02, 0.1, 0.3, 1.0)
+
+
+class WrittenWork(BatchWork):
+    """Runs jobs with the same `output`, and kills some."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("written", params)
+        self._version: int | None = 0
+        """That of the tag after the last job; None if it is not known."""
+
+    async def one(self, client: Client, draws: Stream, job: str) -> None:
+        """Run one job, and look at the tag when it has ended."""
+        runner, began = JobRunner(self, client), self.now
+        program = replace(scattered(draws, tag_url(TAG)), temporary=False)
+        before, self._version = self._version, None
+        if not (name := await runner.submit(job, program)):
+            return
+        if is_killed := draws.random() < KILLED_SHARE:
+            await asyncio.sleep(draws.choice(KILL_AFTER_S))
+            await runner.end(name, purge=False)
+        if (view := await runner.wait(name)) is None or (tag := await self._tag(client)) is None:
+            return
+        self.operations += 1
+        self._version = tag.version
+        changes = 1 if view.state is JobState.READY else 0
+        if before is not None and tag.version != before + changes:
+            detail = f"{name} is {view.state.value}: version {tag.version} after {before}"
+            self.wrong("J1 wrong change of the output", detail)
+        if view.state is JobState.READY:
+            await self._judge(runner, view, tag, program)
+        elif view.error is not None or not is_killed:
+            runner.judge_death(view, program, began)
+
+    async def _tag(self, client: Client) -> TagView | None:
+        try:
+            path = f"{API}/tags/{TAG}"
+            return await client.call("GET", path, TagView, retry_for_s=RECOVERY_TIMEOUT_S)
+        except ClientError as error:
+            is_missing = isinstance(error, Refused) and error.status == 404
+            return TagView(name=TAG, version=0) if is_missing else None
+
+    async def _judge(
+        self, runner: JobRunner, view: JobView, tag: TagView, program: SampleProgram
+    ) -> None:
+        found: Counter[tuple[int, ...]] = Counter()
+        parts = []
+        for entry in tag.urls:
+            if (body := await runner.blob(view.name, entry[0])) is None:
+                return
+            _, *rows = csv.reader(body.decode().splitlines())
+            found.update(tuple(map(int, row)) for row in rows)
+            parts.append((str(file_name(entry)), len(rows)))
+        if found != program.truth:
+            detail = f"{view.name}: {found.total()} records for {program.truth.total()}"
+            self.wrong("J1 wrong output", detail)
+        finished = await runner.fetch(view)
+        if finished is not None and finished.records != (tuple(parts),):
+            self.wrong("J1 wrong result", f"{view.name}: {finished.records} for {parts}")

@@ -1,0 +1,348 @@
+"""Tasks write a job's output to a folder; other libraries and other jobs read it."""
+
+from __future__ import annotations
+
+import csv
+import datetime as dt
+import io
+import json
+import random
+from collections import Counter
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from peerdisco import BadInput, BadJob, Columns, Job, Stage, csv_reader
+from peerdisco.functions import nop_reduce, parquet_reader, sum_combiner
+from peerdisco.functions.commands import Command
+from peerdisco.worker.loading import WorkerFailed
+from peerdisco.worker.output import parts as task_parts
+from peerdisco.worker.output.folder import Folder
+
+fsspec = pytest.importorskip("fsspec")
+local = pytest.importorskip("fsspec.implementations.local")
+
+run = partial(Job("written").run, runner="inline")
+
+
+def given(entry, params):
+    yield from params[int(entry)]
+
+
+def write(folder, form, *tasks, **options):
+    """A job with a map task for each list of records."""
+    inputs = [f"raw://{number}" for number in range(len(tasks))]
+    output = folder if isinstance(folder, str) else folder.as_uri()
+    return run(input=inputs, map=given, params=tasks, output=output, output_format=form, **options)
+
+
+def parts(folder):
+    """The files that `_SUCCESS` lists, which must be all there are."""
+    listed = (folder / "_SUCCESS").read_text().split()
+    assert ["_SUCCESS", *listed] == sorted(one.name for one in folder.iterdir())
+    return [folder / name for name in listed]
+
+
+def text(folder):
+    return "".join(part.read_text() for part in parts(folder))
+
+
+@pytest.fixture
+def pa():
+    return pytest.importorskip("pyarrow")
+
+
+@pytest.fixture
+def parquet():
+    return pytest.importorskip("pyarrow.parquet")
+
+
+@pytest.fixture
+def small_groups(monkeypatch, parquet):
+    monkeypatch.setattr("peerdisco.dataflow.writing.parquet.GROUP_BYTES", 1)
+
+
+def test_parts_of_csv_and_json_have_each_record_once_in_order(tmp_path, monkeypatch):
+    monkeypatch.setattr(task_parts, "PART_BYTES", 2000)
+    draws = random.Random(1)
+    word = lambda: "".join(draws.choices('aé ,"\r\n\t', k=draws.randrange(5)))  # noqa: E731
+    tasks = [[(word(), (n, word())) for n in range(count)] for count in (700, 0, 1, 300)]
+    rows = [[key, *value] for task in tasks for key, value in task]
+    job = write(tmp_path / "c", "csv", *tasks, output_columns="k, n, v")
+    found = [
+        list(csv.reader(io.StringIO(one.read_bytes().decode(), "")))
+        for one in parts(tmp_path / "c")
+    ]
+    assert len(found) > len(tasks)
+    assert [["k", "n", "v"]] * len(found) == [one[0] for one in found]
+    assert [list(map(str, row)) for row in rows] == [row for one in found for row in one[1:]]
+    names = [one.name for one in parts(tmp_path / "c")]
+    assert [(n, len(one) - 1) for n, one in zip(names, found, strict=True)] == list(job.result())
+    write(tmp_path / "j.jsonl", None, *tasks, output_columns=["k", "n", "v"])
+    lines = text(tmp_path / "j.jsonl").splitlines()
+    assert rows == [list(json.loads(line).values()) for line in lines]
+
+
+def adds(records, out, params):
+    for key, value in records:
+        out.add(key, value)
+
+
+def appends(records, out, params):
+    for key, value in records:
+        out.append(f"{key}\t{value}\tmore")
+
+
+def spread(interface, state, label, entries):
+    for number in range(5):
+        interface.output(0).add(f"{next(iter(entries), '')}{number}", [number])
+
+
+PAIRS = [(b"a\xff", None), ("b", 1.5), (3, dt.date(2026, 1, 2)), ("d", {"x": (1, "é")})]
+COUNTS = [("a", 1), ("b", 2), ("a", 3)]
+
+
+@pytest.mark.parametrize("form", ["text", "csv", "jsonl"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"map": given, "params": [PAIRS]},
+        {"map": given, "params": [COUNTS], "combiner": sum_combiner},
+        {"map": given, "params": [PAIRS], "reduce": adds, "partitions": None},
+        {"map": given, "params": [COUNTS], "reduce": appends, "partitions": None},
+        {"map": given, "params": [COUNTS], "reduce": Command("cut -f1"), "partitions": None},
+        {"pipeline": [("split", Stage("spread", process=spread))]},
+    ],
+    ids=["map", "combiner", "add", "append", "command", "pipeline"],
+)
+def test_tasks_write_what_save_writes(tmp_path, form, options):
+    run(input=["raw://0"], **options).result().save(tmp_path / "saved", form)
+    run(input=["raw://0"], output=(tmp_path / "out").as_uri(), output_format=form, **options)
+    assert (tmp_path / "saved").read_text() == text(tmp_path / "out") != ""
+
+
+def test_parts_get_one_schema_within_and_between_tasks(tmp_path, parquet, small_groups):
+    pandas = pytest.importorskip("pandas")
+    large = 2**60 + 1
+    tasks = [
+        [(1, (None, large))],
+        [(2, (None, 1)), (3, (None, 1)), (4.5, ("x", None))],
+        [(5, ("y", 2))],
+    ]
+    with pytest.warns(UserWarning, match="one task has rewritten"):
+        write(tmp_path, "parquet", *tasks, output_columns=["a", "b", "c"])
+    schemas = [parquet.read_schema(one) for one in parts(tmp_path)]
+    assert all(one.equals(schemas[0], check_metadata=True) for one in schemas)
+    expected = [(key, *value) for task in tasks for key, value in task]
+    assert expected == [tuple(row.values()) for row in parquet.read_table(tmp_path).to_pylist()]
+    assert large == pandas.read_parquet(tmp_path)["c"][0]
+
+
+def test_one_saved_file_gets_the_types_of_its_last_rows(tmp_path, pa, parquet, small_groups):
+    zones = [dt.timezone(dt.timedelta(hours=hours)) for hours in range(4)]
+    times = [dt.datetime(2026, 1, 1, tzinfo=zone) for zone in zones]
+    rows = list(zip([1, 2, None, 4.5], [None, None, None, [1]], times, strict=True))
+    job = run(input=["raw://0"], map=given, params=[[(row[0], row[1:]) for row in rows]])
+    job.result().save(tmp_path / "a.parquet", columns=["a", "b", "c"])
+    expected = pa.table(list(map(list, zip(*rows, strict=True))), ["a", "b", "c"])
+    assert expected == parquet.read_table(tmp_path / "a.parquet")
+    assert ["a.parquet"] == [one.name for one in tmp_path.iterdir()]
+
+
+def test_tables_keep_their_types_and_are_matched_by_name(tmp_path, pa, parquet):
+    pandas = pytest.importorskip("pandas")
+
+    def frame(sizes, numbers):
+        ordered = pandas.Categorical(sizes, sorted(set(sizes)), ordered=True)
+        moments = pandas.to_datetime(["2026-01-01"] * len(sizes)).as_unit("s")
+        months = pandas.period_range("2026-01", periods=len(sizes), freq="M")
+        return pandas.DataFrame({"size": ordered, "n": numbers, "at": moments, "month": months})
+
+    first, second = frame(["b", "c"], [1, 2]), frame(["a", "b"], [0.5, 1.5]).iloc[:, ::-1]
+    empty = pandas.DataFrame({"size": [], "n": [], "at": [], "month": []})
+    with pytest.warns(UserWarning, match="one task has rewritten"):
+        write(tmp_path, "parquet", [Columns(empty)], [Columns(first)], [Columns(second)])
+    found = pandas.read_parquet(tmp_path)
+    assert ["a", "b", "c"] == list(found["size"].cat.categories)
+    assert [*first.to_dict("records"), *second.to_dict("records")] == found.to_dict("records")
+
+
+@pytest.mark.parametrize(
+    ("form", "second", "columns", "message"),
+    [
+        ("parquet", {"a": [1], "c": [2]}, None, "the same columns"),
+        ("csv", {"a": [1]}, None, "the same columns"),
+        ("text", {"b": [1], "a": [2]}, None, "in the same order"),
+        ("parquet", {"b": [1], "a": [2]}, ["x", "y"], "in the same order"),
+        ("parquet", {"a": ["x"], "b": [2]}, None, "columns of equal types"),
+        ("parquet", {"a": [2**60 + 1], "b": [2]}, None, "column 'a'|not in range"),
+    ],
+)
+def test_tasks_that_make_no_table_fail_the_job(tmp_path, pa, form, second, columns, message):
+    tasks = [[Columns(pa.table(one))] for one in ({"a": [0.5], "b": [2]}, second)]
+    with pytest.raises(TypeError, match=message):
+        write(tmp_path, form, *tasks, output_columns=columns)
+    assert ["_temporary"] == [one.name for one in tmp_path.iterdir()]
+
+
+def test_a_pipeline_writes_tables(tmp_path, pa, parquet):
+    def tables(interface, state, label, entries):
+        for entry in entries:
+            interface.output(int(entry)).add(Columns(pa.table({"n": [int(entry)], "a": ["x"]})))
+
+    pipeline = [("split", Stage("tables", process=tables))]
+    folder = tmp_path / "out.parquet"
+    run(input=["raw://1", "raw://2"], pipeline=pipeline, output=folder.as_uri(), output_columns="n")
+    assert {"n": [1, 2]} == parquet.read_table(folder).to_pydict()
+
+
+def test_an_output_without_records_has_its_columns(tmp_path, pa, parquet):
+    write(tmp_path, "csv", [], reduce=nop_reduce, output_columns=["a", "b"])
+    assert "a,b\n" == text(tmp_path)
+    table = pa.table({"n": pa.array([], pa.int32())})
+    write(tmp_path, "parquet", [Columns(table)], [])
+    assert table == parquet.read_table(tmp_path)
+
+
+def test_jobs_read_the_parts_and_nothing_else(tmp_path, parquet):
+    def rows(row, params):
+        yield row["key"], int(row["value"])
+
+    def batches(batch, params):
+        yield from zip(*batch.to_pydict().values(), strict=True)
+
+    readers = {"csv": (csv_reader, rows), "parquet": (parquet_reader, batches)}
+    for form, (reader, function) in readers.items():
+        folder = tmp_path / form
+        write(folder, form, COUNTS, COUNTS)
+        named = list(map(str, folder.iterdir()))
+        for source in ([folder], [folder.as_uri()], [f"{folder}/*"], named, [f"local://{folder}/"]):
+            job = run(input=source, map_reader=reader, map=function)
+            assert Counter(COUNTS * 2) == Counter(job.result()), source
+    parts(folder)[0].unlink()
+    with pytest.raises(BadInput, match="which its _SUCCESS lists"):
+        run(input=[folder], map_reader=reader, map=function)
+
+
+def test_only_a_job_that_succeeds_replaces_the_output(tmp_path):
+    write(tmp_path, "text", [("old", 1)], [("old", 2)])
+    with pytest.raises(TypeError, match="line end"):
+        write(tmp_path, "text", [("new", 1)], [("new", 2), ("bad\n", 3)])
+    assert "old\t1\nold\t2\n" == "".join(map(Path.read_text, sorted(tmp_path.glob("part-*"))))
+    write(tmp_path, "text", [("new", 1)])
+    assert "new\t1\n" == text(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"output": "out"}, "must be tag://name, file:///folder"),
+        ({"output": "tag://a/b"}, "a tag's name has"),
+        ({"output": "tag://disco:job:x"}, "not begin with disco:"),
+        ({"output": "tag://token:secret@localhost/a"}, "cannot have a tag's token"),
+        ({"output": "tag://a"}, "needs an output_format"),
+        ({"output": "tag://a", "output_format": "xml"}, "must be one of"),
+        ({"output": "tag://a@csv", "output_columns": ["a", "a"]}, "unique"),
+        ({"output": "tag://a@csv", "temporary": True}, "cannot have temporary"),
+        ({"output_format": "csv"}, "needs an output"),
+    ],
+)
+def test_bad_options_are_refused(options, message):
+    with pytest.raises(BadJob, match=message) as raised:
+        run(input=["raw://0"], map=given, **options)
+    assert "secret" not in str(raised.value)
+
+
+def test_other_files_are_never_replaced(tmp_path):
+    (tmp_path / "thesis.txt").write_text("mine")
+    for target in (tmp_path, tmp_path / "thesis.txt"):
+        with pytest.raises(BadJob, match=r"which no job has written|is a file"):
+            write(target, "text", COUNTS)
+    assert ["thesis.txt"] == [one.name for one in tmp_path.iterdir()]
+
+
+class Died(BaseException):
+    """The process ends here."""
+
+
+class Shaky(local.LocalFileSystem):
+    """This machine's files; `before` is called before each change. URLs may have a login."""
+
+    protocol = "shaky"
+    cachable = False
+    before = staticmethod(lambda: None)
+
+    @classmethod
+    def _strip_protocol(cls, path):
+        return "/" + path.removeprefix("shaky://").partition("/")[2]
+
+    def mv(self, *paths):
+        Shaky.before()
+        super().mv(*paths)
+
+    def rm_file(self, path):
+        Shaky.before()
+        super().rm_file(path)
+
+
+@pytest.fixture
+def shaky(monkeypatch):
+    fsspec.register_implementation("shaky", Shaky, clobber=True)
+
+    def at_step(step, action):
+        steps = iter(range(1000))
+        monkeypatch.setattr(Shaky, "before", lambda: next(steps) == step and action())
+
+    return at_step
+
+
+def fail(error):
+    raise error
+
+
+@pytest.mark.parametrize("step", range(6))
+@pytest.mark.parametrize("trouble", ["death", "error", "rival"])
+def test_a_commit_can_be_interrupted_and_repeated_at_each_step(tmp_path, shaky, step, trouble):
+    """Three parts and `_SUCCESS` are moved, and then two old parts removed."""
+    write(tmp_path, "text", [("old", 1)], [("old", 2)])
+    folder = Folder(f"shaky://{tmp_path}", "job")
+    names = {f"part-0000{number}-0123abcd.txt": str(number) for number in range(3)}
+    for path in (*names.values(), "of-a-failed-attempt"):
+        with folder.open_write(path) as file:
+            file.write(path.encode())
+
+    def commit(attempt):
+        list(folder.commit(names, str, attempt))
+
+    errors = {"death": Died(), "error": OSError("no answer")}
+    shaky(step, lambda: fail(errors[trouble]) if trouble in errors else commit(2))
+    if trouble in errors:
+        with pytest.raises((Died, WorkerFailed)):
+            commit(1)
+        listed = (tmp_path / "_SUCCESS").read_text().split()
+        whole = "".join((tmp_path / name).read_text() for name in listed)
+        assert ("old\t1\nold\t2\n" if step < 4 else "012") == whole
+        if trouble == "error" and step < 4:
+            assert listed == sorted(one.name for one in tmp_path.glob("part-*"))
+    commit(3)
+    assert "012" == text(tmp_path)
+
+
+def test_errors_have_no_credentials(tmp_path, shaky):
+    url = f"shaky://ada:s3cr%21t@host{tmp_path}"
+    shaky(0, lambda: fail(OSError(f"{url} refuses the password s3cr!t")))
+    with pytest.raises(WorkerFailed, match="cannot write the output shaky://host") as raised:
+        write(url, "text", COUNTS)
+    assert "s3cr" not in str(raised.value)
+    assert raised.value.__suppress_context__
+
+
+def test_an_object_store_gets_the_same(tmp_path):
+    store = fsspec.filesystem("memory")
+    for word in ("old", "new"):
+        write(f"memory://{tmp_path.name}/out", "text", [(word, 1)], [(word, 2)])
+    listing, *files = store.cat(store.find(tmp_path.name)).values()
+    store.rm(tmp_path.name, recursive=True)
+    assert 2 == len(listing.split())
+    assert [b"new\t1\n", b"new\t2\n"] == files

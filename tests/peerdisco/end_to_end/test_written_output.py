@@ -1,0 +1,140 @@
+"""Tasks of real nodes write a job's output, to tags and to a folder that they share."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+
+import pytest
+
+from peerdisco import DDFS, BadJob, Job, JobError, csv_reader, result_iterator
+from peerdisco.functions import Task, nop_reduce, parquet_reader
+
+NUMBERS = [f"raw://{number}" for number in range(4)]
+
+
+def ten(entry, params):
+    for number in range(10):
+        yield int(entry), number
+
+
+def test_a_tag_is_replaced_and_read_by_the_next_job(cluster):
+    ddfs, options = DDFS(cluster), {"output": "tag://written:sales", "output_format": "csv"}
+    Job("old", peer=cluster).run(input=["raw://9"], map=ten, **options).wait()
+    job = Job("new", peer=cluster).run(input=NUMBERS, map=ten, output_columns="a,b", **options)
+    names = [f"part-0000{number}.csv" for number in range(4)]
+    assert [(name, 10) for name in names] == list(job.result())
+    job.purge()
+
+    def rows(row, params):
+        yield int(row["a"]), int(row["b"])
+
+    again = Job("next", peer=cluster).run(
+        input=["tag://written:sales"], map_reader=csv_reader, map=rows
+    )
+    assert [(a, b) for a in range(4) for b in range(10)] == list(again.result())
+
+    before = list(ddfs.blobs("written:sales"))
+    failing = Job("bad", peer=cluster).run(input=[*NUMBERS, "raw://x"], map=ten, **options)
+    with pytest.raises(JobError):
+        failing.wait()
+    assert [(3, 0)] == list(failing.debug("map:3"))[:1]
+    assert before == list(ddfs.blobs("written:sales"))
+
+
+@pytest.mark.filterwarnings("ignore:tasks have written columns of different types")
+def test_the_parts_in_a_tag_have_one_schema(cluster):
+    pytest.importorskip("pyarrow")
+
+    def mixed(entry, params):
+        yield entry, {"0": None, "1": 1}.get(entry, 0.5)
+
+    def typed(batch, params):
+        yield str(batch.schema.field("value").type), batch["value"][0].as_py()
+
+    for runner in (None, "inline"):
+        tag = f"tag://written:{runner}@parquet"
+        Job("mixed", peer=cluster).run(
+            input=NUMBERS[:3], map=mixed, output=tag, runner=runner
+        ).wait()
+        job = Job("typed", peer=cluster).run(
+            input=[tag], map_reader=parquet_reader, map=typed, runner="inline"
+        )
+        assert [("double", one) for one in (None, 1, 0.5)] == list(job.result())
+
+
+def test_a_tag_with_a_write_token_is_not_written(cluster, tmp_path):
+    ddfs, options = DDFS(cluster), {"input": NUMBERS, "output": "tag://written:kept@txt"}
+
+    def waits(entry, params):
+        while not (tmp_path / "go").exists():
+            time.sleep(0.01)
+        yield entry, 1
+
+    ddfs.put("written:kept@txt", [["raw://old"]])
+    job = Job("late", peer=cluster).run(map=waits, **options)
+    ddfs.setattr("written:kept@txt", "ddfs:write-token", "secret")
+    (tmp_path / "go").touch()
+    with pytest.raises(JobError, match=r"cannot write the output .* write token"):
+        job.wait()
+    assert not any(text.startswith("READY") for _, (_, _, text) in job.events())
+    with pytest.raises(BadJob, match="needs a write token"):
+        Job("early", peer=cluster).run(map=ten, **options)
+    assert [["raw://old"]] == list(ddfs.blobs("written:kept@txt"))
+
+
+@pytest.mark.filterwarnings("ignore:the job has no input")
+def test_a_folder_has_each_part_once_although_attempts_died(cluster, tmp_path):
+    pytest.importorskip("fsspec")
+    folder = tmp_path / "out"
+
+    def dies_once(records, params):
+        import os
+
+        yield from records
+        if not (mark := tmp_path / str(Task.taskid)).exists():
+            mark.touch()
+            os._exit(1)
+
+    job = Job("folder", peer=cluster).run(
+        input=NUMBERS,
+        map=ten,
+        partition=lambda key, count, params: key // 2,
+        partitions=2,
+        sort=True,
+        reduce=dies_once,
+        output=folder.as_uri(),
+        output_format="text",
+    )
+    names = [name for name, _ in job.result()]
+    assert ["_SUCCESS", *names] == sorted(one.name for one in folder.iterdir())
+    lines = "".join((folder / name).read_text() for name in names).splitlines()
+    assert Counter(f"{a}\t{b}" for a in range(4) for b in range(10)) == Counter(lines)
+    assert sorted(line[0] for line in lines) == [line[0] for line in lines]
+
+    Job("none", peer=cluster).run(
+        input=[], map=ten, reduce=nop_reduce, output=folder.as_uri(), output_format="csv"
+    ).wait()
+    assert ["key,value\n"] == [one.read_text() for one in folder.glob("part-*")]
+
+
+@pytest.mark.parametrize("runner", [None, "inline"])
+def test_the_parts_of_a_total_order_read_in_order(cluster, runner):
+    def scrambled(entry, params):
+        return ((f"{number * 7919 % 400:03}", entry) for number in range(int(entry), 400, 4))
+
+    tag = f"tag://written:sorted-{runner}@txt"
+    job = Job("sorted", peer=cluster).run(
+        input=NUMBERS, map=scrambled, sort="total", partitions=3, output=tag, runner=runner
+    )
+    assert 3 == len(list(job.result()))
+    lines = result_iterator(tag, reader=lambda file, size, url: file, peer=cluster)
+    assert list(range(400)) == [int(line[:3]) for line in lines]
+
+
+def test_job_submit_has_the_flags(three, peerdisco, tmp_path):
+    (tmp_path / "job.py").write_text("def map(entry, params):\n    yield entry, 1\n")
+    flags = ("--output", "tag://written:cli", "--output-format", "jsonl", "--output-columns", "a,b")
+    peer = three[0].http
+    peerdisco("job", "submit", str(tmp_path / "job.py"), "raw://x", *flags, "--wait", peer=peer)
+    assert '{"a": "x", "b": 1}\n' == peerdisco("ddfs", "cat", "written:cli", peer=peer).stdout
