@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.spool import PIECE_BYTES, Spool, SpoolFile
-from peerdisco.worker.messages import Extent, Stream
+from peerdisco.execution.spool import PIECE_BYTES, Spool, SpoolFile, SpoolFull
+from peerdisco.worker.messages import Extent, ExtentWanted, Stream
 from peerdisco_common.background import Spawn
 from peerdisco_common.backoff import Backoff
 
@@ -27,12 +27,22 @@ T = TypeVar("T")
 WINDOWS_HELD = 3
 FETCHES_OF_WINDOW_MAX = 2
 """A worker may read a large output twice, since it checks it first."""
+FILE_WINDOW_BYTES_MAX = 32 << 20
+"""Of a job's own input, whose reader may not want all of it."""
 INLINE_BYTES_MAX = 1 << 20
 """Streams of one attempt that are small enough together go to its worker without a file."""
 
 Source = Callable[[int, int], AsyncGenerator[bytes, None]]
 """Takes an offset and a size, and yields these bytes of an input. After a ConnectionError it is
 called for the rest."""
+
+
+Copy = Callable[[SpoolFile], Awaitable[None]]
+"""Writes a whole input, in its present version."""
+
+
+class OtherVersion(OSError):
+    """A source cannot send a range of the version that it had at first."""
 
 
 class SourceFailed(Exception):
@@ -73,6 +83,8 @@ class _Download:
     windows: dict[int, _Window] = field(default_factory=dict)
     fetches: Counter[int] = field(default_factory=Counter)
     keeps_all: bool = False
+    copy: Copy | None = None
+    exact: _Window | None = None
 
 
 class Downloads:
@@ -130,13 +142,54 @@ class Downloads:
         self._fetch(download, 0, begun)
         return Stream(number, size)
 
-    async def extent(self, stream: int, offset: int, *, keep: bool = False) -> Extent:
-        """Where a stream's bytes from an offset on are, once some have arrived.
+    def add_file(self, size: int, source: Source, copy: Copy, block_bytes: int = 1) -> Stream:
+        """An input of the job, of which nothing is fetched before its worker asks."""
+        self._count += 1
+        window_bytes = min(self.window_bytes, FILE_WINDOW_BYTES_MAX)
+        self._downloads[self._count] = _Download(size, source, window_bytes, copy=copy)
+        return Stream(self._count, size, block_bytes=block_bytes)
 
-        With `keep` they stay there. Raises SourceFailed, and OSError of the spool.
+    async def extent(self, wanted: ExtentWanted) -> Extent:
+        """Where the wanted bytes are, once some have arrived; empty if they need a whole copy.
+
+        Raises SourceFailed, and OSError of the spool.
         """
-        download = self._downloads[stream]
-        download.keeps_all |= keep
+        download = self._downloads[wanted.stream]
+        download.keeps_all |= wanted.keep
+        try:
+            if wanted.is_whole:
+                return await self._whole(download)
+            if wanted.size:
+                return await self._exact(download, wanted.offset, wanted.size)
+            return await self._in_window(download, wanted.offset)
+        except SourceFailed as failed:
+            if isinstance(failed.error, OtherVersion) and not wanted.keep:
+                return Extent("", 0, 0)
+            raise
+
+    async def _whole(self, download: _Download) -> Extent:
+        assert download.copy is not None
+        self._files += 1
+        async with self.spool.creating(f"whole-{self._files}") as file:
+            try:
+                await download.copy(file)
+            except SpoolFull:
+                raise
+            except Exception as error:  # any error of a source
+                raise SourceFailed(error) from error
+        return Extent(file.path, 0, file.size)
+
+    async def _exact(self, download: _Download, offset: int, size: int) -> Extent:
+        """Just these bytes, in place of those that were wanted like this before."""
+        if download.exact is not None:
+            await self.spool.remove(download.exact.path, download.exact.arrived)
+        window = download.exact = _Window()
+        await self._fill(download, offset, size, window)
+        if window.error is not None:
+            raise window.error
+        return Extent(window.path, 0, window.arrived)
+
+    async def _in_window(self, download: _Download, offset: int) -> Extent:
         number, within = divmod(offset, download.window_bytes)
         window = download.windows.get(number) or self._fetch(download, number)
         has_next = (number + 1) * download.window_bytes < download.size
@@ -159,17 +212,19 @@ class Downloads:
         download.fetches[number] += 1
         download.keeps_all |= download.fetches[number] > FETCHES_OF_WINDOW_MAX
         window = download.windows[number] = _Window()
-        self._spawn(self._fill(download, number * download.window_bytes, window, begun))
+        size = download.window_bytes
+        self._spawn(self._fill(download, number * size, size, window, begun))
         return window
 
     async def _fill(
         self,
         download: _Download,
         start: int,
+        size: int,
         window: _Window,
-        begun: AsyncGenerator[bytes, None] | None,
+        begun: AsyncGenerator[bytes, None] | None = None,
     ) -> None:
-        size = min(download.window_bytes, download.size - start)
+        size = min(size, download.size - start)
 
         async def fetch_rest() -> None:
             nonlocal begun

@@ -1,13 +1,16 @@
-"""Fetches `http(s)://` inputs to the spool, with a size limit and a timeout for silent servers.
+"""Fetches `http(s)://` inputs, with a timeout for silent servers.
 
+A large document is read in ranges if its server has these and a validator; any other is copied.
 A body that ends before its length, its last chunk or the end of its compressed stream is an error.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from contextlib import aclosing, suppress
+import re
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
 
 import aiohttp
@@ -16,10 +19,20 @@ from yarl import URL
 from peerdisco.addresses import format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.downloads import OtherVersion
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
 from peerdisco.proxies import parsed, proxy_for, via_proxy
+from peerdisco.splits import CHANGED, stamp_of_headers
 from peerdisco_webui.http.wire import WINDOW_BITS, decompressed
 from peerdisco_webui.rest.errors import BadRequest
+
+WHOLE, PARTIAL = 200, 206
+ABOUT_RANGES = (PARTIAL, 400, 416, 501)
+"""A range, or the refusal of one: the whole document may still be there."""
+SMALL_BYTES = 256 << 10
+"""The first request asks for so much: it brings a small document, and the size of a large one."""
+GZIP = {"Accept-Encoding": "gzip"}
+_CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 
 TRANSIENT = (407, 408, 425, 429)
 """HTTP statuses that may be transient, or caused by this node's proxy."""
@@ -44,58 +57,139 @@ class NoDocument(BadResponse):
     """The URL has no document, so a retry is useless."""
 
 
-async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig) -> None:
-    """Copy the document at a URL. Raises OSError with a reason for the user."""
-    for _ in range(WAITS_MAX):
-        try:
-            return await _follow(url, file, config.fetch_timeout_s)
-        except BadResponse as error:
-            if error.wait_s is None or error.wait_s > WAIT_S_MAX:
-                raise
-            await asyncio.sleep(error.wait_s)
-    return await _follow(url, file, config.fetch_timeout_s)
+@dataclass(frozen=True, slots=True)
+class Document:
+    """One version of a document whose server sends ranges; `stamp` is its validator."""
+
+    url: str
+    size: int
+    stamp: str
+
+    async def pieces(
+        self, config: ExecutionConfig, offset: int, size: int
+    ) -> AsyncGenerator[bytes, None]:
+        """A range. Raises OtherVersion, and OSError with a reason for the user."""
+        last = offset + size - 1
+        async with _response(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
+            found = _range_in(response)
+            is_same = stamp_of_headers(response.headers.get) == self.stamp
+            if not (found and is_same and (found[0], found[2]) == (offset, self.size)):
+                raise OtherVersion("it was changed while it was being read")
+            async for piece in response.content.iter_chunked(PIECE_BYTES):
+                yield piece[:size]
+                if (size := size - len(piece)) <= 0:
+                    break
 
 
-async def _follow(url: str, file: SpoolFile, silence_s: float) -> None:
-    """Copy the document at a URL, or at the end of its redirects."""
-    limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
-    place = _parsed(url)
-    # aiohttp's own decompression does not notice a truncated gzip stream.
-    async with aiohttp.ClientSession(
-        timeout=limits, auto_decompress=False, headers={"Accept-Encoding": "gzip"}
-    ) as session:
-        for _ in range(1 + REDIRECTS_MAX):
-            proxy = proxy_for(place)  # aiohttp would use the first URL's proxy for all redirects
-            try:
-                elsewhere = await _fetch(session, place, proxy, file)
-            except (aiohttp.InvalidURL, UnicodeError) as error:  # the latter for a host like a..b
-                raise NoDocument(f"{place} is not a valid URL") from error
-            except BadResponse as error:
-                raise type(error)(str(error) + via_proxy(proxy), error.wait_s) from error
-            except (TimeoutError, aiohttp.ClientError, ValueError, BadRequest) as error:
-                raise OSError(_reason(error, silence_s) + via_proxy(proxy)) from error
-            if elsewhere is None:
-                return
-            place = place.join(_parsed(elsewhere))
-    raise BadResponse(f"more than {REDIRECTS_MAX} redirects")
-
-
-async def _fetch(
-    session: aiohttp.ClientSession, url: URL, proxy: URL | None, file: SpoolFile
-) -> str | None:
-    """Copy the document at the URL, or return the URL of a redirect."""
-    async with session.get(url, proxy=proxy, allow_redirects=False) as response:
-        if response.status in REDIRECTS and "Location" in response.headers:
-            return response.headers["Location"]
-        if response.status != 200:
-            raise _refusal(response)
-        await _copy(response, file)
+async def open_http(
+    url: str, file: SpoolFile, config: ExecutionConfig, stamp: str = ""
+) -> Document | None:
+    """A large document that can be read in ranges; any other is copied, as by `fetch_http`."""
+    first = {"Range": "bytes=0-0"} if stamp else {"Range": f"bytes=0-{SMALL_BYTES - 1}", **GZIP}
+    async with _response(url, first, config) as response:
+        found = stamp_of_headers(response.headers.get)
+        if response.status == WHOLE:
+            await _copy(response, file, stamp)
+            return None
+        match _range_in(response):
+            case (0, end, size) if end == size:
+                await _copy(response, file, stamp)
+                if file.size != size:
+                    raise BadResponse(f"the server sent {file.size} of {size} bytes")
+                return None
+            case (0, _, size) if found:
+                _check(found, stamp)
+                return Document(url, size, found)
+    await fetch_http(url, file, config, stamp)
     return None
 
 
-async def _copy(response: aiohttp.ClientResponse, file: SpoolFile) -> None:
+async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig, stamp: str = "") -> None:
+    """Copy the document at a URL, in the version with this stamp if there is one.
+
+    Raises OSError with a reason for the user.
+    """
+    async with _response(url, {} if stamp else GZIP, config) as response:
+        await _copy(response, file, stamp)
+
+
+@asynccontextmanager
+async def _response(
+    url: str, headers: Mapping[str, str], config: ExecutionConfig
+) -> AsyncIterator[aiohttp.ClientResponse]:
+    """A response with the document or, to a request for a range, about that range."""
+    async with AsyncExitStack() as stack:
+        for waits in range(WAITS_MAX + 1):
+            try:
+                following = _follow(url, headers, config.fetch_timeout_s)
+                response = await stack.enter_async_context(following)
+                break
+            except BadResponse as error:
+                if error.wait_s is None or error.wait_s > WAIT_S_MAX or waits == WAITS_MAX:
+                    raise
+                await asyncio.sleep(error.wait_s)
+        yield response
+
+
+@asynccontextmanager
+async def _follow(
+    url: str, headers: Mapping[str, str], silence_s: float
+) -> AsyncIterator[aiohttp.ClientResponse]:
+    """The response at the end of a URL's redirects. Errors of reading it get their reasons, too."""
+    limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
+    place = _parsed(url)
+    accepted = (WHOLE, *ABOUT_RANGES) if "Range" in headers else (WHOLE,)
+    # aiohttp's own decompression does not notice a truncated gzip stream.
+    async with aiohttp.ClientSession(
+        timeout=limits, auto_decompress=False, headers={"Accept-Encoding": "identity", **headers}
+    ) as session:
+        for _ in range(1 + REDIRECTS_MAX):
+            proxy = proxy_for(place)  # aiohttp would use the first URL's proxy for all redirects
+            with _explained(place, proxy, silence_s):
+                async with session.get(place, proxy=proxy, allow_redirects=False) as response:
+                    if response.status in accepted:
+                        yield response
+                        return
+                    if response.status not in REDIRECTS or "Location" not in response.headers:
+                        raise _refusal(response)
+            place = place.join(_parsed(response.headers["Location"]))
+    raise BadResponse(f"more than {REDIRECTS_MAX} redirects")
+
+
+@contextmanager
+def _explained(place: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
+    try:
+        yield
+    except (aiohttp.InvalidURL, UnicodeError) as error:  # the latter for a host like a..b
+        raise NoDocument(f"{place} is not a valid URL") from error
+    except BadResponse as error:
+        raise type(error)(str(error) + via_proxy(proxy), error.wait_s) from error
+    except (TimeoutError, aiohttp.ClientError, ValueError, BadRequest) as error:
+        raise ConnectionError(_reason(error, silence_s) + via_proxy(proxy)) from error
+
+
+def _range_in(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
+    """The start and the end of a body, and the size of its document, if it is a plain range."""
+    found = _CONTENT_RANGE.fullmatch(response.headers.get("Content-Range", "").strip())
+    coding = _coding(response)
+    if response.status != PARTIAL or found is None or coding in WINDOW_BITS or coding == "br":
+        return None
+    return int(found[1]), int(found[2]) + 1, int(found[3])
+
+
+def _check(found: str, stamp: str) -> None:
+    if stamp and found != stamp:
+        raise NoDocument(CHANGED)
+
+
+def _coding(response: aiohttp.ClientResponse) -> str:
+    return response.headers.get("Content-Encoding", "").strip().lower()
+
+
+async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, stamp: str) -> None:
     """Copy a body, decompressed. Some servers name a charset as its coding, which is ignored."""
-    coding = response.headers.get("Content-Encoding", "").strip().lower()
+    _check(stamp_of_headers(response.headers.get), stamp)
+    coding = _coding(response)
     if coding == "br":
         raise NoDocument("the server sent Brotli, which was not requested and is not supported")
     coding = coding if coding in WINDOW_BITS else ""

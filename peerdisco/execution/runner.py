@@ -465,7 +465,7 @@ class Runner:
     async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
         """Where bytes of a stream are. Raises _InputsUnavailable and OSError."""
         try:
-            return await staging.downloads.extent(wanted.stream, wanted.offset, keep=wanted.keep)
+            return await staging.downloads.extent(wanted)
         except SourceFailed as failed:
             unreadable = await staging.blames[wanted.stream](failed.error)
             raise _InputsUnavailable(self._unreadable(running.assignment, unreadable)) from None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
 
 from peerdisco.machine import Disk, Writer
 
@@ -35,13 +36,19 @@ class Spool:
         path = f"{self.directory}/{name}"
         return SpoolFile(self, path, await self._disk.create(path))
 
-    async def save(self, name: str, data: bytes) -> str:
-        """The path of a new file with these bytes. Raises OSError."""
+    @asynccontextmanager
+    async def creating(self, name: str) -> AsyncIterator[SpoolFile]:
+        """A new file, which is closed after the block. Raises OSError."""
         file = await self.create(name)
         try:
-            await file.write(data)
+            yield file
         finally:
             await file.close()
+
+    async def save(self, name: str, data: bytes) -> str:
+        """The path of a new file with these bytes. Raises OSError."""
+        async with self.creating(name) as file:
+            await file.write(data)
         return file.path
 
     async def remove(self, path: str, size: int) -> None:

@@ -2,10 +2,10 @@
 
 | URL                       | becomes                                                   |
 |---------------------------|-----------------------------------------------------------|
-| `blob:b3-...`             | this node's own copy, else a verified copy in the spool   |
+| `blob:b3-...`             | this node's own copy, else a verified copy or stream      |
 | `segment://<node>/<path>` | a range of one stream for all of that node (`shuffle/`);  |
 |                           | without an index its file, or a copy in the spool         |
-| `http://`, `https://`     | a copy in the spool                                       |
+| `http://`, `https://`     | a copy in the spool, or a stream (`large_inputs.py`)      |
 | `file:///path`            | that path on this node's disk; the worker opens it        |
 | `raw://text`              | the text itself, percent-decoded                          |
 | `<any other>://`          | itself: the worker opens it                               |
@@ -25,7 +25,8 @@ from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads
-from peerdisco.execution.http import NoDocument, fetch_http
+from peerdisco.execution.http import NoDocument
+from peerdisco.execution.large_inputs import open_blob, open_document
 from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.execution.segments import (
     LocalSegments,
@@ -36,7 +37,7 @@ from peerdisco.execution.segments import (
 from peerdisco.execution.shuffle.client import BundleUnknown, OutputsMissing, ShuffleClient
 from peerdisco.execution.shuffle.messages import Selection
 from peerdisco.execution.shuffle.server import ShuffleServer
-from peerdisco.execution.spool import Spool, SpoolFull
+from peerdisco.execution.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Bundle, Input
 from peerdisco.output_index import outputs_in
@@ -285,18 +286,16 @@ class Stager:
                 url, InputKind.LINES, _file_path(url), size=one.size, replicas=replicas
             )
         if prefix == BLOB:
-            path = await self.blob(blob_id(url), spool, name)
-            return LocalInput(url, InputKind.LINES, path, size=one.size)
+            if (path := await self._blobs.local_path(blob_id(url))) is not None:
+                return LocalInput(url, InputKind.LINES, path, size=one.size)
+            opened = await open_blob(self._blobs, blob_id(url), staging.downloads, name)
+            return _remote(url, one, opened, staging)
         if prefix == SEGMENT:
             path = await self._segment(url, spool, name)
             return LocalInput(url, InputKind.RECORDS, path, size=one.size)
         if prefix in WEB:
-            file = await spool.create(name)
-            try:
-                await fetch_http(url, file, self._config)
-            finally:
-                await file.close()
-            return LocalInput(url, InputKind.LINES, file.path, size=file.size)
+            opened = await open_document(url, one, staging.downloads, name, self._config)
+            return _remote(url, one, opened, staging)
         if "://" in url:
             return LocalInput(url, InputKind.LINES, size=one.size)
         raise ValueError("unsupported URL scheme for an input")
@@ -309,6 +308,21 @@ class Stager:
             async for _ in pieces:
                 pass
         return path
+
+
+def _remote(url: str, one: Input, opened: Stream | SpoolFile, staging: Staging) -> LocalInput:
+    """An input of the job that is a stream, or was copied."""
+    if not isinstance(opened, Stream):
+        size = one.size if _prefix(url) == BLOB else opened.size  # as on a node that has the blob
+        return LocalInput(url, InputKind.LINES, opened.path, size=size)
+
+    async def blame(error: Exception | None) -> list[Unreadable]:
+        reasons = (f"{_scheme(url)}: {error}",)
+        return [Unreadable(one, reasons, isinstance(error, GONE))] if error else []
+
+    staging.add(opened, blame)
+    path = f"{url} {opened.number}"  # a task may have a URL twice
+    return LocalInput(url, InputKind.LINES, path, size=opened.size, stream=opened.number)
 
 
 def _scheme(url: str) -> str:

@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING, BinaryIO, NoReturn
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
+from peerdisco.file_versions import FileChanged
 from peerdisco.output_index import Checksum, checksum_of, outputs_in
 from peerdisco.worker.messages import Extent, ExtentWanted, InputKind, LocalInput, Stream
+from peerdisco.worker.ranged_file import open_ranged
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -81,6 +83,8 @@ class InputStreams:
     def open_read(self, path: str) -> BinaryIO:
         if (local := self._inputs.get(path)) is None:
             return self._files.open_read(path)
+        if (stream := self._streams[local.stream].stream).block_bytes and self._ask is not None:
+            return open_ranged(_FileSource(stream, self._files, self._ask), local.url)
         if local.size <= HELD_BYTES_MAX:
             data = self.read(local, 0, local.size)
             if local.checksum and checksum_of(data) != local.checksum:
@@ -117,7 +121,7 @@ class _StreamReader:
     """Reads ranges of one stream. It keeps no file open, since there may be hundreds of streams."""
 
     def __init__(self, stream: Stream, files: Files, ask: Ask | None) -> None:
-        self._stream = stream
+        self.stream = stream
         self._files = files
         self._ask = ask
         self._extents = list(stream.extents)
@@ -125,8 +129,8 @@ class _StreamReader:
         self._held, self._held_at = stream.data, 0
 
     def locate_all(self) -> Generator[ExtentWanted, Extent, None]:
-        while not self._stream.data and self._starts[-1] < self._stream.size:
-            extent = yield ExtentWanted(self._stream.number, self._starts[-1], keep=True)
+        while not self.stream.data and self._starts[-1] < self.stream.size:
+            extent = yield ExtentWanted(self.stream.number, self._starts[-1], keep=True)
             self._extents.append(extent)
             self._starts.append(self._starts[-1] + extent.size)
 
@@ -146,7 +150,7 @@ class _StreamReader:
     def _read_some(self, offset: int, size: int) -> bytes:
         if not self._starts[0] <= offset < self._starts[-1]:
             assert self._ask is not None
-            extent = self._ask(ExtentWanted(self._stream.number, offset))
+            extent = self._ask(ExtentWanted(self.stream.number, offset))
             self._extents, self._starts = [extent], [offset, offset + extent.size]
         number = bisect_right(self._starts, offset) - 1
         extent, within = self._extents[number], offset - self._starts[number]
@@ -156,6 +160,40 @@ class _StreamReader:
         if not piece:
             raise OSError(f"{extent.path} is too short")
         return piece
+
+
+class _FileSource:
+    """A stream that is a file of the job's input, as a `RangeSource`."""
+
+    def __init__(self, stream: Stream, files: Files, ask: Ask) -> None:
+        self._number = stream.number
+        self._files = files
+        self._ask = ask
+        self.size = stream.size
+        self.block_bytes = stream.block_bytes
+
+    def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
+        end, pieces = min(offset + size, self.size), []
+        while offset < end:
+            wanted = ExtentWanted(self._number, offset, size=0 if goes_on else end - offset)
+            if not (extent := self._ask(wanted)).size:
+                return None
+            with self._files.open_read(extent.path) as file:
+                file.seek(extent.offset)
+                pieces.append(file.read(min(extent.size, end - offset)))
+            if not pieces[-1]:
+                raise OSError(f"{extent.path} is too short")
+            offset += len(pieces[-1])
+        return b"".join(pieces)
+
+    def copy(self) -> BinaryIO:
+        extent = self._ask(ExtentWanted(self._number, 0, is_whole=True))
+        if extent.size < self.size:
+            raise FileChanged("it", "changed")
+        return self._files.open_read(extent.path)
+
+    def close(self) -> None:
+        """The node removes the files, with those of the attempt."""
 
 
 class _InputFile(io.RawIOBase):

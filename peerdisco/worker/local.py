@@ -74,6 +74,8 @@ class LocalRunner:
         self._sets_up_process = set_up_process
         self._files = LocalFiles(folder)
         self._attempts = 0
+        self._split_copies: dict[str, Path] = {}
+        """All splits of a file read one copy."""
         self._sample_keys, self._ranges = 0, ""
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
@@ -176,9 +178,10 @@ class LocalRunner:
         kind = InputKind.RECORDS if one.producer >= 0 else InputKind.LINES
         if not (url.startswith(FILE) and (path := Path(file_path(url))).exists()):
             assert self._fetch is not None
-            path = copy_path
-            with self._fetch(one.urls) as source, path.open("wb") as target:
-                shutil.copyfileobj(source, target)
+            path = self._split_copies.setdefault(url, copy_path) if one.split else copy_path
+            if path == copy_path:
+                with self._fetch(one.urls) as source, path.open("wb") as target:
+                    shutil.copyfileobj(source, target)
         size = path.stat().st_size
         return LocalInput(url, kind, str(path), size=size, origin=one.origin, split=one.split)
 

@@ -40,6 +40,7 @@ class Stream(Message, frozen=True, array_like=True):
         data: The bytes themselves, if they are few.
         table: The outputs in it (`output_index.py`), unless each is a LocalInput of its own.
         home: How the URLs of these outputs begin.
+        block_bytes: If it is one file of the job's input: the unit in which its source is read.
     """
 
     number: int
@@ -48,6 +49,7 @@ class Stream(Message, frozen=True, array_like=True):
     data: bytes = b""
     table: bytes = b""
     home: str = ""
+    block_bytes: int = 0
 
 
 class LocalInput(Message, frozen=True, array_like=True):
@@ -171,11 +173,18 @@ class InputsArrived(Message, frozen=True, array_like=True):
 
 
 class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
-    """The task waits for a stream's bytes from an offset on; with `keep` it reads them later."""
+    """The task waits for a stream's bytes from an offset on; with `keep` it reads them later.
+
+    Attributes:
+        size: If set, only so many are fetched, and nothing ahead.
+        is_whole: It wants a copy of the whole file instead, in its present version.
+    """
 
     stream: int
     offset: int
     keep: bool = False
+    size: int = 0
+    is_whole: bool = False
 
 
 InterimResponse = Progress | SideResultWanted | InputsWanted | ExtentWanted

@@ -32,12 +32,20 @@ class InputError(OSError):
 
 
 class RangeSource(Protocol):
-    """One version of a remote file, which has `size` bytes. Its methods may raise anything."""
+    """One version of a remote file, which has `size` bytes. Its methods may raise anything.
+
+    Attributes:
+        block_bytes: A range costs as much as the blocks of this size that it touches.
+    """
 
     size: int
+    block_bytes: int
 
-    def fetch(self, offset: int, size: int) -> bytes | None:
-        """These bytes, fewer only at the end of the file; None if they need a `copy`."""
+    def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
+        """These bytes, fewer only at the end of the file; None if they need a `copy`.
+
+        `goes_on` says that those after them will probably be wanted next.
+        """
 
     def copy(self) -> BinaryIO:
         """The whole file on this machine; it may have grown."""
@@ -154,18 +162,20 @@ class _RangedFile(io.RawIOBase):
         return self._window[self._position - self._start :][:size]
 
     def _fetch(self, size: int) -> None:
-        if self.reads_ahead and self._position == self._start + len(self._window):
-            size = max(size, 2 * len(self._window))
+        goes_on = self.reads_ahead and self._position == self._start + len(self._window)
+        size = min(max(size, 2 * len(self._window)) if goes_on else size, RANGE_BYTES_MAX)
+        block = self._source.block_bytes
+        start, end = self._position // block * block, -(-(self._position + size) // block) * block
         data = None
         if self._fetched < PASSES_MAX * self._source.size:
             with self._failing():
-                data = self._source.fetch(self._position, min(size, RANGE_BYTES_MAX))
+                data = self._source.fetch(start, end - start, goes_on=goes_on)
         if data is None:
             self.copied()
             return
-        self._checksums.add(self._position, data)
+        self._checksums.add(start, data)
         self._fetched += len(data)
-        self._start, self._window = self._position, memoryview(data)
+        self._start, self._window = start, memoryview(data)
 
     @contextmanager
     def _failing(self) -> Iterator[None]:

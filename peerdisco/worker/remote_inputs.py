@@ -52,6 +52,8 @@ class RemoteInputs:
 class _Source:
     """A file of fsspec, as a `RangeSource`."""
 
+    block_bytes = 1
+
     def __init__(self, url: str, stamp: str, files: Files, copy: str) -> None:
         from fsspec.core import url_to_fs  # the node may do without
 
@@ -76,7 +78,8 @@ class _Source:
         self.close()
         return False
 
-    def fetch(self, offset: int, size: int) -> bytes | None:
+    def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
+        del goes_on
         if self._file.tell() != offset:
             self._file.seek(offset)
         parts: list[bytes] = []

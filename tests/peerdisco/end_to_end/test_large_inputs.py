@@ -5,16 +5,20 @@ import re
 import threading
 from contextlib import suppress
 from functools import partial
+from hashlib import sha256
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 
-from peerdisco import DDFS, Job
+from peerdisco import DDFS, Job, JobError
+from peerdisco.demo.nodes import join_token_of
 from peerdisco.functions import Task, parquet_reader
 
 pytestmark = pytest.mark.slow
 
-ROWS = 8000
+ROWS = 18_000
+TEXT = b"".join(b"line %d %s\n" % (number, b"x" * 1000) for number in range(3000))
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -22,6 +26,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         server = self.server
+        if server.later and server.sent > server.changes_at:
+            server.data = server.later
         data = whole = server.data
         wanted = re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", ""))
         is_partial = wanted and server.has_ranges
@@ -49,6 +55,7 @@ def web():
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.url = f"http://127.0.0.1:{server.server_port}/a"
         server.sent, server.has_ranges, server.has_etag = 0, True, True
+        server.data, server.later, server.changes_at = TEXT, None, 1 << 19
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield server
@@ -70,8 +77,7 @@ def run(cluster, source, **more):
         input=[source],
         map_reader=partial(parquet_reader, columns=["id"]),
         map=lambda batch, _: [(number, Task.taskid) for number in batch["id"].to_pylist()],
-        split_size="4M",
-        **more,
+        **{"split_size": "10M", **more},
     )
 
 
@@ -96,3 +102,53 @@ def test_a_file_of_a_plain_server_is_one_task(cluster, table, web, lacks):
     web.data = table.read_bytes()
     setattr(web, lacks, False)
     assert tasks_of(run(cluster, web.url)) == 1
+
+
+@pytest.mark.parametrize("size", ["10M", 0])
+def test_only_the_wanted_columns_are_fetched_from_the_web(cluster, table, web, size):
+    web.data = table.read_bytes()
+    tasks_of(run(cluster, web.url, split_size=size))
+    assert web.sent < len(web.data) / 20
+
+
+def test_a_parquet_file_that_changes_after_the_submission_is_refused(cluster, table, web):
+    web.data = table.read_bytes()
+    web.later, web.changes_at = web.data[:9000] + b"new" + web.data[9003:], 50_000
+    with pytest.raises(JobError, match="has changed since the job was submitted"):
+        run(cluster, web.url, retries=0).wait()
+
+
+def test_a_blob_of_another_node_is_read_in_ranges(nodes, connect_to, table):
+    """A node that stores nothing runs the tasks."""
+    store = nodes("store")
+    cluster = connect_to(store)
+    DDFS(cluster).push("big", [table])
+    nodes("compute", "--no-storage", "--slots", "2", join=join_token_of(store))
+    cluster.pause_node("store")
+    assert tasks_of(run(cluster, "tag://big")) == 2
+
+    def reader(file, size, url):
+        yield type(file.name).__name__, sha256(file.read()).hexdigest()
+        yield size, sha256(Path(file.name).read_bytes()).hexdigest()
+
+    job = Job(peer=cluster).run(input=["tag://big"], map_reader=reader, map=lambda one, _: [one])
+    digest = sha256(table.read_bytes()).hexdigest()
+    assert {"_Path": digest, table.stat().st_size: digest} == dict(job.result())
+
+
+def lines(cluster, web):
+    job = Job(peer=cluster).run(input=[web.url], map=lambda line, _: [(line, 0)])
+    return "".join(line for line, _ in job.result()).encode()
+
+
+@pytest.mark.parametrize("lacks", ["nothing", "has_ranges", "has_etag"])
+def test_a_text_comes_from_any_server(cluster, web, lacks):
+    setattr(web, lacks, False)
+    assert lines(cluster, web) == TEXT
+    assert web.sent < len(TEXT) * 1.2
+
+
+@pytest.mark.parametrize("later", [TEXT + b"more\n", TEXT.upper(), TEXT[:9] + b"\n"], ids=len)
+def test_a_text_that_changes_meanwhile_is_read_in_one_version(cluster, web, later):
+    web.later, web.changes_at = later, 1 << 18
+    assert later == lines(cluster, web)

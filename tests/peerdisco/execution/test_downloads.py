@@ -8,6 +8,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.spool import Spool
 from peerdisco.host.disk import HostDisk
+from peerdisco.worker.messages import ExtentWanted
 from peerdisco_common.background import background
 
 DATA = random.Random(1).randbytes(50_000)
@@ -23,7 +24,7 @@ class Reader:
         yield DATA[offset : offset + size]
 
     async def read(self, offset):
-        extent = await self.downloads.extent(1, offset)
+        extent = await self.downloads.extent(ExtentWanted(1, offset))
         return (self.root / extent.path).read_bytes()[extent.offset :][: extent.size]
 
 
