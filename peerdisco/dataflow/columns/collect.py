@@ -78,6 +78,7 @@ class TableCollector:
         self._categories = categories
         self._gathered: list[Columns] = []
         self._gathered_bytes = 0
+        self._gathered_shape: _Shape = ()
         self._frames: dict[int, list[Framed]] = {}
         self._frames_bytes = 0
         self._shapes: dict[tuple[Target, str], list[_Shape]] = {}
@@ -126,18 +127,20 @@ class TableCollector:
         return _with(one, self._categories.widened(one.table)) if self._categories else one
 
     def _gather(self, one: Columns) -> None:
-        if self._gathered and _shape(self._gathered[0]) != _shape(one):
+        if (shape := _shape(one)) != self._gathered_shape:
             self._cut()
-        table = one.table
+            self._gathered_shape = shape
+        table, size = one.table, one.table.nbytes
         if not table.num_rows:
             self._without_rows.setdefault((self._target, one.name), one)
         # A large table is taken in pieces.
-        step = max(1, table.num_rows * self._gathered_max // max(1, table.nbytes))
+        step = max(1, table.num_rows * self._gathered_max // max(1, size))
         for start in range(0, table.num_rows, step):
-            piece = table.slice(start, step)
-            self._gathered_bytes += max(TABLE_BYTES, piece.nbytes)
+            piece = table if step >= table.num_rows else table.slice(start, step)
+            piece_bytes = size if piece is table else piece.nbytes  # it takes long to find
+            self._gathered_bytes += max(TABLE_BYTES, piece_bytes)
             is_full = self._gathered_bytes >= self._gathered_max
-            self._gathered.append(_with(one, piece if is_full else _compact(piece)))
+            self._gathered.append(_with(one, piece if is_full else _compact(piece, piece_bytes)))
             if is_full:
                 self._cut()
 
@@ -189,9 +192,9 @@ class TableCollector:
                 self._frames, self._frames_bytes = {}, 0
 
 
-def _compact(table: Any) -> Any:
+def _compact(table: Any, size: int) -> Any:
     """The same rows in their own buffers: a small slice may keep a large table alive."""
-    if table.get_total_buffer_size() <= TABLE_BYTES + 2 * table.nbytes:
+    if table.get_total_buffer_size() <= TABLE_BYTES + 2 * size:
         return table
     return table.take(np.arange(table.num_rows))
 
@@ -204,5 +207,5 @@ def _shape(one: Columns) -> _Shape:
     """What tables have in common if they can be concatenated as they are."""
     schema = one.table.schema
     ordered = (one.table[each.name] for each in schema if is_ordered(each.type))
-    categories = [column.chunk(0).dictionary for column in ordered]
+    categories = [column.chunk(0).dictionary for column in ordered if column.num_chunks]
     return one.name, one.keys, schema, [each.metadata for each in schema], categories

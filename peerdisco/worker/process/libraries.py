@@ -18,15 +18,18 @@ from peerdisco import jobpack
 from peerdisco.worker.process.template import ENVIRONMENT_NAMES, import_all
 
 _ARROW = ("numpy", "pyarrow", "pyarrow.acero", "pyarrow.compute", "pyarrow.parquet")
-_TABLES = (*_ARROW, "peerdisco.dataflow.columns.parts", "peerdisco.dataflow.columns.parquet")
+_OURS = ("columns.parquet", "columns.parts", "writing.parquet")
+_TABLES = (*_ARROW, *(f"peerdisco.dataflow.{name}" for name in _OURS))
 
 MODULES = {
     "numpy": ("numpy",),
     "pandas": ("numpy", "pandas"),
     "polars": ("polars",),
     "pyarrow": _TABLES,
-    "parquet_reader": _TABLES,
     "peerdisco.dataflow.columns": _TABLES,
+    **dict.fromkeys(
+        ("parquet", "parquet_reader", "arrow_reader", "to_arrow", "to_pandas"), _TABLES
+    ),
 }
 """What is loaded for a job whose pickles have that name."""
 
