@@ -9,7 +9,8 @@ is `records.py` and `ordering.py`.
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterable, Sequence
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Protocol, TypeVar
@@ -31,6 +32,9 @@ CHUNK_BYTES = 8 << 20
 
 ENTRY_BYTES = 200
 """The overhead of a record: a pair, and a slot in a dictionary or in two lists."""
+
+COLD_RECORDS = 3 << 16
+"""So many records do not fit into the cache."""
 
 _SAMPLE = 16
 _CONTAINERS = frozenset([list, tuple, set, dict])
@@ -116,17 +120,21 @@ class RunCollector:
             segments.hold(self._drain_kept({}))
         return size
 
-    def _drain(self) -> dict[int, list[Batch]]:
+    def _drain(self) -> dict[int, Iterable[Batch]]:
         batches: dict[int, list[Batch]] = {}
         for batch in self._runs.drain():
             split(batch, self._labels(batch.keys), batches)
         self._runs_bytes = 0
         return self._drain_kept(batches)
 
-    def _drain_kept(self, batches: dict[int, list[Batch]]) -> dict[int, list[Batch]]:
+    def _drain_kept(self, counted: dict[int, list[Batch]]) -> dict[int, Iterable[Batch]]:
         kept, self._kept, self._kept_bytes = self._kept, self._kept.emptied(), 0
+        batches: dict[int, Iterable[Batch]] = dict(counted)
         if kept.keys:
-            split(Batch(kept.keys, kept.values, None), self._labels(kept.keys), batches)
+            for label, some in split_lazily(
+                kept.keys, kept.values, self._labels(kept.keys)
+            ).items():
+                batches[label] = chain(batches.get(label, ()), some)
         return batches
 
 
@@ -253,6 +261,30 @@ def split(batch: Batch, labels: Sequence[int], into: dict[int, list[Batch]]) -> 
     for label, chosen in indexes.items():
         picked = [None if column is None else _pick(column, chosen) for column in batch]
         into.setdefault(label, []).append(Batch(*picked))  # type: ignore[arg-type]  # only counts may be None
+
+
+def split_lazily(
+    keys: list[Any], values: list[Any], labels: Sequence[int]
+) -> Mapping[int, Iterable[Batch]]:
+    """Like `split`, but the records of a label are picked only when they are about to be encoded.
+
+    With many labels, all records together do not fit into the processor's cache.
+    """
+    loops = native.loops
+    if loops is None or len(keys) < COLD_RECORDS or (order := loops.order(list(labels))) is None:
+        batches: dict[int, list[Batch]] = {}
+        split(Batch(keys, values, None), labels, batches)
+        return batches
+
+    def picked(start: int, end: int) -> Iterator[Batch]:
+        yield Batch(*loops.pick((keys, values, None), order[4 * start : 4 * end]))
+
+    positions, start, lazy = memoryview(order).cast("I"), 0, {}
+    while start < len(keys):
+        label = labels[positions[start]]
+        end = bisect_right(positions, label, start, key=labels.__getitem__)
+        lazy[label], start = picked(start, end), end
+    return lazy
 
 
 def _pick(column: Sequence[Any], indexes: list[int]) -> list[Any]:

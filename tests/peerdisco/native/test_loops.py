@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco import native
-from peerdisco.dataflow.collect import RunCollector, columns, labeller, split
+from peerdisco.dataflow.collect import RunCollector, columns, labeller, split, split_lazily
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.keys import labels_of
 from peerdisco.dataflow.ordering import sorted_records
@@ -260,7 +260,13 @@ def test_columns_are_split_alike(labels):
         split(Batch(column, column, None), labels, into)
         return sorted(into.items())
 
-    in_both(parts)
+    def lazy_parts():
+        column = list(range(len(labels)))
+        return sorted((n, list(some)) for n, some in split_lazily(column, column, labels).items())
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("peerdisco.dataflow.collect.COLD_RECORDS", 1)
+        assert in_both(parts) == in_both(lazy_parts)
 
 
 @given(st.lists(st.lists(st.tuples(PARTS, PARTS), min_size=1)))
