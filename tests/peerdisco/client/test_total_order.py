@@ -310,6 +310,16 @@ def test_automatic_partitions_are_ranges_too(cluster, monkeypatch, as_tables):
     assert 400 < max(sizes) < 600
 
 
+@pytest.mark.parametrize("is_inline", [False, True])
+def test_written_parts_are_sorted_in_the_order_of_their_names(cluster, tmp_path, is_inline):
+    keys = random.Random(1).sample(range(600), 600)
+    written = {"output": (tmp_path / "out").as_uri() + "/", "output_format": "text"}
+    run(cut(keys), 12, None if is_inline else cluster, **written).wait()
+    parts = sorted((tmp_path / "out").glob("part-*"))
+    lines = [line for part in parts for line in part.read_text().splitlines()]
+    assert (12, list(range(600))) == (len(parts), [int(line.split()[0]) for line in lines])
+
+
 def test_an_error_of_the_map_names_its_own_task(cluster):
     def failing(entry, params):
         yield 1 / (2 - int(entry)), 0
