@@ -2,7 +2,7 @@
 
     segments/<job>/<attempt>.<run>/data      intermediate outputs, served to peers
     segments/<job>/<attempt>.<run>/index     their labels, places and checksums
-    spool/<job>/merged/<number>              copies of tiny outputs, in the order of their readers
+    spool/<job>/merged/<stage>/<number>      copies of tiny outputs, in the order of their readers
     spool/<job>/<attempt>.<run>/...          fetched inputs, removed after the attempt
     spool/<job>/work-<attempt>.<run>/        the working directory of the job's own code
     spool/<job>/pack-<blob>                  the job pack, removed with the job
@@ -43,6 +43,11 @@ def attempt_directory(root: str, job: str, attempt: int, run: int) -> str:
 def work_directory(job: str, attempt: int, run: int) -> str:
     """The working directory of one run of an attempt; a task that ends well removes it."""
     return f"{job_directory(SPOOL, job)}/work-{attempt}.{run}"
+
+
+def merged_directory(job: str, stage: int) -> str:
+    """The directory of the merged outputs that a stage reads."""
+    return f"{job_directory(SPOOL, job)}/merged/{stage}"
 
 
 def pack_name(pack_id: str) -> str:

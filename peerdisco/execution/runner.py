@@ -17,6 +17,7 @@ from itertools import accumulate, islice
 
 import msgspec
 
+from peerdisco.disk_space import says_no_space
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.paths import (
@@ -25,6 +26,7 @@ from peerdisco.execution.paths import (
     attempt_directory,
     job_directory,
     job_of,
+    merged_directory,
     pack_name,
     work_directory,
 )
@@ -290,6 +292,8 @@ class Runner:
                 if not garbage and not assignment.final:
                     stages = self._kept.setdefault(job, {})
                     stages.setdefault(assignment.stage, {})[target] = attempt
+            elif isinstance(outcome, Failed) and says_no_space(outcome.error.message):
+                garbage += self.outputs.unmerge(job)  # these are only copies
             self._count(outcome)
             return outcome
         finally:
@@ -340,7 +344,9 @@ class Runner:
         released = [directory for directory, attempt in kept.items() if attempt <= last]
         for directory in released:
             del kept[directory]
-        self._discard(released)
+        if released:
+            self.outputs.forget(job, stage + 1)
+            self._discard([*released, merged_directory(job, stage + 1)])
 
     async def forget(self, job: str) -> None:
         """Remove all files of a job, also those of attempts that still run.

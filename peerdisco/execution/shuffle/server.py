@@ -14,7 +14,7 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.paths import SPOOL, is_segment_path, job_directory
+from peerdisco.execution.paths import is_segment_path, merged_directory
 from peerdisco.execution.segments import LocalSegments, SegmentMissing
 from peerdisco.execution.shuffle import merging
 from peerdisco.execution.shuffle.merging import Indexed, Merge, MergedFile
@@ -89,10 +89,12 @@ class _Bundle:
     """A bundle, which `prepared` says to be found and merged, or not to be found.
 
     Attributes:
+        stage: The one that reads it.
         starts: As in `BundleContents`.
         groups: Its tasks, each with the file that they are merged into.
     """
 
+    stage: int
     prepared: asyncio.Event = field(default_factory=asyncio.Event)
     preparing: asyncio.Future[None] | None = None
     starts: Sequence[int] = ()
@@ -134,13 +136,26 @@ class ShuffleServer:
         async with background() as self._spawn:
             await asyncio.Event().wait()
 
-    def forget(self, job: str) -> bool:
-        """Drop the bundles of a job, whose files are about to be removed; whether it had any."""
-        keys = [key for key in self._bundles if key[0] == job]
+    def forget(self, job: str, stage: int | None = None) -> bool:
+        """Drop the bundles of a job or a stage, before their files are removed; False if none."""
+        keys = [
+            key
+            for key, one in self._bundles.items()
+            if key[0] == job and stage in (None, one.stage)
+        ]
         for key in keys:
             if (preparing := self._bundles.pop(key).preparing) is not None:
                 preparing.cancel()
         return bool(keys)
+
+    def unmerge(self, job: str) -> list[str]:
+        """Serve the original outputs of a job; the directories that are not needed any more."""
+        bundles = [one for key, one in self._bundles.items() if key[0] == job and one.groups]
+        for bundle in bundles:
+            bundle.unmerge()
+        return [
+            merged_directory(job, stage) for stage in dict.fromkeys(one.stage for one in bundles)
+        ]
 
     async def select(self, selection: Selection) -> Selected:
         """Where a selection is on this node's disk. Raises OSError."""
@@ -297,7 +312,7 @@ class ShuffleServer:
         key = selection.job, selection.bundle
         bundle = self._bundles.use(key)
         if bundle is None or (bundle.prepared.is_set() and bundle.groups is None):
-            bundle = self._bundles[key] = _Bundle()
+            bundle = self._bundles[key] = _Bundle(selection.stage)
             if self._spawn is None:  # the node is starting
                 bundle.prepared.set()
             else:
@@ -313,13 +328,15 @@ class ShuffleServer:
         if min(len(contents.members), len(contents.starts)) >= merging.MERGED_MIN:
             try:
                 async with self._merging:
-                    groups = await self._merge(selection.job, contents)
+                    groups = await self._merge(
+                        merged_directory(selection.job, selection.stage), contents
+                    )
             except OSError as error:  # readers find out what is lost
                 logger.info("event=merge_failed job=%s error=%s", selection.job, error)
         bundle.starts, bundle.groups = contents.starts, groups
 
     async def _merge(
-        self, job: str, contents: BundleContents
+        self, directory: str, contents: BundleContents
     ) -> list[tuple[Sequence[Member], MergedFile | None]]:
         groups: list[tuple[Sequence[Member], MergedFile | None]] = []
         tasks: list[Indexed] = []
@@ -332,7 +349,7 @@ class ShuffleServer:
             is_full = held >= merging.INDEXES_BYTES_MAX or len(tasks) == merging.MEMBERS_MAX
             if is_full or number == len(contents.members):
                 self._merges += 1
-                path = f"{job_directory(SPOOL, job)}/merged/{self._merges}"
+                path = f"{directory}/{self._merges}"
                 merged = await Merge(self._disk, tasks, contents.starts).write(path)
                 groups.append(([task.member for task in tasks], merged))
                 tasks, held = [], 0

@@ -136,7 +136,7 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
 async def test_a_damaged_merged_file_costs_no_map(world, shuffle, node, place):
     job = await shuffle()
     await job.reduce(0)
-    [path] = job.nodes[node].root.glob("spool/*/merged/*")
+    [path] = job.nodes[node].root.glob("spool/*/merged/*/*")
     data = bytearray(path.read_bytes())
     data[place] ^= 1
     path.write_bytes(data)
