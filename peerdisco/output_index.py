@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from blake3 import blake3
@@ -46,10 +46,8 @@ class Checksum:
 
     def __init__(self) -> None:
         self._hash = blake3()
-
-    def add(self, piece: bytes) -> None:
-        """Add the next piece."""
-        self._hash.update(piece)
+        self.add: Callable[[bytes], object] = self._hash.update
+        """Adds the next piece."""
 
     @property
     def value(self) -> bytes:
@@ -74,7 +72,7 @@ def label_of(key: bytes) -> int:
 
 def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> bytes:
     """The index of entries, which are in label order."""
-    return b"".join([ENTRY.pack(key_of(label), *rest) for label, *rest in entries])
+    return b"".join([ENTRY.pack(key_of(entry[0]), *entry[1:]) for entry in entries])
 
 
 def digest_of(index: bytes) -> str:

@@ -23,8 +23,8 @@ import pickle
 import struct
 import sys
 import zlib
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import lru_cache, partial
 from itertools import chain
 from types import NoneType
 from typing import Any, BinaryIO, NamedTuple
@@ -57,7 +57,9 @@ _HAS_EMPTY_GROUPS = pickle.dumps(dict.fromkeys(range(1000)), 5).endswith(b"(u.")
 _TEXTS = frozenset([str, bytes])
 _SIMPLE = _TEXTS | {int, float, bool, NoneType}
 _FRAME = struct.Struct("<B3xIIQ")
+_CHECKED = struct.Struct("<BQ")
 _BATCH, _END, TABLE = 1, 2, 3
+_JOINED_BYTES = 64 << 10
 _STEP_FIRST, _STEP_MAX = 2048, 1 << 16
 
 
@@ -104,7 +106,11 @@ class BatchEncoder:
         start, size = 0, len(batch.keys)
         assert len(batch.values) == size
         while start < size:
-            part = _slice(batch, start, start + self._step)
+            part = (
+                batch
+                if not start and size <= self._step
+                else _slice(batch, start, start + self._step)
+            )
             data = dumps_columns(part)
             if len(data) > 4 * BATCH_BYTES_TARGET and len(part.keys) > 1:
                 self._step = max(1, self._step // 4)
@@ -119,9 +125,10 @@ class BatchEncoder:
 def framed(kind: int, stored: bytes, records: int) -> Framed:
     """A frame as it is written. Raises BadRecord for one that is too large."""
     _check_size(stored)
-    return Framed(b"".join((_frame(kind, stored, records), stored)), records)
+    return Framed(_frame(kind, stored, records) + stored, records)
 
 
+@lru_cache(maxsize=256)
 def end_mark(records: int) -> bytes:
     """The last bytes of a stream with so many records."""
     return _frame(_END, b"", records)
@@ -181,6 +188,36 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
     loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
     decompressor = zstandard.ZstdDecompressor()
     return lambda frame: _columns(loads(_decompress(decompressor, frame.stored)), frame.records)
+
+
+def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
+    """The batches of small streams of pairs that are trusted and known to be intact.
+
+    Batches without counts are joined, since each costs its readers as much as dozens of records.
+    """
+    decompress, start = zstandard.ZstdDecompressor().decompress, len(MAGIC)
+    keys: list[Any] = []
+    values: list[Any] = []
+    held = 0
+    for stream in streams:
+        at = start
+        while (frame := _FRAME.unpack_from(stream, at))[0] == _BATCH:
+            at += _FRAME.size + frame[2]
+            data = decompress(stream[at - frame[2] : at])
+            columns: Any = loads_trusted(data)
+            is_plain = columns[2] is None and type(columns[1]) is list
+            if is_plain:
+                keys += columns[0]
+                values += columns[1]
+                held += len(data)
+            if keys and (held >= _JOINED_BYTES or not is_plain):
+                yield Batch(keys, values, None)
+                keys, values, held = [], [], 0
+            if not is_plain:
+                yield _columns(columns, frame[3])
+        assert frame[0] == _END
+    if keys:
+        yield Batch(keys, values, None)
 
 
 def dumps_columns(batch: Batch) -> bytes:
@@ -265,7 +302,7 @@ def _frame(kind: int, stored: bytes, records: int) -> bytes:
 
 
 def _checksum(kind: int, stored: bytes, records: int) -> int:
-    return zlib.crc32(stored, zlib.crc32(struct.pack("<BQ", kind, records)))
+    return zlib.crc32(stored, zlib.crc32(_CHECKED.pack(kind, records)))
 
 
 def _read_frame(file: BinaryIO) -> Frame:

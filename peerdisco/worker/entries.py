@@ -52,7 +52,7 @@ from peerdisco.dataflow.formats import (
     identify,
 )
 from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of, needs_size
-from peerdisco.dataflow.record_stream import Batch
+from peerdisco.dataflow.record_stream import BATCH_BYTES_TARGET, MAGIC, Batch, joined_batches
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
 from peerdisco.dataflow.texts.csv_parts import header_of
@@ -75,6 +75,9 @@ COUNT_MAX = (1 << 63) - 1
 
 DAMAGE_BYTES = 4 * READ_BYTES
 """More than decompression reads ahead."""
+
+TINY_BYTES = 16 << 10
+"""Unlisted outputs of this average size are read as one: errors do not name them anyway."""
 
 WARNINGS_MAX = 20
 """The maximum number of warnings per task."""
@@ -187,7 +190,9 @@ class Entries:
         """All inputs as batches of records, for sorting. `count` does not include them."""
         if self._begun is not None:
             return chain.from_iterable(batches_in(one, self._order) for one in self._begun)
-        self._opening = self._opened(self._batches)
+        is_tiny = self.stored_bytes < TINY_BYTES * len(self._inputs)
+        is_wide = is_tiny and self.are_records and self._inputs[0].label is not None
+        self._opening = self._joined() if is_wide else self._opened(self._batches)
         return chain.from_iterable(self._opening)
 
     def tables(self, *, counted: bool = True) -> Iterator[Columns]:
@@ -209,9 +214,34 @@ class Entries:
     def _reads_row_groups(self) -> bool:
         return kind_of(self._reader) is ReaderKind.ROW_GROUPS
 
-    def _opened(self, read: Read) -> Generator[Iterator[Any], None, None]:
+    def _joined(self) -> Generator[Iterator[Batch], None, None]:
+        """The batches of thousands of tiny outputs, without the cost of opening each."""
+        inputs, others = iter(self._inputs), list[LocalInput]()
+
+        def pairs() -> Iterator[bytes]:
+            for local in inputs:
+                is_small = local.size <= BATCH_BYTES_TARGET
+                data = open_input(self._files, local).read() if is_small else b""
+                if not data.startswith(MAGIC):
+                    others.append(local)
+                    return
+                self.bytes_in += local.size
+                yield data
+
+        while True:
+            before = self.bytes_in
+            yield joined_batches(pairs())
+            if self.bytes_in > before:
+                self._is_record_stream(self._inputs[0], RECORD_STREAM)
+            if not others:
+                return
+            yield from self._opened(self._batches, [others.pop()])
+
+    def _opened(
+        self, read: Read, inputs: Sequence[LocalInput] = ()
+    ) -> Generator[Iterator[Any], None, None]:
         """The contents of each input in turn; each is closed when the next is opened."""
-        for local in self._inputs:
+        for local in inputs or self._inputs:
             self._input_began = self.count
             self.url = local.url
             self._reader = self._named.readers.get(local.name, self._reader)
