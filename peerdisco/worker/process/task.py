@@ -18,7 +18,8 @@ import struct
 import sys
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -65,6 +66,7 @@ OOM_SCORE = "500"
 """The kernel then treats a task as if it used an additional half of the machine's memory."""
 
 _LENGTH = struct.Struct(">I")
+_uncounted_bytes: list[int] = []
 
 
 def run_tasks(
@@ -118,9 +120,23 @@ def _reseed_random_states() -> None:
             getattr(sys.modules[module], function)()
 
 
+@contextmanager
+def beyond_memory_limits() -> Iterator[None]:
+    """What is allocated within does not count against the `memory` of tasks forked later."""
+    before = _data_bytes()
+    yield
+    _uncounted_bytes.append(max(0, _data_bytes() - before))
+
+
+def _data_bytes() -> int:
+    """The size that RLIMIT_DATA limits, plus the stack; Linux only."""
+    return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
+
+
 def _limit_memory(allowed: int) -> None:
     """Let allocations beyond a job's limit fail, on Linux; macOS would refuse the limit."""
     if allowed and sys.platform == "linux":
+        allowed += sum(_uncounted_bytes)
         _, most = resource.getrlimit(resource.RLIMIT_DATA)
         limit = allowed if most == resource.RLIM_INFINITY else min(allowed, most)
         resource.setrlimit(resource.RLIMIT_DATA, (limit, most))

@@ -21,7 +21,7 @@ from typing import NoReturn
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status, send
 from peerdisco.worker.process.libraries import are_current, libraries_of, load
-from peerdisco.worker.process.task import redirect_output
+from peerdisco.worker.process.task import beyond_memory_limits, redirect_output
 from peerdisco.worker.process.template import reason_not_to_fork, run_template
 
 KEPT_MAX = 3
@@ -150,7 +150,8 @@ def _run_library(
     if first is None or first[1] is None:
         os._exit(0)
     redirect_output(os.dup(first[1].output))  # what the imports print is for the first task
-    with open(versions, "wb") as file:
+    # It may load more than a job would have, which must not make that run out of memory.
+    with beyond_memory_limits(), open(versions, "wb") as file:
         marshal.dump(load(modules), file)
     redirect_output(os.open(os.devnull, os.O_WRONLY))
     reason = reason_not_to_fork()

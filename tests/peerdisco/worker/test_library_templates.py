@@ -5,6 +5,7 @@ import signal
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from peerdisco.worker.process.templates import KEPT_MAX
 from tests.peerdisco.worker.processes import is_gone, until
@@ -81,6 +82,22 @@ async def test_a_library_is_loaded_anew_after_anything_was_installed(tasks, libr
     library.with_name("optional-1.0.dist-info").mkdir()
     [(after, _, _)] = await tasks.values(looking("polars"))
     assert after != before
+
+
+async def test_a_shared_library_takes_nothing_of_a_jobs_memory(tasks, library):
+    library.write_text("TABLES = bytes(200 << 20)\n")
+
+    def allocate(line, params):
+        yield "polars", len(bytes(10 << 20))
+        try:
+            bytes(100 << 20)
+        except MemoryError:
+            yield "polars", "refused"
+
+    pack = tasks.pack(allocate)
+    request = tasks.request(pack)
+    limited = replace(request, assignment=replace(request.assignment, memory_bytes=100 << 20))
+    assert tasks.read(await tasks.answer(await tasks.start(pack), limited)) == [10 << 20, "refused"]
 
 
 async def test_only_the_last_few_are_kept(tasks):
