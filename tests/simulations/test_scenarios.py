@@ -1,11 +1,13 @@
 """The scenarios run without a violation, and a seed is the same run in every process."""
 
 import pytest
+from msgspec.structs import replace
 
 from peerdisco_gossip.detector import Detector
 from peerdisco_sim.campaign.campaign import scenario_runs
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.runner import digest_elsewhere
+from peerdisco_sim.run.schedule import WorkloadSpec
 
 
 def schedule(name, seed, nodes=None):
@@ -16,6 +18,17 @@ def schedule(name, seed, nodes=None):
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_a_job_is_exact_although_its_coordinator_is_killed(seed):
     outcome = execute(schedule("mapreduce", seed))
+    assert () == outcome.failures
+    assert {"kill": 1} == outcome.fired
+    assert outcome.operations
+
+
+@pytest.mark.parametrize("after_s", [0.1, 0.3, 0.6])
+def test_an_output_is_written_once_although_its_coordinator_is_killed(after_s):
+    plain = schedule("mapreduce", 1, 3)
+    kill = replace(plain.faults[0], params={"after_s": after_s, "back_s": 3.0})
+    work = WorkloadSpec("written", {"jobs_max": 3, "pause_s": 0.1})
+    outcome = execute(replace(plain, workloads=(work,), faults=(kill,)))
     assert () == outcome.failures
     assert {"kill": 1} == outcome.fired
     assert outcome.operations

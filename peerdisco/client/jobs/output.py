@@ -70,13 +70,13 @@ def check_target(cluster: Cluster, output: str) -> None:
 
 
 def _check_tag(cluster: Cluster, output: str) -> None:
-    token, needs_token = default_token(write=True), False
     try:
-        needs_token = cluster.tag(tag_name(output), token=token).write_protected
+        tag = cluster.tag(tag_name(output), token=default_token(write=False))
+        needs_token = tag.write_protected
     except NotFound:
-        needs_token = token is not None  # the user expects the new tag to get it
+        needs_token = default_token(write=True) is not None  # the user expects the tag to get it
     except TokenNeeded:
-        pass  # it may have a read token only; else the job fails at its end
+        needs_token = True  # as far as can be known before the job's end
     if needs_token:
         raise BadJob(
             f"the output {output} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"

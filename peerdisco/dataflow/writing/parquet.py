@@ -27,6 +27,8 @@ GROUP_BYTES = 32 << 20
 """Rows are buffered until they take this much memory, and then written as a row group."""
 TABLE_BYTES = 1 << 12
 """The least memory that a buffered table counts as."""
+SAMPLE_ROWS, DISTINCT_SHARE = 4096, 0.99
+"""A column with more distinct values in so many rows would soon overflow its dictionary."""
 
 
 class ParquetWriter:
@@ -88,7 +90,7 @@ class ParquetWriter:
             self.shape, self.narrow = shape, len(self.counts)
         try:
             if is_wider or self._writer is None or self._file.tell() >= self._bytes_max:
-                self._begin()
+                self._begin(table)
             self._writer.write_table(table)
         except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
             raise BadRecord(f"Parquet cannot hold these records: {error}") from error
@@ -104,10 +106,11 @@ class ParquetWriter:
         with suppress(Exception):
             self._end()
 
-    def _begin(self) -> None:
+    def _begin(self, first: Any) -> None:
         self._end()
         self._file = self._next_file()
-        self._writer = parquet.ParquetWriter(self._file, with_pandas_metadata(self.shape).schema)
+        schema = with_pandas_metadata(self.shape).schema
+        self._writer = parquet.ParquetWriter(self._file, schema, use_dictionary=_repeating(first))
         self.counts.append(0)
 
     def _end(self) -> None:
@@ -133,6 +136,19 @@ def _array(column: str, values: Sequence[Any]) -> Any:
             f"{error}. Yield values of one simple type; the parts of tuples get columns of their "
             "own if `columns` names them all"
         ) from error
+
+
+def _repeating(table: Any) -> list[str] | bool:
+    """The columns for which a dictionary is worth trying: on others it doubles the time."""
+    if table.num_rows < SAMPLE_ROWS or any(field.type.num_fields for field in table.schema):
+        return True
+    sample, names = table.slice(0, SAMPLE_ROWS), []
+    for name, column in zip(sample.column_names, sample.columns, strict=True):
+        with suppress(pa.ArrowNotImplementedError):
+            if not is_ordered(column.type) and len(column.unique()) > DISTINCT_SHARE * SAMPLE_ROWS:
+                continue
+        names.append(name)
+    return names
 
 
 def _storable(table: Any) -> Any:

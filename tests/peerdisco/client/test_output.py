@@ -150,6 +150,14 @@ def test_one_saved_file_gets_the_types_of_its_last_rows(tmp_path, pa, parquet, s
     assert ["a.parquet"] == [one.name for one in tmp_path.iterdir()]
 
 
+def test_only_columns_that_repeat_have_a_dictionary(tmp_path, pa, parquet):
+    table = pa.table({"id": range(5000), "city": ["Oslo", "Rom"] * 2500, "none": [None] * 5000})
+    write(tmp_path, "parquet", [Columns(table)])
+    group = parquet.read_metadata(parts(tmp_path)[0]).row_group(0)
+    assert [False, True] == [group.column(place).has_dictionary_page for place in (0, 1)]
+    assert table == parquet.read_table(tmp_path)
+
+
 def test_tables_keep_their_types_and_are_matched_by_name(tmp_path, pa, parquet):
     pandas = pytest.importorskip("pandas")
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
 from peerdisco import DDFS, BadJob, Job, JobError, csv_reader, result_iterator
 from peerdisco.functions import Task, nop_reduce, parquet_reader
+from tests.peerdisco.end_to_end.conftest import wait_until
 
 NUMBERS = [f"raw://{number}" for number in range(4)]
 
@@ -116,6 +118,53 @@ def test_a_folder_has_each_part_once_although_attempts_died(cluster, tmp_path):
         input=[], map=ten, reduce=nop_reduce, output=folder.as_uri(), output_format="csv"
     ).wait()
     assert ["key,value\n"] == [one.read_text() for one in folder.glob("part-*")]
+
+
+def test_a_kill_leaves_no_parts_in_a_folder_or_all(cluster, tmp_path):
+    """The first job is killed in a map, the second between two moves of its commit."""
+    pytest.importorskip("fsspec")
+    folder = tmp_path / "out"
+
+    def pause(name):
+        (tmp_path / name).touch()
+        while (tmp_path / name).exists():
+            time.sleep(0.01)
+
+    def slow(entry, params):
+        yield entry, 1
+        if entry == "3":
+            pause("map")
+
+    class SlowMoves:
+        """Unpickling it in a task slows down the file system."""
+
+        def __reduce__(self):
+            return slow_down, ()
+
+    def slow_down():
+        import shutil
+
+        def move(source, target, move=shutil.move):
+            move(source, target)
+            if "part-00001" in target:
+                pause("commit")
+
+        shutil.move = move
+
+    options = {"input": NUMBERS, "output": folder.as_uri(), "output_format": "text"}
+    job = Job("killed", peer=cluster).run(map=slow, **options)
+    wait_until((tmp_path / "map").exists, "the last map")
+    assert job.cancel()
+    assert ["_temporary"] == [one.name for one in folder.iterdir()]
+
+    job = Job("late", peer=cluster).run(map=ten, params=SlowMoves(), isolated=True, **options)
+    wait_until((tmp_path / "commit").exists, "the commit")
+    with ThreadPoolExecutor() as pool:
+        killing = pool.submit(job.cancel)
+        assert not wait([killing], timeout=1.5).done
+        (tmp_path / "commit").unlink()
+    assert not killing.result()
+    assert ["_SUCCESS", *dict(job.result())] == sorted(one.name for one in folder.iterdir())
 
 
 @pytest.mark.parametrize("runner", [None, "inline"])
