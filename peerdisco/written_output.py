@@ -63,11 +63,11 @@ def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[In
     return replaced or [one for one in written if one.label != MANIFEST]
 
 
-def part_names(form: str, count: int, job: str = "") -> list[str]:
-    """Names that sort in the order of the parts. In a folder they differ from job to job."""
+def part_names(job: str, form: str, count: int) -> list[str]:
+    """Names that sort in the order of the parts, and differ from those of other jobs."""
     digits = max(DIGITS_MIN, len(str(count - 1)))
-    mark = f"-{mark_of(job)}" if job else ""
-    return [f"part-{number:0{digits}}{mark}.{FORMATS[form]}" for number in range(count)]
+    end = f"{mark_of(job)}.{FORMATS[form]}"
+    return [f"part-{number:0{digits}}-{end}" for number in range(count)]
 
 
 def mark_of(job: str) -> str:
@@ -76,8 +76,13 @@ def mark_of(job: str) -> str:
 
 
 def is_part(name: str) -> bool:
-    """Whether a file's name is that of a part that some job has written to a folder."""
+    """Whether a file's name is that of a part that some job has written."""
     return _PART.fullmatch(name) is not None
+
+
+def is_later_part(name: str) -> bool:
+    """Whether it is that of a part after a job's first one."""
+    return is_part(name) and int(name.split("-")[1]) > 0
 
 
 def is_tag(output: str) -> bool:

@@ -236,18 +236,22 @@ def cat(
 ) -> None:
     """Write the contents of tags or URLs to standard output.
 
-    Chunks are written as text; pushed files are written byte for byte.
+    Chunks are written as text; pushed files are written byte for byte. The parts of CSV that a
+    job has written get one header.
     """
     from peerdisco.client.errors import BadInput
     from peerdisco.client.opening import open_any
+    from peerdisco.client.storage.parts import skip_repeated_header
     from peerdisco.dataflow.errors import CorruptRecords, NoText
     from peerdisco_webui.rest.file_names import file_name, is_file
 
     del output
     target = sys.stdout.buffer
     lacks_newline = False
-    for replicas in _entries(files, names, jobs, ignore_missing, prefix):
+    for number, replicas in enumerate(_entries(files, names, jobs, ignore_missing, prefix)):
         with open_any(files.cluster, replicas) as file:
+            if number:
+                skip_repeated_header(replicas, lambda: file)
             text, is_chunk = _text(cast("BinaryIO", file), is_file=is_file(replicas))
             last = b""
             try:

@@ -21,7 +21,7 @@ async def replace_output_tag(state: JobState, tags: Tags) -> TaskError | None:
     spec = state.spec
     assert spec is not None
     parts = final_parts(*map(stored_outputs, state.stages[-2:]))
-    names = part_names(spec.output_format, len(parts))
+    names = part_names(spec.name, spec.output_format, len(parts))
     entries = [
         (part.urls[0], file_url(blob_id(part.urls[0]), name, state.submitted_at))
         for part, name in zip(parts, names, strict=True)

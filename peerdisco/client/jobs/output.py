@@ -89,7 +89,7 @@ def store_parts(cluster: Cluster, spec: JobSpec, parts: Sequence[Input]) -> None
     """Make the parts of an inline job, which are files here, the contents of its tag."""
     name = tag_name(spec.output)
     blobs = upload(cluster, [whole(Path(file_path(one.urls[0]))) for one in parts], tag=name)
-    names = part_names(spec.output_format, len(parts))
+    names = part_names(spec.name, spec.output_format, len(parts))
     cluster.replace(name, list(map(entry_of, blobs, names)))
 
 

@@ -1,27 +1,31 @@
 """The contents of a tag as one file with random access.
 
 Its entries follow each other in the order of the tag, newest first. Chunks are read as text, in
-whatever format; pushed files are read unchanged. Sizes and indexes never change, so they are
-cached.
+whatever format; pushed files are read unchanged; the parts of CSV that a job has written have one
+header. Sizes and indexes never change, so they are cached.
 """
 
 from __future__ import annotations
 
+import io
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
 from itertools import accumulate
+from typing import IO
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import TextIndex, detect
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
+from peerdisco.written_output import is_later_part
 from peerdisco_common.urls import BLOB, blob_id, blob_url
 from peerdisco_webui.rest.file_names import file_name, is_file
 
 PARTS_CACHED_MAX = 4096
+HEADER_BYTES_MAX = 1 << 18
 
 
 class Part:
@@ -54,12 +58,49 @@ class Part:
         is_text = self._frames is not None and self.size > 0
         return is_text and self.read(self.size - 1, self.size) != b"\n"
 
+    def beginning(self) -> IO[bytes]:
+        """Enough of it for the header of a table."""
+        return io.BytesIO(self.read(0, min(self.size, HEADER_BYTES_MAX)))
+
     def read(self, start: int, stop: int) -> bytes:
         """The bytes from `start` to `stop`, exclusive. Raises CorruptRecords."""
         if self._frames is None:
             return self._read_blob(start, stop - start)
         begin, text = self._frames.text(start, stop)
         return text[start - begin : stop - begin]
+
+
+def skip_repeated_header(entry: Sequence[str], opened: Callable[[], IO[bytes]]) -> int:
+    """Read what a part of a job's output repeats of the one before; its size.
+
+    Raises BadInput for Parquet: a reader of the joined parts would silently see only one.
+    """
+    name = file.name if is_file(entry) and (file := file_name(entry)) is not None else ""
+    if not is_later_part(name) or name.endswith((".txt", ".jsonl")):
+        return 0
+    if name.endswith(".parquet"):
+        raise BadInput(
+            f"{name} is one of several Parquet files, which cannot be read as one: get each with "
+            "DDFS().pull, or read the tag with a job"
+        )
+    source, header = opened(), bytearray()
+    while byte := source.read(1):
+        header += byte
+        if byte == b"\n" and header.count(b'"') % 2 == 0:
+            break
+    return len(header)
+
+
+class Rest:
+    """A part without its first bytes."""
+
+    def __init__(self, part: Part, skipped: int) -> None:
+        self._part = part
+        self._skipped = skipped
+        self.size = part.size - skipped
+
+    def read(self, start: int, stop: int) -> bytes:
+        return self._part.read(self._skipped + start, self._skipped + stop)
 
 
 class Newline:
@@ -86,11 +127,12 @@ class Parts:
             self._cache.popitem(last=False)
         return tag_file
 
-    def _separated(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | Newline]:
+    def _separated(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | Rest | Newline]:
         """The parts, with line ends where the last line of one would run into the next."""
         parts = [self._part(entry) for entry in entries]
         for number, (entry, part) in enumerate(zip(entries, parts, strict=True), 1):
-            yield part
+            skipped = skip_repeated_header(entry, part.beginning) if number > 1 else 0
+            yield Rest(part, skipped) if skipped else part
             file = file_name(entry)
             is_ended = file is not None and file.part is not None and file.part.unit == "lines"
             if number < len(parts) and not is_ended and part.lacks_newline:
@@ -113,7 +155,7 @@ class Parts:
 class TagFile:
     """Several parts as one file."""
 
-    def __init__(self, parts: Sequence[Part | Newline]) -> None:
+    def __init__(self, parts: Sequence[Part | Rest | Newline]) -> None:
         self._parts = [part for part in parts if part.size]
         self._starts = [0, *accumulate(part.size for part in self._parts)]
         self.size = self._starts[-1]

@@ -48,7 +48,7 @@ class CommitTask(Task):
         if not parts:
             parts = _empty_part(own, found)
             outputs = own.blobs(parts, MANIFEST + 1)
-        names = part_names(own.form, len(parts), self._assignment.job if own.folder else "")
+        names = part_names(self._assignment.job, own.form, len(parts))
         if own.folder is not None:
             prepared = partial(_prepared, own, own.folder, shape, narrow)
             staged = dict(zip(names, (path for path, _ in parts), strict=True))

@@ -259,10 +259,12 @@ def check_same_columns(manifests: Sequence[Manifest], form: str, named: Sequence
         first = manifests[0].columns
         if sorted(one.columns) != sorted(first):
             raise other_columns(first, one.columns)
-        # The fields of a text have no names, and neither have columns that are renamed.
-        by_place = not selects(named, first) or (form == "text" and named == COLUMNS)
+        # Text and CSV are read by the places of fields, and columns are renamed by them.
+        by_place = not selects(named, first) or (form in ("text", "csv") and named == COLUMNS)
         if by_place and one.columns != first:
-            raise other_columns(first, one.columns, " in the same order")
+            raise other_columns(
+                first, one.columns, " in the same order, or output_columns must select them"
+            )
 
 
 def other_columns(first: Sequence[str], second: Sequence[str], how: str = "") -> BadRecord:

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from peerdisco import DDFS, BadJob, Job, JobError, csv_reader, result_iterator
+from peerdisco import DDFS, BadInput, BadJob, Job, JobError, csv_reader, result_iterator
+from peerdisco.client.storage.parts import Parts
 from peerdisco.functions import Task, nop_reduce, parquet_reader
 from tests.peerdisco.end_to_end.conftest import wait_until
 
@@ -20,12 +21,22 @@ def ten(entry, params):
         yield int(entry), number
 
 
-def test_a_tag_is_replaced_and_read_by_the_next_job(cluster):
+def as_one_file(ddfs, tag):
+    """What `ddfs://` reads."""
+    file = Parts(ddfs.cluster).of(list(ddfs.blobs(tag)))
+    return file.read(0, file.size)
+
+
+def test_a_tag_is_replaced_and_read_by_the_next_job(cluster, three, peerdisco):
     ddfs, options = DDFS(cluster), {"output": "tag://written:sales", "output_format": "csv"}
     Job("old", peer=cluster).run(input=["raw://9"], map=ten, **options).wait()
     job = Job("new", peer=cluster).run(input=NUMBERS, map=ten, output_columns="a,b", **options)
-    names = [f"part-0000{number}.csv" for number in range(4)]
-    assert [(name, 10) for name in names] == list(job.result())
+    job.wait()
+    names = [file.name for file in ddfs.pull("written:sales")]
+    assert [(name, 10) for name in sorted(names)] == list(job.result())
+    whole = "a,b\n" + "".join(f"{a},{b}\n" for a in range(4) for b in range(10))
+    assert whole == peerdisco("ddfs", "cat", "written:sales", peer=three[0].http).stdout
+    assert whole.encode() == as_one_file(ddfs, "written:sales")
     job.purge()
 
     def rows(row, params):
@@ -63,6 +74,8 @@ def test_the_parts_in_a_tag_have_one_schema(cluster):
             input=[tag], map_reader=parquet_reader, map=typed, runner="inline"
         )
         assert [("double", one) for one in (None, 1, 0.5)] == list(job.result())
+        with pytest.raises(BadInput, match="one of several Parquet files"):
+            as_one_file(DDFS(cluster), tag)
 
 
 def test_a_tag_with_a_write_token_is_not_written(cluster, tmp_path):
