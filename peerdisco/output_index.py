@@ -27,6 +27,7 @@ KEY_BYTES = 17
 _KEY_OF_0 = 1 << (8 * KEY_BYTES - 1)
 ENTRY = struct.Struct(f">{KEY_BYTES}sQQQ{CHECKSUM_BYTES}s?")
 """The fields of an `Entry`, with its label as a key."""
+PAGE_BYTES = 256 * ENTRY.size
 _SECTION = struct.Struct(">IIIB")
 
 
@@ -95,15 +96,50 @@ def entry_at(index: bytes, position: int) -> Entry:
     return Entry(label_of(key), *rest)
 
 
-def positions_of(index: bytes, first_label: int, last_label: int) -> range:
-    """The entries of a range of labels. The index is searched, not parsed."""
+class IndexPart(NamedTuple):
+    """Adjacent entries of an index, and the position of the first."""
 
-    def key(position: int) -> bytes:
-        return index[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]
+    start: int
+    entries: bytes
 
-    every = range(count_of(index))
-    start = bisect_left(every, key_of(first_label), key=key)
-    return range(start, bisect_right(every, key_of(last_label), start, key=key))
+    @classmethod
+    def of(cls, index: bytes, positions: range) -> IndexPart:
+        """The entries at some positions."""
+        return cls(
+            positions.start, index[positions.start * ENTRY.size : positions.stop * ENTRY.size]
+        )
+
+    def between(self, first_label: int, last_label: int) -> IndexPart:
+        """Those of a range of labels. They are searched, not parsed."""
+
+        def key(position: int) -> bytes:
+            return self.entries[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]
+
+        every = range(count_of(self.entries))
+        start = bisect_left(every, key_of(first_label), key=key)
+        stop = bisect_right(every, key_of(last_label), start, key=key)
+        return IndexPart(self.start + start, self.entries[start * ENTRY.size : stop * ENTRY.size])
+
+
+class Pages:
+    """What it takes to read and check a part of an intact index without the rest."""
+
+    def __init__(self, index: bytes) -> None:
+        starts = range(0, len(index), PAGE_BYTES)
+        self._keys = [index[start : start + KEY_BYTES] for start in starts]
+        self._checksums = b"".join(checksum_of(index[at : at + PAGE_BYTES]) for at in starts)
+
+    def covering(self, first_label: int, last_label: int) -> range:
+        """The pages that may have entries of a range of labels."""
+        start = max(0, bisect_left(self._keys, key_of(first_label)) - 1)
+        return range(start, max(start, bisect_right(self._keys, key_of(last_label))))
+
+    def checked(self, pages: range, data: bytes) -> IndexPart | None:
+        """Pages as they were read; None if they are damaged."""
+        starts = range(0, len(pages) * PAGE_BYTES, PAGE_BYTES)
+        found = b"".join(checksum_of(data[at : at + PAGE_BYTES]) for at in starts)
+        known = self._checksums[pages.start * CHECKSUM_BYTES : pages.stop * CHECKSUM_BYTES]
+        return IndexPart(pages.start * PAGE_BYTES // ENTRY.size, data) if found == known else None
 
 
 def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
@@ -115,20 +151,19 @@ def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
     return offset, last + size
 
 
-def section(place: int, attempt: bytes, index: bytes, start: int, stop: int) -> bytes:
+def section(place: int, attempt: bytes, start: int, entries: bytes) -> bytes:
     """A part of an index for a table. Tasks are read in the order of their `place`."""
-    head = _SECTION.pack(place, start, stop - start, len(attempt))
-    return head + attempt + index[start * ENTRY.size : stop * ENTRY.size]
+    return _SECTION.pack(place, start, len(entries) // ENTRY.size, len(attempt)) + attempt + entries
 
 
-def outputs_in(table: bytes) -> Iterator[tuple[int, str, int, int, int, bytes]]:
-    """Place, attempt, position, label, size and checksum of each output of a table."""
+def outputs_in(table: bytes) -> Iterator[tuple[int, str, int, int, int, int, bytes]]:
+    """Place, attempt, position, label, records, size and checksum of each output of a table."""
     at = 0
     while at < len(table):
         place, start, count, length = _SECTION.unpack_from(table, at)
         at += _SECTION.size + length
         attempt = table[at - length : at].decode()
         for position in range(start, start + count):
-            key, _, size, _, checksum, _ = ENTRY.unpack_from(table, at)
+            key, _, size, records, checksum, _ = ENTRY.unpack_from(table, at)
             at += ENTRY.size
-            yield place, attempt, position, label_of(key), size, checksum
+            yield place, attempt, position, label_of(key), records, size, checksum

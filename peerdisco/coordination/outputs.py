@@ -107,6 +107,7 @@ class OutputReader:
         found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost)))
         listed: dict[int, list[KeptOutput]] = {}
         gone: dict[int, str] = {}
+        unreached: list[int] = []
 
         async def read_index(one: KeptOutput) -> None:
             member = Member.of(0, one.task, one.output.url, one.digest)
@@ -115,13 +116,13 @@ class OutputReader:
                 listed[one.task] = _outputs_in(index, one)
             except OutputsMissing:
                 gone[one.task] = one.output.url
-            except OSError:
-                pass  # it is recomputed when its node is known to be dead
+            except OSError:  # it is recomputed when its node is known to be dead
+                unreached.append(one.task)
 
         unlisted = [one for one in found.outputs if one.output.count]
         await each(unlisted, read_index)
-        if gone:
-            await self._ask(OutputsRequest(job, stage, tuple(gone), tuple(gone.values())))
+        if gone or unreached:
+            await self._ask(OutputsRequest(job, stage, (*gone, *unreached), tuple(gone.values())))
         outputs = tuple(
             output
             for one in found.outputs

@@ -33,8 +33,9 @@ class Summing:
         self._config = config
         self._turn = asyncio.Lock()
         """Hundreds of nodes respond at once, and the loop must go on between them."""
-        self._totals: dict[tuple[int, ...], tuple[list[int], list[int]]] = {}
-        """Sizes and records by their labels, which are the same for most nodes."""
+        self._common = Sums()
+        """Of the nodes with the same labels as the first: most, and adding these is fast."""
+        self._others: dict[int, list[int]] = {}
         self.lost: list[int] = []
 
     async def run(self, stage: Stage) -> Sums:
@@ -42,14 +43,8 @@ class Summing:
         async with asyncio.TaskGroup() as group:
             for (node, _), tasks in by_holder(stage).items():
                 group.create_task(self._ask(node, tasks))
-        totals: dict[int, list[int]] = {}
-        for labels, (sizes, counts) in self._totals.items():
-            for label, size, records in zip(labels, sizes, counts, strict=True):
-                total = totals.setdefault(label, [0, 0])
-                total[0] += size
-                total[1] += records
-            await asyncio.sleep(0)
-        return Sums.of(totals)
+        self._add_to_others(self._common)
+        return Sums.of(self._others)
 
     async def _ask(self, node: str, tasks: list[Placed]) -> None:
         async with self._turn:
@@ -74,8 +69,20 @@ class Summing:
 
     def _add(self, sums: Sums, lost: Sequence[int]) -> None:
         self.lost += lost
-        sizes, records = self._totals.get(sums.labels) or ([0] * len(sums.labels),) * 2
-        self._totals[sums.labels] = (
-            list(map(add, sizes, sums.sizes)),
-            list(map(add, records, sums.records)),
-        )
+        common = self._common
+        if not common.labels:
+            self._common = sums
+        elif sums.labels == common.labels:
+            sizes, records = (
+                map(add, common.sizes, sums.sizes),
+                map(add, common.records, sums.records),
+            )
+            self._common = Sums(common.labels, tuple(sizes), tuple(records))
+        else:
+            self._add_to_others(sums)
+
+    def _add_to_others(self, sums: Sums) -> None:
+        for label, size, records in zip(sums.labels, sums.sizes, sums.records, strict=True):
+            total = self._others.setdefault(label, [0, 0])
+            total[0] += size
+            total[1] += records

@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 WINDOWS_HELD = 3
 FETCHES_OF_WINDOW_MAX = 2
-"""A worker may read a large output twice, since it checks it first."""
+"""A worker may read its input twice. One that does more gets a whole copy."""
 FILE_WINDOW_BYTES_MAX = 32 << 20
 """Of a job's own input, whose reader may not want all of it."""
 INLINE_BYTES_MAX = 1 << 20
@@ -161,7 +161,7 @@ class Downloads:
                 return await self._whole(download)
             if wanted.size:
                 return await self._exact(download, wanted.offset, wanted.size)
-            return await self._in_window(download, wanted.offset)
+            return await self._in_window(download, wanted)
         except SourceFailed as failed:
             if isinstance(failed.error, OtherVersion) and not wanted.keep:
                 return Extent("", 0, 0)
@@ -189,14 +189,25 @@ class Downloads:
             raise window.error
         return Extent(window.path, 0, window.arrived)
 
-    async def _in_window(self, download: _Download, offset: int) -> Extent:
-        number, within = divmod(offset, download.window_bytes)
+    async def _in_window(self, download: _Download, wanted: ExtentWanted) -> Extent:
+        number, within = divmod(wanted.offset, download.window_bytes)
+        start, stop = wanted.within
+        needed = (
+            range(start // download.window_bytes, -(-stop // download.window_bytes) + 1)
+            if stop
+            else ()
+        )
         window = download.windows.get(number) or self._fetch(download, number)
         has_next = (number + 1) * download.window_bytes < download.size
         if has_next and number + 1 not in download.windows:
             self._fetch(download, number + 1)
         for other, one in list(download.windows.items()):
-            if abs(other - number) > 1 and one.is_over and not download.keeps_all:
+            if (
+                abs(other - number) > 1
+                and other not in needed
+                and one.is_over
+                and not download.keeps_all
+            ):
                 del download.windows[other]
                 await self.spool.remove(one.path, one.arrived)
         while window.arrived <= within:

@@ -23,7 +23,18 @@ from peerdisco.execution.downloads import with_retries
 from peerdisco.execution.paths import is_segment_path
 from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
-from peerdisco.output_index import DATA, INDEX, Checksum, Entry, count_of, digest_of, entry_at
+from peerdisco.output_index import (
+    DATA,
+    INDEX,
+    PAGE_BYTES,
+    Checksum,
+    Entry,
+    IndexPart,
+    Pages,
+    count_of,
+    digest_of,
+    entry_at,
+)
 from peerdisco.peers import Peers
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -33,8 +44,10 @@ DAMAGED = "it is damaged"
 INDEXES_BYTES_MAX = 32 << 20
 """Maximum size of the cached indexes: each is needed once for every task that reads from it."""
 INDEXES_MAX = 50_000
-CHECKED_MAX = 1000
-"""Segments whose check is remembered, for clients that read them range by range."""
+PAGED_MAX = 2000
+"""Large indexes that are read in pages once they have left the cache; each takes a 200th of it."""
+CHECKED_MAX = 10_000
+"""Segments whose check is remembered: clients read only these, and some range by range."""
 UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
 """Errors of a file that a retry does not fix, unlike a lack of memory or descriptors."""
 
@@ -71,8 +84,9 @@ class LocalSegments:
         self._indexes: OrderedDict[str, bytes] = OrderedDict()
         """By their digests, the least recently used first."""
         self._index_bytes = 0
-        self._checked: BoundedDict[str, int] = BoundedDict(CHECKED_MAX)
-        """Segments that were intact, by their paths, each with the size of its file."""
+        self._pages: BoundedDict[str, Pages] = BoundedDict(PAGED_MAX)
+        self._checked: BoundedDict[str, tuple[int, Entry]] = BoundedDict(CHECKED_MAX)
+        """Segments that were intact, by their paths: the size of their file, and their place."""
 
     def serve(self, rpc: Peers) -> None:
         """Let peers read segments, and nothing else."""
@@ -107,18 +121,33 @@ class LocalSegments:
         self._remember(digest, index)
         return index
 
+    async def part(self, directory: str, digest: str, first: int, last: int) -> IndexPart:
+        """The entries of a range of labels. Raises as `index` does."""
+        pages = None if digest in self._indexes else self._pages.use(digest)
+        if pages is None:
+            index = await self.index(directory, digest)
+            if len(index) > PAGE_BYTES and digest not in self._pages:
+                self._pages[digest] = Pages(index)
+            return IndexPart(0, index).between(first, last)
+        wanted = pages.covering(first, last)
+        place = wanted.start * PAGE_BYTES, len(wanted) * PAGE_BYTES
+        if (
+            part := pages.checked(wanted, await self._read(f"{directory}/{INDEX}", *place))
+        ) is None:
+            raise SegmentMissing("its index is damaged")
+        return part.between(first, last)
+
     async def _locate(self, path: str, digest: str) -> tuple[str, Entry]:
-        """The file of a segment, and where it is there."""
-        if not digest and (size := await self._disk.size(path)) is not None:
-            return path, Entry(0, 0, size, 0, b"")
+        """The file of a segment, and where it is there. Without a digest, as it was checked."""
         directory, _, name = path.rpartition("/")
         if digest:
             index = await self.index(directory, digest)
-        else:  # a client's read, whose check came first
-            index = await self._read(f"{directory}/{INDEX}", 0, None)
-        if not 0 <= int(name) < count_of(index):
-            raise SegmentMissing("it is not in its index")
-        return f"{directory}/{DATA}", entry_at(index, int(name))
+            if not 0 <= int(name) < count_of(index):
+                raise SegmentMissing("it is not in its index")
+            return f"{directory}/{DATA}", entry_at(index, int(name))
+        if (checked := self._checked.use(path)) is not None and checked[1].checksum:
+            return f"{directory}/{DATA}", checked[1]
+        return path, Entry(0, 0, await self._size(path), 0, b"")
 
     def _remember(self, digest: str, index: bytes) -> None:
         self._index_bytes += 0 if digest in self._indexes else len(index)
@@ -157,16 +186,20 @@ class LocalSegments:
 
     async def _serve_check(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
         yield CHECKING
+        path = ""
         with suppress(SegmentMissing):
             request = _request(body)
             path = request.path
-            size = await self._size((await self._locate(path, request.digest))[0])
-            if self._checked.pop(path, None) != size or not request.offset:
+            file, entry = await self._locate(path, request.digest)
+            found = await self._size(file), entry
+            if self._checked.get(path) != found or not request.offset:
                 async with aclosing(self.check(path, request.digest)) as pieces:
                     async for _ in pieces:
                         yield CHECKING
-            self._checked[path] = size
+            self._checked.put(path, found)
             yield INTACT
+            return
+        self._checked.pop(path, None)
 
 
 def _request(body: bytes) -> SegmentRead:

@@ -39,6 +39,7 @@ class InputStreams:
     Attributes:
         damaged: The first stream that could not be read, and why. The task's code may have caught
             that error, but must not succeed.
+        bundled_records: How many records the tables of its streams list.
     """
 
     def __init__(self, files: Files, ask: Ask | None) -> None:
@@ -46,6 +47,7 @@ class InputStreams:
         self._ask = ask
         self._streams: dict[int, _StreamReader] = {}
         self._inputs: dict[str, LocalInput] = {}
+        self.bundled_records = 0
         self.damaged: tuple[int, OSError] | None = None
 
     def add(
@@ -56,7 +58,10 @@ class InputStreams:
         for stream in streams:
             self._streams[stream.number] = _StreamReader(stream, self._files, self._ask)
             offset = 0
-            for place, attempt, position, label, size, checksum in outputs_in(stream.table):
+            for place, attempt, position, label, records, size, checksum in outputs_in(
+                stream.table
+            ):
+                self.bundled_records += records
                 url = f"{stream.home}/{attempt}/{position}"
                 local = LocalInput(
                     url,
@@ -108,7 +113,9 @@ class InputStreams:
         """Bytes of an input; fewer only at its end. Raises OSError."""
         size = max(0, min(size, local.size - offset))
         try:
-            return self._streams[local.stream].read(local.offset + offset, size)
+            reader = self._streams[local.stream]
+            reader.within = local.offset, local.offset + local.size
+            return reader.read(local.offset + offset, size)
         except OSError as error:
             self._fail(local, error)
 
@@ -127,6 +134,8 @@ class _StreamReader:
         self._extents = list(stream.extents)
         self._starts = [0, *accumulate(extent.size for extent in stream.extents)]
         self._held, self._held_at = stream.data, 0
+        self.within = 0, 0
+        """The input that is being read."""
 
     def locate_all(self) -> Generator[ExtentWanted, Extent, None]:
         while not self.stream.data and self._starts[-1] < self.stream.size:
@@ -150,7 +159,7 @@ class _StreamReader:
     def _read_some(self, offset: int, size: int) -> bytes:
         if not self._starts[0] <= offset < self._starts[-1]:
             assert self._ask is not None
-            extent = self._ask(ExtentWanted(self.stream.number, offset))
+            extent = self._ask(ExtentWanted(self.stream.number, offset, within=self.within))
             self._extents, self._starts = [extent], [offset, offset + extent.size]
         number = bisect_right(self._starts, offset) - 1
         extent, within = self._extents[number], offset - self._starts[number]

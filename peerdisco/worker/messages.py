@@ -178,6 +178,7 @@ class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
     Attributes:
         size: If set, only so many are fetched, and nothing ahead.
         is_whole: It wants a copy of the whole file instead, in its present version.
+        within: A range around the offset that must stay, as it is read again.
     """
 
     stream: int
@@ -185,6 +186,7 @@ class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
     keep: bool = False
     size: int = 0
     is_whole: bool = False
+    within: tuple[int, int] = (0, 0)
 
 
 InterimResponse = Progress | SideResultWanted | InputsWanted | ExtentWanted

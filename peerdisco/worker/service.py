@@ -112,6 +112,7 @@ class Service:
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
         try:
+            _check_bundles(request, files)
             yield from files.wait_for_all()
             while (segments := attempt.step()) is None:
                 if attempt.task.is_waiting:
@@ -142,6 +143,13 @@ class Service:
         finished = attempt.finished(segments, digest, cpu_s, self._warnings)
         opaque = tuple(part.path for part in segments if part.opaque and not digest)
         yield Completed(finished, again=not attempt.is_isolated, opaque=opaque)
+
+
+def _check_bundles(request: RunTask, files: InputStreams) -> None:
+    """Raises OSError unless the nodes have sent as many records as the coordinator expects."""
+    bundled = request.assignment.bundled
+    if bundled is not None and files.bundled_records != bundled.records:
+        raise OSError(f"the task got {files.bundled_records} records instead of {bundled.records}")
 
 
 class _Attempt:

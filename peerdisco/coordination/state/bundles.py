@@ -9,6 +9,10 @@ Bundles are derived from the state, and are not part of it. The nodes' side is `
 
 from __future__ import annotations
 
+from array import array
+from collections.abc import Sequence
+from operator import attrgetter
+
 from blake3 import blake3
 
 from peerdisco.coordination.state.tasks import Stage, Task
@@ -20,6 +24,8 @@ OUTPUTS_LISTED_MAX = 16
 TASKS_LISTED_MAX = 256
 """The outputs of more tasks are bundled, however few each has."""
 ID_BYTES = 12
+
+_version, _digest = attrgetter("finished_version"), attrgetter("digest")
 
 Placed = tuple[int, int, Task]
 """A task's place in the order of its stage, its number, and the task."""
@@ -56,8 +62,10 @@ class Bundles:
         self._tasks: dict[str, list[Placed]] = {}
         bundles = []
         for (node, _), tasks in by_holder(before, stage.opened_version).items():
-            names = [f"{place} {task.digest} {task.outputs[0].url}\n" for place, _, task in tasks]
-            bundle = blake3(readers + "".join(names).encode()).hexdigest(ID_BYTES)
+            places, _, held = zip(*tasks, strict=True)
+            numbers = array("q", (*places, *map(_version, held))).tobytes()
+            names = node + "".join(map(_digest, held))
+            bundle = blake3(readers + numbers + names.encode()).hexdigest(ID_BYTES)
             self._tasks[bundle] = tasks
             bundles.append(Bundle(node, bundle))
         self.encoded = encode(bundles)
@@ -66,6 +74,10 @@ class Bundles:
         """What a bundle contains; nothing if it is not one of these."""
         return BundleContents(members_of(self._tasks.get(bundle, [])), self._starts)
 
-    def tasks(self, bundle: str) -> list[int]:
-        """The numbers of the tasks in a bundle."""
-        return [number for _, number, _ in self._tasks.get(bundle, ())]
+    def held(self, bundle: str, tasks: Sequence[Task]) -> list[int]:
+        """The tasks in a bundle whose outputs still count, given the current ones."""
+        return [
+            number
+            for _, number, task in self._tasks.get(bundle, ())
+            if tasks[number].finished_version == task.finished_version and tasks[number].available
+        ]

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from peerdisco.coordination.state.batching import CommitBatcher
-from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX
+from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.disks import Disks
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness
@@ -56,7 +56,14 @@ from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import BY_NODE, Attempt, Stage, TaskKey, has_output
+from peerdisco.coordination.state.tasks import (
+    BY_NODE,
+    LOSSES_MAX,
+    Attempt,
+    Stage,
+    TaskKey,
+    has_output,
+)
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
@@ -169,6 +176,9 @@ class CoordinatorCore:
         self._scheduler = Scheduler(self._config.scheduler, self._locate)
         self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
         self._faults = NodeFaults()
+        self._failed_sums = 0
+        self._bundles: dict[int, Bundles] = {}
+        """Those of the latest assignment of each stage: making new ones takes a walk through it."""
         self._forecasts = Forecasts(self._draft, self._config.sizes)
         self._disks = Disks(self._draft, self._config.sizes)
         self._awaiting_inputs: dict[int, None] = {}
@@ -287,7 +297,16 @@ class CoordinatorCore:
 
     def summed(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
         """The nodes have summed the outputs of a stage, unless those of some tasks are lost."""
-        if lost:
+        self._failed_sums = self._failed_sums + 1 if lost else 0
+        if self._failed_sums >= LOSSES_MAX:
+            name = self._draft.task_name(stage, lost[0])
+            message = (
+                f"the outputs of tasks such as {name} could not be read {LOSSES_MAX} times in "
+                "a row: check the disk and the network of their node"
+            )
+            node = self._draft.task((stage, lost[0])).holder
+            self.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message, node=node), self._wall)
+        elif lost:
             self._record(OutputsLost(stage, tuple(lost), self._wall))
         else:
             self._record(OutputsSummed(stage, changes, sums, self._wall))
@@ -296,7 +315,10 @@ class CoordinatorCore:
         """What a bundle that a stage reads contains; nothing if there is no such one."""
         if not self._draft.reads_bundles(stage):
             return BundleContents((), ())
-        return self._draft.bundles(stage).contents(bundle)
+        return self._given_bundles(stage).contents(bundle)
+
+    def _given_bundles(self, stage: int) -> Bundles:
+        return self._bundles.get(stage) or self._draft.bundles(stage)
 
     def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
         """A node reports and requests work; False if a later heartbeat of it arrived first."""
@@ -511,9 +533,8 @@ class CoordinatorCore:
         draft = self._draft
         if not isinstance(outcome, InputsLost) or not draft.reads_bundles(attempt.stage):
             return outcome
-        before, bundles = draft.stages[attempt.stage - 1].tasks, draft.bundles(attempt.stage)
-        named = (number for bundle in outcome.bundles for number in bundles.tasks(bundle))
-        unreached = [number for number in named if before[number].available]
+        before, bundles = draft.stages[attempt.stage - 1].tasks, self._given_bundles(attempt.stage)
+        unreached = [number for one in outcome.bundles for number in bundles.held(one, before)]
         lost = (n for n in outcome.producers if 0 <= n < len(before) and before[n].available)
         return InputsLost((*lost, *unreached), (*outcome.unreached, *unreached))
 
@@ -610,6 +631,8 @@ class CoordinatorCore:
         stage, task = key
         number = self._batcher.next_attempt
         given = draft.first_inputs(key)
+        if draft.reads_bundles(stage):
+            self._bundles[stage] = draft.bundles(stage)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
         sample_keys = keys_per_task(draft.partitions, len(draft.stages[0].tasks))

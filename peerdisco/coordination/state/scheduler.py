@@ -234,7 +234,7 @@ class Scheduler:
                 backup = self.backup(state, node, alive, now)
                 if backup.task is not None:
                     return backup
-            waiting = iter(idle)
+            waiting = iter(() if state.waits_for_all(stage) else idle)
             if idle and (state.has_all_inputs(stage) or state.may_begin_early(stage)):
                 nothing_ready = False
                 choice = self._choose_untried(state, stage, node, alive, now)

@@ -247,6 +247,11 @@ class JobState:
         producers = self.stages[stage - 1].tasks
         return all(producers[producer].done for producer, _ in self.task((stage, number)).sources)
 
+    def waits_for_all(self, stage: int) -> bool:
+        """Whether no task of a stage may begin, as each reads from all before, and some run."""
+        is_reading_all = self.grouping(stage) in READING_ALL and not self.gains_inputs(stage)
+        return is_reading_all and not self.has_all_inputs(stage)
+
     def gains_inputs(self, stage: int) -> bool:
         """Whether tasks of a stage may get further inputs from tasks that still run."""
         is_growing = self.is_concurrent(stage) and self.stages[stage].is_growing
@@ -530,8 +535,16 @@ class JobState:
         if stage in self._totals:
             self._totals[stage].add(task)
 
+    def reopen(self, stage: int, number: int) -> None:
+        """A done task has to run again, since its outputs are lost."""
+        if stage in self._totals:
+            self._totals[stage].add(self.task((stage, number)), -1)
+        self.change_task(stage, number, done=False, outputs=(), holder="")
+        self.stages[stage].done -= 1
+        self.idle[stage].put_back(number)
+
     def invalidate(self, stage: int) -> None:
-        """Drop what is cached of a stage, since tasks of it were re-opened or regrouped."""
+        """Drop what is cached of a stage, since its tasks were regrouped."""
         self._totals.pop(stage, None)
         self._grouped.pop(stage, None)
         self._bundles.pop(stage, None)

@@ -231,12 +231,12 @@ class Totals:
     cpu_s: float = 0.0
     bytes_out: int = 0
 
-    def add(self, task: Task) -> None:
-        """Another task is done."""
-        self.records_in += task.records_in
-        self.records_out += task.records_out
-        self.cpu_s += task.cpu_s
-        self.bytes_out += task.bytes_out
+    def add(self, task: Task, times: int = 1) -> None:
+        """Another task is done; with -1, it is not any more."""
+        self.records_in += times * task.records_in
+        self.records_out += times * task.records_out
+        self.cpu_s += times * task.cpu_s
+        self.bytes_out += times * task.bytes_out
 
 
 class Idle:

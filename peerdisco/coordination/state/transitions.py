@@ -727,12 +727,9 @@ def _reopen(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
         reopened = 0
         for index in (*needed, *(task for of, task in wanted if of == number)):
             if stage.tasks[index].done and not stage.tasks[index].available:
-                state.change_task(number, index, done=False, outputs=(), holder="")
-                stage.done -= 1
-                state.idle[number].put_back(index)
+                state.reopen(number, index)
                 reopened += 1
         if reopened:
-            state.invalidate(number)
             message = "WARNING: outputs lost, %d tasks of %s run again"
             state.history.add_event(at, "", message, reopened, state.stage_name(number))
 

@@ -116,7 +116,7 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
 def _stage(state: JobState, number: int) -> StageStatus:
     assert state.spec is not None
     stage, idle, totals = state.stages[number], state.idle[number], state.totals(number)
-    if state.ended:
+    if state.ended or state.waits_for_all(number):
         ready = 0  # a job that has ended waits for nothing, whatever it left undone
     elif state.has_all_inputs(number):
         ready = len(idle)

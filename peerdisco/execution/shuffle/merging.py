@@ -133,9 +133,8 @@ class Merge:
             sections, outputs = [], []
             for number, start, stop in _triples(self._blocks[reader]):
                 task, (base, data) = self._tasks[number], read[number]
-                sections.append(
-                    section(task.member.place, attempts[number], task.index, start, stop)
-                )
+                entries = task.index[start * ENTRY.size : stop * ENTRY.size]
+                sections.append(section(task.member.place, attempts[number], start, entries))
                 begin, end = span_of(task.index, start, stop)
                 outputs.append(data[begin - base : end - base])
             pieces += b"".join(sections), b"".join(outputs)

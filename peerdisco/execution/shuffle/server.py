@@ -37,9 +37,9 @@ from peerdisco.messages import BundleContents, Member, Sums
 from peerdisco.output_index import (
     DATA,
     ENTRY,
+    IndexPart,
     count_of,
     label_of,
-    positions_of,
     section,
     span_of,
 )
@@ -230,8 +230,8 @@ class ShuffleServer:
             member = Member(number, number, directory, digest)
             index = await self._index(member, selected.lost)
             if name.isdecimal() and int(name) < count_of(index):
-                positions = range(int(name), int(name) + 1)
-                async for _ in self._add(member, index, positions, request, selected):
+                part = IndexPart.of(index, range(int(name), int(name) + 1))
+                async for _ in self._add(member, part, request, selected):
                     yield
             elif index:
                 selected.lost.append(number)
@@ -244,57 +244,63 @@ class ShuffleServer:
             yield
         selected.is_unknown = bundle.groups is None
         for members, merged in bundle.groups or ():
-            if (
-                merged
-                and not request.verifies
-                and await self._add_merged(merged, request, selected)
-            ):
+            labels = None if request.verifies else selection.labels
+            if merged and labels and await self._add_merged(bundle, merged, labels[0], selected):
                 continue
             for member in members:
-                index = await self._index(member, selected.lost)
-                labels = selection.labels
-                positions = positions_of(index, *labels) if labels else range(count_of(index))
-                async for _ in self._add(member, index, positions, request, selected):
+                part = await self._part(member, selection.labels, selected.lost)
+                async for _ in self._add(member, part, request, selected):
                     yield
                 yield
         if request.was_damaged and not selected.lost:
             bundle.unmerge()
 
     async def _add(
-        self, member: Member, index: bytes, positions: range, request: Read, selected: Selected
+        self, member: Member, part: IndexPart, request: Read, selected: Selected
     ) -> AsyncGenerator[None, None]:
-        if not positions:
+        if not (count := count_of(part.entries)):
             return
         try:
-            for position in positions if request.verifies else ():
-                async for _ in self._segments.check(
-                    f"{member.directory}/{position}", member.digest
-                ):
+            for position in range(part.start, part.start + count) if request.verifies else ():
+                path = f"{member.directory}/{position}"
+                async for _ in self._segments.check(path, member.digest):
                     yield
         except SegmentMissing:
             selected.lost.append(member.task)
             return
-        start, stop = positions.start, positions.stop
-        begin, end = span_of(index, start, stop)
+        begin, end = span_of(part.entries, 0, count)
         selected.add(
-            section(member.place, member.attempt.encode(), index, start, stop),
+            section(member.place, member.attempt.encode(), part.start, part.entries),
             Extent(f"{member.directory}/{DATA}", begin, end - begin),
         )
 
-    async def _add_merged(self, merged: MergedFile, request: Read, selected: Selected) -> bool:
-        """Whether a merged file has what a reader wants of its tasks."""
-        selection = request.selection
-        bundle = self._bundles.get((selection.job, selection.bundle))
-        if bundle is None or selection.labels is None:
+    async def _add_merged(
+        self, bundle: _Bundle, merged: MergedFile, label: int, selected: Selected
+    ) -> bool:
+        """Whether a merged file has the outputs of the reader that begins with a label."""
+        reader = bisect_left(bundle.starts, label)
+        if label not in bundle.starts[reader : reader + 1]:
             return False
         try:
-            found = await merged.read(self._disk, bisect_left(bundle.starts, selection.labels[0]))
+            found = await merged.read(self._disk, reader)
         except OSError:
             bundle.unmerge()
             return False
         if found is not None:
             selected.add(*found)
         return found is not None
+
+    async def _part(
+        self, member: Member, labels: tuple[int, int] | None, lost: list[int]
+    ) -> IndexPart:
+        """A task's entries for some labels; none if it is added to the lost. Raises OSError."""
+        if labels is None:
+            return IndexPart(0, await self._index(member, lost))
+        try:
+            return await self._segments.part(member.directory, member.digest, *labels)
+        except SegmentMissing:
+            lost.append(member.task)
+            return IndexPart(0, b"")
 
     async def _index(self, member: Member, lost: list[int]) -> bytes:
         """The index of a task; empty if it is added to the lost ones. Raises OSError."""

@@ -66,3 +66,14 @@ async def test_a_source_that_ends_early_is_an_error(tmp_path, disk):
         await reader.downloads.add(len(DATA) + 1, reader.source, window_bytes=WINDOW)
         with pytest.raises(SourceFailed):
             await reader.read(len(DATA))
+
+
+async def test_outputs_that_are_read_twice_are_fetched_once_and_then_removed(tmp_path, disk):
+    async with background() as spawn:
+        reader = reader_on(tmp_path, disk, spawn)
+        await reader.downloads.add(len(DATA), reader.source, window_bytes=WINDOW)
+        for start in range(0, 45_000, 4500):
+            for offset in [*range(start, start + 4500, 500)] * 2:
+                await reader.downloads.extent(ExtentWanted(1, offset, within=(start, start + 4500)))
+                assert len(list((tmp_path / "spool").iterdir())) <= 9
+    assert reader.fetched <= 47_000

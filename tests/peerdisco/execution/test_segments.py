@@ -7,6 +7,7 @@ from contextlib import nullcontext
 
 import pytest
 
+from peerdisco.execution import segments
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.paths import (
     attempt_directory,
@@ -25,7 +26,7 @@ from peerdisco.execution.segments import (
     SegmentRead,
 )
 from peerdisco.execution.spool import PIECE_BYTES, Spool
-from peerdisco.output_index import checksum_of, digest_of, encode_index
+from peerdisco.output_index import ENTRY, checksum_of, count_of, digest_of, encode_index
 from peerdisco_common.codec import encode
 
 PATH = "segments/job@1/3.0/7"
@@ -125,11 +126,32 @@ async def indexed(node, data):
     return digest_of(index)
 
 
-async def test_a_segment_in_an_index_is_served_alone(world, server, fetch):
-    await indexed(server, DATA)
+async def test_a_segment_in_an_index_is_served_as_it_was_checked(world, server, fetch):
+    request = SegmentRead(PATH, 0, await indexed(server, DATA))
+    with pytest.raises(SegmentMissing):
+        await fetch()
+    await SegmentFetcher(server.rpc, ExecutionConfig()).check("server", request)
+    await server.disk.write(INDEX, bytes(400))
     world.network.cuts = [12, 2000]
     assert await fetch() == DATA
-    assert await fetch(PATH.replace("/7", "/3")) == b"other"
+
+
+async def test_a_large_index_that_has_left_the_cache_is_read_in_checked_pages(server, monkeypatch):
+    monkeypatch.setattr(segments, "INDEXES_BYTES_MAX", 0)
+    labels = [number // 3 * 2 - 500 for number in range(2000)]
+    index = encode_index((label, n, 1, 1, bytes(8), False) for n, label in enumerate(labels))
+    await server.disk.write(INDEX, index)
+    local, place = segments.LocalSegments(server.disk), (INDEX.rpartition("/")[0], digest_of(index))
+    for first in range(-510, 900, 17):
+        for last in (first, first + 400):
+            part = await local.part(*place, first, last)
+            found = [part.start + n for n in range(count_of(part.entries))]
+            assert [n for n, label in enumerate(labels) if first <= label <= last] == found
+            assert index[part.start * ENTRY.size :].startswith(part.entries)
+    await server.disk.write(INDEX, index[:-1])
+    assert 3 == count_of((await local.part(*place, 0, 0)).entries)
+    with pytest.raises(SegmentMissing):
+        await local.part(*place, 832, 832)
 
 
 async def test_a_segment_that_the_disk_cannot_read_has_to_be_made_again(server, monkeypatch):

@@ -77,8 +77,9 @@ class Shuffle:
                 if one.label in (first, first + 1)
             )
             return await self.nodes[0].runner.run(replace(task, inputs=tuple(inputs)))
+        records = len(self.expected(first))
         bundles = encode([Bundle(node.id, node.id) for node in self.nodes])
-        task = replace(task, bundled=Bundled(bundles, (first, first + 1), 0))
+        task = replace(task, bundled=Bundled(bundles, (first, first + 1), records))
         return await self.nodes[0].runner.run(task)
 
     def expected(self, first):
@@ -163,6 +164,12 @@ async def test_all_damaged_maps_of_a_node_are_named_at_once(shuffle, damage, nam
     for number in maps:
         DAMAGE[damage](job.file(number, name))
     assert InputsLost(maps) == await job.reduce(6, is_listed=is_listed)
+
+
+async def test_a_reduce_that_gets_too_few_records_fails(shuffle):
+    job = await shuffle()
+    job.made.pop()
+    assert "records instead of" in (await job.reduce(0)).error.message
 
 
 async def test_a_download_continues_where_it_broke(world, shuffle):
