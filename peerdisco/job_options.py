@@ -222,6 +222,14 @@ def _partitions(name: str, value: Any) -> Any:
     return value
 
 
+def sort_kind(text: str) -> bool | str:
+    """The value of `--sort`. Raises ValueError."""
+    kinds: dict[str, bool | str] = {"true": True, "false": False, TOTAL: TOTAL}
+    if text.lower() not in kinds:
+        raise ValueError(f"{text!r} is none of {', '.join(kinds)}")
+    return kinds[text.lower()]
+
+
 def number_or_auto(text: str) -> int | str:
     """The value of `--partitions`. Raises ValueError."""
     if text.lower() == AUTO:
@@ -484,6 +492,7 @@ _TABLE = (
         default=False,
         sources=Source.BOTH,
         stage="reduce",
+        flag=Flag("Sort each partition, or all results.", sort_kind, metavar="true|false|total"),
     ),
     Option(
         "by_ranges",
@@ -755,5 +764,7 @@ _TABLE = (
 OPTIONS = {option.name: option for option in _TABLE if not option.internal}
 """The parameters of `Job.run`, by name."""
 FUNCTION_OPTIONS = tuple(option.name for option in _TABLE if option.is_function)
+PASSED_ONLY = ("inputs", "output", "output_format", "output_columns", "split_size")
+"""Those without a source that users expect to have one, like `input`."""
 CLASSIC_OPTIONS = (*of_stage("map", "reduce"), "partitions")
 """Those that a job with a pipeline cannot have."""

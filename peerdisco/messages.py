@@ -72,6 +72,10 @@ class RunOptions(Message, frozen=True, array_like=True):
     priority: int = 0
 
 
+KEYS_APART = "rows that a join should match may never meet"
+"""Begins a task's warning that clients always show; see `worker/key_kinds.py`."""
+
+
 class Split(Message, frozen=True, array_like=True):
     """One of the parts of a file that several tasks read; see `splits.py`.
 
@@ -172,6 +176,10 @@ class Input(Message, frozen=True, array_like=True):
     @property
     def described(self) -> str:
         """Its display name, also if a task made it; empty when its URLs are enough."""
+        if self.split:
+            return (
+                f"part {self.split.number + 1}/{self.split.count} of {self.origin or self.urls[0]}"
+            )
         if self.origin or self.producer < 0:
             return self.origin
         return f"the output of task {self.producer} of the stage before"

@@ -22,7 +22,7 @@ from peerdisco.coordination import (
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered
-from peerdisco.messages import TaskError
+from peerdisco.messages import KEYS_APART, TaskError
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
@@ -56,6 +56,7 @@ PAGE_TRIES = 3
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 
+_DOUBT = f"WARNING: {KEYS_APART}"
 STATES = {
     JobPhase.ACTIVE: JobState.ACTIVE,
     JobPhase.READY: JobState.READY,
@@ -268,6 +269,9 @@ class JobsApi:
             error=_error(job.error) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
             forecasts=forecasts_in(job.events),
+            warnings=tuple(one.message for one in job.events if one.message.startswith(_DOUBT)),
+            sampling=tuple(map(_stage, job.sampling)),
+            ranges=job.ranges,
         )
 
 
@@ -305,6 +309,8 @@ def _input(error: TaskError) -> str:
     """The input at which a task failed; a segment's URL would mean nothing to users."""
     if error.input.startswith(SEGMENT):
         return error.origin or "the output of an earlier task"
+    if error.input and f" of {error.input}" in error.origin:  # a split of it
+        return error.origin
     return f"{error.origin} ({error.input})" if error.origin else error.input
 
 

@@ -14,6 +14,7 @@ from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
 from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco.sampling import STAGE_NAMES
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -91,7 +92,8 @@ def submit(
     INPUT is a file on this machine, a tag or a URL. Default: the `input` of the job. Without
     that, or with `-`, standard input lists one input per line, with spaces between replicas.
     `-P inputs "{'orders': 'orders.csv'}"` gives named inputs instead.
-    `peerdisco job results NAME --records` prints the results.
+    `peerdisco job results NAME --records` prints the results; with `-P runner inline`, `--wait`
+    does.
     """
     from peerdisco.cli.program import load, load_pack
     from peerdisco.client.errors import BadInput
@@ -102,12 +104,13 @@ def submit(
         packed = Disco(cluster).submit(pack)
         output.value({"name": packed}, packed)
         return
-    new, arguments = load(program, name, cluster)
+    given = {key.removeprefix(_PARAMETER): one for key, one in options.items() if one is not None}
+    given.pop("scheduler")
+    new, arguments = load(program, name, cluster, {*given, *dict(settings)})
     if limit := dict(options.pop("scheduler")).get("max_cores"):  # its only effective key
         arguments["max_cores"] = _value("max_cores", limit)
     arguments |= {key: _value(key, text) for key, text in settings}
-    given = {key.removeprefix(_PARAMETER): value for key, value in options.items()}
-    arguments |= {key: value for key, value in given.items() if value is not None}
+    arguments |= given
     has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
     if inputs == ("-",) or not (inputs or has_input):
         arguments["input"] = _listed_inputs()
@@ -117,7 +120,12 @@ def submit(
         arguments["input"] = list(inputs)
     with warnings_printed():
         new.run(**arguments)
-    if wait:
+    if wait and arguments.get("runner") == "inline":  # its files are deleted when this ends
+        if target := arguments.get("output"):
+            _print_urls([[target]], output)
+        else:
+            output.records(new.wait(show=False))
+    elif wait:
         _print_urls(new.wait(show=not output.json), output)
     else:
         output.value({"name": new.name}, new.name)
@@ -176,7 +184,7 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
         click.echo(f"coordinator: {view.coordinator or 'none at the moment'}")
     rows = [
         (stage.name, stage.pending, stage.waiting, stage.running, stage.done, stage.failed)
-        for stage in view.stages
+        for stage in (*view.sampling, *view.stages)
     ]
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
@@ -216,8 +224,15 @@ def tasks(
 
     view = cluster.job(resolve_job(cluster, name))
     names = [one.name for one in view.stages]
+    if view.sampling:
+        names = [one.name for one in view.sampling]
     if stage is not None and stage not in names:
-        raise click.UsageError(f"job {view.name} has no stage {stage!r}: use {', '.join(names)}")
+        reason = f"has no stage {stage!r}"
+        if view.sampling:
+            reason = f"has only sampled its keys, so it {reason} yet"
+        elif view.ranges and stage in STAGE_NAMES:
+            reason = f"has sampled its keys, and only its events still tell of {stage!r}"
+        raise click.UsageError(f"job {view.name} {reason}: use {', '.join(names)}")
     number = names.index(stage) if stage is not None else 0
     page = cluster.tasks(view.name, number, only=only, first=first, limit=limit)
     rows = [

@@ -9,13 +9,15 @@ import importlib.util
 import os
 import sys
 import traceback
+from collections.abc import Container
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
+from peerdisco.cli.output import warnings_printed
 from peerdisco.client.errors import BadInput, BadJob
 from peerdisco.client.job import Job
-from peerdisco.client.jobs.planning import options_in
+from peerdisco.client.jobs.planning import options_in, warn_of_ignored
 from peerdisco.disco.imports import install
 from peerdisco.foreign.packs import is_disco_pack
 from peerdisco.job_options import OPTIONS, Source
@@ -25,10 +27,13 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
 
 
-def load(program: str, name: str | None, cluster: Cluster) -> tuple[Job, dict[str, Any]]:
+def load(
+    program: str, name: str | None, cluster: Cluster, given: Container[str] = ()
+) -> tuple[Job, dict[str, Any]]:
     """The job of a program, not yet run, and the arguments for `run` that the program defines.
 
-    A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. Raises BadJob.
+    A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. `given` are the options on the
+    command line. Raises BadJob.
     """
     install()
     path, _, class_name = program.partition(":")
@@ -57,6 +62,8 @@ def load(program: str, name: str | None, cluster: Cluster) -> tuple[Job, dict[st
             f"{path} has several Job classes ({names}); choose one, as in "
             f"{path}:{classes[0].__name__}"
         )
+    with warnings_printed():
+        warn_of_ignored(module, given)
     return _from_functions(module, name, cluster)
 
 

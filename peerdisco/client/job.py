@@ -265,9 +265,9 @@ class Job(Future):
                     has_warned = True
                 if shown is not None and job is not None:
                     shown.update(job)
-                if job is not None and job.state is not JobState.READY:
+                if job is not None:
                     show_forecasts(job, self._shown_forecasts)
-                    self._shown_forecasts = job.forecasts
+                    self._shown_forecasts = (*job.forecasts, *job.warnings)
                 if job is not None and job.state.is_final:
                     return self._finish(job)
                 left = deadline - time.monotonic()
@@ -367,7 +367,8 @@ class Job(Future):
             task: Such as `map:113`. Default: wait for the job, and take the task that failed it.
             trusted: Load the functions from the cluster, if another program has submitted the job.
 
-        Raises BadJob if there is no such task, and NotFound if its input is gone.
+        Raises BadJob if there is no such stage, and NotFound if the stage has no such task or its
+        input is gone.
         """
         from peerdisco.client.jobs.inline import run_again  # it loads the worker's code
 

@@ -152,7 +152,7 @@ def _record_bytes(batch: Batch) -> int:
 
 
 def _not_comparable(error: TypeError) -> BadRecord:
-    return BadRecord(f"sort=True needs comparable keys: {error}")
+    return BadRecord(f"sorting needs comparable keys: {error}")
 
 
 def _is_ascending(keys: list[Any]) -> bool:
@@ -215,7 +215,7 @@ def _check_order(before: Any, after: Any) -> None:
     except TypeError:
         return  # It defines only `<`, which the sort has used.
     raise BadRecord(
-        "sort=True needs keys with a total order, which sets and objects with NaN lack: neither "
+        "sorting needs keys with a total order, which sets and objects with NaN lack: neither "
         f"{before!r:.100} nor {after!r:.100} comes first"
     )
 

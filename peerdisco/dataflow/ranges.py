@@ -74,9 +74,8 @@ class PairKeys:
             is_usable = [not has_nan([key]) for key in keys]
             keys, positions = list(compress(keys, is_usable)), list(compress(positions, is_usable))
         keys, order, _ = sorted_batch(Batch(keys, positions, None))
-        return list(order), list(accumulate(map(bool, map(lt, keys[:1] + keys, keys)), initial=0))[
-            1:
-        ]
+        rises = map(bool, map(lt, keys, keys[1:]))  # only keys that sorting has compared
+        return list(order), list(accumulate(rises, initial=0))[: len(keys)]
 
     def records(self, keys: Any, weights: list[float]) -> Sequence[Any]:
         return list(zip(keys, weights, strict=True))

@@ -55,6 +55,13 @@ class Dialect:
     quoting: bool = True
 
 
+@dataclass(frozen=True, slots=True)
+class Header:
+    """What a reader of rows returns at its end, so that a table without rows has columns."""
+
+    names: tuple[str, ...]
+
+
 def has_quoting(option: int | None) -> bool:
     """What the option `quoting` says; it may also be a constant of `csv`, as in pandas."""
     return option is not False and option != csv.QUOTE_NONE

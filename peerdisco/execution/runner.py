@@ -518,6 +518,8 @@ class Runner:
             if producers:
                 return InputsLost(producers)
         origin = bad[0].described if bad else ""
+        if bad and bad[0].split and error.origin:  # the worker has named the rows
+            origin += f", {error.origin}"
         return Failed(msgspec.structs.replace(error, node=self._name, origin=origin))
 
     def _unreadable(self, assignment: Assignment, unreadable: Iterable[Unreadable]) -> Outcome:

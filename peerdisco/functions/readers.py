@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -80,7 +80,7 @@ def parquet_reader(
     batch_rows: int = BATCH_ROWS,
     text_partitions: Sequence[str] = (),
     split: tuple[int, int] = (0, 1),
-) -> Iterator[pa.RecordBatch]:
+) -> Generator[pa.RecordBatch, None, Any]:
     """Parquet files: each entry is a `pyarrow.RecordBatch` of at most `batch_rows` rows.
 
     A file without rows gives one empty batch. `columns` names those to read; an unknown one raises
@@ -97,7 +97,8 @@ def parquet_reader(
     if not is_marker(url):
         constants = partition_values(url, _names(text_partitions))
         wanted = None if columns is None else _names(columns)
-        yield from read_parquet(fd, url or "a file", wanted, constants, batch_rows, split)
+        return (yield from read_parquet(fd, url or "a file", wanted, constants, batch_rows, split))
+    return None
 
 
 def _names(names: Sequence[str]) -> list[str]:

@@ -64,10 +64,12 @@ from peerdisco.job_options import BYTES
 from peerdisco.splits import CHANGED, checksum, reading_at
 from peerdisco.util import call_reader
 from peerdisco.worker.gauge import Gauge
+from peerdisco.worker.key_kinds import KeyKinds
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.named_inputs import NamedInputs
 from peerdisco.worker.ranged_file import InputError, check_whole, failures_naming
 from peerdisco.worker.remote_inputs import RemoteInputs
+from peerdisco.worker.split_rows import SplitRows
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import FILE
 
@@ -129,7 +131,10 @@ class Entries:
         ticks: EntryCounter | None = None,
         remote: RemoteInputs | None = None,
         named: NamedInputs | None = None,
+        key_kinds: KeyKinds | None = None,
     ) -> None:
+        self._on_table = key_kinds.add_table if key_kinds else None
+        self._split_rows: SplitRows | None = None
         self._named = named or NamedInputs({})
         self._files = files
         self._inputs = inputs
@@ -144,7 +149,7 @@ class Entries:
         self.bytes_in = 0
         self.warnings: dict[str, None] = {}
         self.shuffled: dict[FileFormat, None] = {}
-        self._order = ColumnOrder()
+        self._order = ColumnOrder(self._on_table)
         self._begun: Iterator[Any] | None = None
         self.gauge: Gauge | None = None
         self._opening = self._opened(self._entries)
@@ -159,6 +164,11 @@ class Entries:
     def position(self) -> int:
         """Number of the last entry in the current input, from 0; -1 when there is none."""
         return self.count - self._input_began - 1 if self.url else -1
+
+    @property
+    def rows(self) -> str:
+        """Which rows of its file the last entry has, if that is split; else empty."""
+        return self._split_rows.described() if self.url and self._split_rows else ""
 
     @property
     def are_records(self) -> bool:
@@ -201,6 +211,8 @@ class Entries:
             self._opening = self._opened(self._tables)
         for one in self._begun or chain.from_iterable(self._opening):
             table = table_of(one) if isinstance(one, Batch) else one
+            if self._on_table:
+                self._on_table(table.table, table.keys, table.name)
             if counted:
                 self._counter.add(len(table))
             yield table
@@ -325,6 +337,9 @@ class Entries:
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
             entries = iter(call_reader(reader, file, size, name, self._params))
+            if local.split and kind is ReaderKind.ROW_GROUPS:
+                self._split_rows = SplitRows(file, local.split)
+                entries = self._split_rows.through(entries)
             if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
                 return entries
             return self.gauge.follow_rows(file, local.split.count if local.split else 1, entries)
@@ -463,10 +478,18 @@ def _read_decompressed(
     """
     try:
         entries = read_text()
-        first = list(islice(entries, 1))
+        first = next(entries)
+    except StopIteration as end:
+        return _returning(end.value)
     except Exception as error:
         if not wants_compressed(error):
             raise
         file.seek(0)
         return read_file()
-    return chain(first, entries)
+    return chain([first], entries)
+
+
+def _returning(value: Any) -> Generator[Any, None, Any]:
+    """A reader without entries; see `tables_of` for what it may return."""
+    yield from ()
+    return value

@@ -90,6 +90,10 @@ class LocalRunner:
         self.run(1, 0, 0, samples)
         self._sample_keys = 0
 
+    def use_ranges(self, url: str) -> None:
+        """In place of `sample`, take the ranges that a cluster has found."""
+        self._ranges = self._staged(Input((url,)), self._folder / "ranges").path
+
     def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
         """Run a task; its outputs, as inputs of the next stage. Raises what its functions raise."""
         self._attempts += 1
@@ -202,7 +206,8 @@ def _position(request: RunTask, entries: Entries) -> str:
         local.url: given.described or local.origin or local.url
         for given, local in zip(assignment.inputs, request.inputs, strict=True)
     }
-    return f"{place}, at record {entries.position + 1} of {names[entries.url]}"
+    where = ", ".join(filter(None, [names[entries.url], entries.rows]))
+    return f"{place}, at record {entries.position + 1} of {where}"
 
 
 class _ParamsCopier:

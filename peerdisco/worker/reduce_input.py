@@ -18,6 +18,7 @@ from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.nan_keys import NAN_WARNING, has_nan
 from peerdisco.worker.entries import Entries
+from peerdisco.worker.key_kinds import KeyKinds
 from peerdisco.worker.messages import InputKind, LocalInput
 
 if TYPE_CHECKING:
@@ -29,6 +30,10 @@ if TYPE_CHECKING:
 
 EXPANSION = 4
 """The ratio of a table's working memory to its stored size."""
+NO_TABLE = (
+    ". The input of that name is empty, no Columns were written for it, or this stage lacks "
+    "combine=True; records.table_names() says which tables there are"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,7 @@ class ReadContext:
         directory: For parts that are spilled.
         memory_bytes_max: The memory limit for the rows of one part.
         categories: Gives those of the task, which its output needs too.
+        input_names: Those of the job's named inputs.
     """
 
     entries: Callable[[Sequence[LocalInput]], Entries]
@@ -49,6 +55,8 @@ class ReadContext:
     directory: str
     memory_bytes_max: int
     categories: Callable[[], KeyCategories]
+    input_names: Sequence[str] = ()
+    key_kinds: KeyKinds | None = None
 
 
 class ReduceInput:
@@ -80,7 +88,8 @@ class ReduceInput:
         if name not in tables:
             known = ", ".join(map(repr, tables)) or "none"
             wanted = f"no table named {name!r}" if name else "pass the name of a table"
-            raise BadRecord(f"{wanted}: this task reads {known}")
+            cause = NO_TABLE if name in self._reading.input_names else ""
+            raise BadRecord(f"{wanted}: this task reads {known}{cause}")
         return tables[name]
 
     def table_names(self) -> list[str]:
@@ -146,6 +155,8 @@ class ReduceInput:
     def _checked(self, batch: Batch) -> Batch:
         if has_nan(batch.keys):
             self._entries.warnings[NAN_WARNING] = None
+        if self._reading.input_names and self._reading.key_kinds:
+            self._reading.key_kinds.add_pairs(batch.keys)
         return batch
 
     @cached_property

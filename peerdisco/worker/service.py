@@ -263,5 +263,7 @@ class _Attempt:
             place=f"{worker}: {task.stage_name} task {task.task}",
             functions=self._loaded,
         )
+        if entries is not None and (rows := entries.rows):
+            explained = replace(explained, origin=rows)
         input_warnings = entries.warnings if entries is not None else ()
         return Failed(explained, warnings=(*warnings, *input_warnings))

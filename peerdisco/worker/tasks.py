@@ -36,6 +36,7 @@ from peerdisco.functions.ready import sum_combiner
 from peerdisco.job_options import is_total
 from peerdisco.util import takes_out
 from peerdisco.worker.entries import Entries, EntryCounter
+from peerdisco.worker.key_kinds import KeyKinds
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
 from peerdisco.worker.named_inputs import NamedInputs
@@ -84,6 +85,7 @@ class Task:
         self.lacks_inputs = bool(self._assignment.missing)
         self.is_waiting = False
         self._ticks = EntryCounter()
+        self._key_kinds = self._new_key_kinds()
         self.named = self._named_inputs()
         self.named.enter(request.inputs)
         self.entries = self._read(request.inputs)
@@ -167,6 +169,12 @@ class Task:
         while self.lacks_inputs:
             yield from self._wait_for_more()
 
+    def _new_key_kinds(self) -> KeyKinds | None:
+        if not self._assignment.stage:  # the job's own inputs are not partitioned
+            return None
+        is_strict = bool(self._options.by_input) or self._options.stages is not None
+        return KeyKinds(self._warn, is_strict=is_strict)
+
     def _named_inputs(self) -> NamedInputs:
         names = dict.fromkeys(local.name for local in self._request.inputs if local.name)
         return NamedInputs({name: self._reader_for(name) for name in names})
@@ -197,7 +205,15 @@ class Task:
         schemes = self._options.schemes
         remote = RemoteInputs(self._files, self._request.output_directory, schemes)
         return Entries(
-            self._files, inputs, reader, self._params, encoding, self._ticks, remote, self.named
+            self._files,
+            inputs,
+            reader,
+            self._params,
+            encoding,
+            self._ticks,
+            remote,
+            self.named,
+            self._key_kinds,
         )
 
     def _map_function(self) -> Function:
@@ -249,7 +265,14 @@ class Task:
         memory = self._request.memory_bytes_max
         ordered = self._sorted if self._stage.sort else None
         reading = ReadContext(
-            self._read, ordered, self._files, directory, memory, lambda: self._categories
+            self._read,
+            ordered,
+            self._files,
+            directory,
+            memory,
+            lambda: self._categories,
+            tuple(self._options.by_input),
+            self._key_kinds,
         )
         return (OrderedInput if self._is_total else ReduceInput)(self.entries, reading)
 

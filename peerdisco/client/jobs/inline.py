@@ -39,6 +39,7 @@ from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.job_options import AUTO, is_total
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
+from peerdisco.sampling import STAGE_NAMES
 from peerdisco.splits import split_inputs
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
@@ -160,6 +161,11 @@ def run_again(
         task = f"{view.error.stage}:{view.error.task}"
     stage, _, number = task.rpartition(":")
     names = [one.name for one in view.stages]
+    if stage in STAGE_NAMES and (view.sampling or view.ranges):
+        raise BadJob(
+            f"the task {task} only samples the keys of job {job}: debug('map:0') runs its map, and "
+            "a job with runner='inline' samples in this process"
+        )
     if stage not in names or not number.isdecimal():
         reason = f"has no task {task!r}" if task else "has no failed task"
         first = names[0] if names else "map"
@@ -182,7 +188,10 @@ def run_again(
     functions.pop("output", None)  # the records are returned instead
     index, workspace = names.index(stage), _Workspace(cluster)
     label, inputs = _task_inputs(cluster, pack.spec, view, index, int(number))
-    outputs = workspace.runner(pack.spec, functions).run(index, int(number), label, inputs)
+    runner = workspace.runner(pack.spec, functions)
+    if view.ranges and not index:
+        runner.use_ranges(view.ranges)
+    outputs = runner.run(index, int(number), label, inputs)
     return ResultUrls([one.urls for one in outputs], workspace)
 
 

@@ -89,6 +89,9 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     for message in warnings:
         warn(message)
     is_read = plan.stages[0].grouping is Grouping.SPLIT  # a task of `group_all` runs without input
+    splits = (reads_row_groups(one.functions, plan.stages[0].name) for one in plans.values())
+    if plan.values.get("split_size") and not (is_read and any(splits)):
+        warn("split_size has no effect: it is for maps and 'split' stages with parquet_reader")
     for one in sources:
         if is_read and not one.found and not isinstance(one.plan.values.get("input"), ResultUrls):
             warn(f"the input {one.name!r} is empty" if one.name else "the job has no input")

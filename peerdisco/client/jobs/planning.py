@@ -6,9 +6,11 @@ Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Sized
+from contextlib import suppress
 from functools import wraps
-from types import FunctionType
+from inspect import getattr_static
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
@@ -21,6 +23,7 @@ from peerdisco.foreign import DISCO_PACK
 from peerdisco.job_options import (
     CLASSIC_OPTIONS,
     OPTIONS,
+    PASSED_ONLY,
     BadOption,
     Destination,
     Source,
@@ -108,6 +111,7 @@ def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
     A job with a pipeline has no functions but those of its stages, so `map` and the like may be
     attributes for other purposes.
     """
+    warn_of_ignored(job, given)
     defaults = {name: one.default for name, one in OPTIONS.items()}
     arguments = {**defaults, **options_in(job, Source.CLASS, given), **given}
     if arguments["pipeline"] is not None:
@@ -140,6 +144,21 @@ def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict
         else:
             found[name] = value
     return found
+
+
+def warn_of_ignored(holder: object, given: Container[str]) -> None:
+    """Warn of a job's attributes, or a module's globals, that look like options but are none."""
+    for name in PASSED_ONLY:
+        value = getattr_static(holder, name, None)
+        if name in given or not isinstance(value, str | int | list | tuple | dict):
+            continue
+        with suppress(BadOption):
+            OPTIONS[name].check(name, value)
+            if isinstance(holder, ModuleType):
+                flag = f"--{name.replace('_', '-')}" if OPTIONS[name].flag else f"-P {name}"
+                warn(f"the global {name} is not used as an option: pass it with {flag}")
+            else:
+                warn(f"the job's {name} is not used as an option: pass it as run({name}=...)")
 
 
 def _check_attribute(name: str, value: Any) -> None:

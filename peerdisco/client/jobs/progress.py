@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
+from peerdisco.messages import KEYS_APART
 from peerdisco.terminal import escape_line, for_stream
 
 if TYPE_CHECKING:
@@ -65,13 +66,14 @@ def show_printed(events: Iterable[EventView]) -> None:
 def show_warnings(events: Iterable[EventView]) -> None:
     """Write the warnings of tasks, but not those about failures that the job has overcome."""
     for event in events:
-        if event.node and _TASK_WARNING.match(event.text):
+        if event.node and _TASK_WARNING.match(event.text) and KEYS_APART not in event.text:
             sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
 
 
 def show_forecasts(job: JobView, shown: Container[str]) -> None:
-    """Write the new warnings about a job's size, whether or not its progress is shown."""
-    for text in job.forecasts:
+    """Write the new warnings of a job's status, whether or not its progress is shown."""
+    forecasts = () if job.state.value == "ready" else job.forecasts
+    for text in (*forecasts, *job.warnings):
         if text not in shown:
             sys.stderr.write(f"peerdisco: job {job.name}: {escape_line(text)}\n")
             sys.stderr.flush()
@@ -96,13 +98,13 @@ class Lines:
         if not self._last:
             sys.stderr.write(f"{job.name}\n")
         line = f"Status: {job.state.value}"
-        for stage in job.stages:
+        stages = job.sampling or job.stages
+        for number, stage in enumerate(stages):
             if stage.total and (stage.running or stage.done or stage.failed):
-                line = (
-                    f"Status: [{escape_line(stage.name)}] {stage.pending} pending, "
-                    f"{stage.waiting} waiting, {stage.running} running, "
-                    f"{stage.done} done, {stage.failed} failed"
-                )
+                line = f"Status: {_counts(stage)}"
+                busy = [one for one in stages[:number] if one.running or one.waiting]
+                if busy and stage.pending:  # as when lost outputs are made again
+                    line += f"; waits for {_counts(busy[0])}"
         if job.state.is_final:
             line = f"Status: {job.state.value}"
         if line != self._last:
@@ -128,7 +130,10 @@ class Bars:
         if not self._hint and (hint := _hint(job)):
             self._progress.console.print(hint, highlight=False, markup=False, soft_wrap=True)
             self._hint = hint
-        for stage in job.stages:
+        stages = (*job.sampling, *job.stages)
+        for name in self._bars.keys() - {stage.name for stage in stages}:
+            self._progress.remove_task(self._bars.pop(name))
+        for stage in stages:
             if stage.name not in self._bars:
                 self._bars[stage.name] = self._progress.add_task(
                     escape_line(stage.name), total=None, note=""
@@ -159,7 +164,7 @@ class Notebook:
         from html import escape
 
         text = f"{job.name}: {job.state.value}"
-        rows = "".join(map(_row, job.stages))
+        rows = "".join(map(_row, (*job.sampling, *job.stages)))
         content = {
             "text/plain": text,
             "text/html": f"<div>{escape(text)}<br>{escape(_hint(job))}<table>{rows}</table></div>",
@@ -168,6 +173,13 @@ class Notebook:
             self._shown = self._display(content, raw=True, display_id=True)
         else:
             self._shown.update(content, raw=True)
+
+
+def _counts(stage: StageView) -> str:
+    return (
+        f"[{escape_line(stage.name)}] {stage.pending} pending, {stage.waiting} waiting, "
+        f"{stage.running} running, {stage.done} done, {stage.failed} failed"
+    )
 
 
 def _row(stage: StageView) -> str:

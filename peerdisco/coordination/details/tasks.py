@@ -90,8 +90,8 @@ def _input(state: JobState, stage: int, task: Task) -> tuple[str, str, int]:
         if not sources or state.inputs is None:
             return "", "", 0
         first = state.inputs[task.sources[0][0]]
-        return first.origin or next(iter(first.urls), ""), "", sources
-    before, grouping = state.spec.stages[stage - 1].name, state.spec.stages[stage].grouping
+        return first.described or next(iter(first.urls), ""), "", sources
+    before, grouping = state.stage_name(stage - 1), state.spec.stages[stage].grouping
     if grouping is Grouping.SPLIT:
         return f"{before} {task.sources[0][0]}" if sources else "", "", sources
     if grouping in READING_ALL:

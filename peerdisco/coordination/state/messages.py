@@ -130,6 +130,8 @@ class JobStatus(Message, frozen=True, array_like=True):
         pack: Id of the job pack, as in an Assignment; empty until the job has one.
         saved: Whether the results get a tag.
         sources: For each result of a worker in another language, how it was made.
+        sampling: The stages that find the ranges of its keys, until they have.
+        ranges: Then the URL of these.
     """
 
     name: str
@@ -153,6 +155,8 @@ class JobStatus(Message, frozen=True, array_like=True):
     pack: str = ""
     saved: bool = False
     sources: tuple[ResultSource, ...] = ()
+    sampling: tuple[StageStatus, ...] = ()
+    ranges: str = ""
 
 
 class JobHandle(Message, frozen=True, array_like=True):

@@ -16,6 +16,7 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import SideResults
+from peerdisco.sampling import STAGE_NAMES
 
 RUNNING_SHOWN_MAX = 100
 
@@ -48,6 +49,8 @@ def job_status(
         pack=state.pack,
         saved=bool(state.spec and state.spec.save_results),
         sources=_sources(state),
+        sampling=_sampling(state),
+        ranges=state.ranges or "",
     )
     return _active(status) if state.is_withheld else status
 
@@ -113,6 +116,13 @@ def _stages(state: JobState) -> tuple[StageStatus, ...]:
     return tuple(shown)
 
 
+def _sampling(state: JobState) -> tuple[StageStatus, ...]:
+    return tuple(
+        _stage(state, number) if number < len(state.stages) else StageStatus(name)
+        for number, name in enumerate(STAGE_NAMES if state.is_sampling else ())
+    )
+
+
 def _stage(state: JobState, number: int) -> StageStatus:
     assert state.spec is not None
     stage, idle, totals = state.stages[number], state.idle[number], state.totals(number)
@@ -123,7 +133,7 @@ def _stage(state: JobState, number: int) -> StageStatus:
     else:
         ready = sum(state.may_begin((number, task)) for task in idle)
     return StageStatus(
-        name=state.spec.stages[number].name,
+        name=state.stage_name(number),
         pending=len(idle) - ready,
         waiting=ready,
         running=len(stage.tasks) - stage.done - len(idle),

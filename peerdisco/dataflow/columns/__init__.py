@@ -70,13 +70,19 @@ class ColumnOrder:
     """Gives tables with the same name, keys and columns the order of columns of the first.
 
     The fields of a pair have no names, so their places must mean the same in every row.
+
+    Args:
+        check: Gets the arguments of each call of `table`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, check: Callable[[Any, Sequence[str], str], None] | None = None) -> None:
+        self._check = check
         self._first: dict[tuple[Any, ...], list[str]] = {}
 
     def table(self, table: Any, keys: Sequence[str], name: str) -> Any:
         """The table with its columns in that order."""
+        if self._check:
+            self._check(table, keys, name)
         names = table.column_names
         first = self._first.setdefault((name, tuple(keys), *sorted(names)), names)
         return table if first == names else table.select(first)

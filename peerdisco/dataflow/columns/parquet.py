@@ -5,7 +5,7 @@ Of its file it reads the footer, and the wanted columns of the row groups in its
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import accumulate
 from typing import Any, BinaryIO
@@ -28,11 +28,11 @@ def read_parquet(
     constants: Mapping[str, object],
     batch_rows: int,
     split: tuple[int, int] = (0, 1),
-) -> Iterator[Any]:
+) -> Generator[Any, None, Any]:
     """The batches of a split, with these columns or all. Raises BadRow for an unknown column.
 
-    The first split has at least one batch. `constants` are further columns with one value
-    each; those that the file has too are ignored.
+    The first split has at least one batch; a later one without rows returns its empty batch.
+    `constants` are further columns with one value each; those that the file has too are ignored.
     """
     try:
         file = parquet.ParquetFile(fd, pre_buffer=True)
@@ -49,17 +49,24 @@ def read_parquet(
         if unknown := [column for column in stored if column not in known]:
             every = ", ".join(dict.fromkeys([*own, *constants]))
             raise BadRow(f"{name} has no column {unknown[0]!r}: it has {every}")
-    first_row, groups = _row_groups(file.metadata, *split)
-    if not groups and split[0]:
-        return
+    first, groups = _row_groups(file.metadata, *split)
     if index and (stored is None or index.name in stored):
         stored = stored and [column for column in stored if column != index.name]
-        index = index._replace(values=index.values[first_row:])
+        index = index._replace(values=index.values[first:])
         batches = with_index(_batches(file, groups, stored, batch_rows), index)
     else:
         batches = _batches(file, groups, stored, batch_rows)
     for batch in typed_batches(batches):
-        yield _extended(batch, added, columns) if added or index else batch
+        whole = _extended(batch, added, columns) if added or index else batch
+        if not groups and split[0]:
+            return whole
+        yield whole
+    return None
+
+
+def first_row(fd: Any, number: int, count: int) -> int:
+    """The number of rows before a split."""
+    return _row_groups(parquet.read_metadata(fd), number, count)[0]
 
 
 def row_count(fd: BinaryIO) -> int:
@@ -114,7 +121,7 @@ def _batches(
         for run in _runs(file.metadata, groups):
             yield from file.iter_batches(batch_rows, run, columns)
     else:
-        schema = file.read(columns).schema
+        schema = file.read_row_groups([], columns).schema
         yield pa.record_batch([pa.nulls(0, kind) for kind in schema.types], schema=schema)
 
 

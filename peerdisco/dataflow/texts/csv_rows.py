@@ -10,13 +10,13 @@ import csv
 import io
 import re
 import warnings
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, unpacked
-from peerdisco.dataflow.reader_kinds import ReaderKind, has_quoting, reads
+from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, reads
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
@@ -54,7 +54,7 @@ def csv_reader(
     skip: int = 0,
     encoding: str | None = None,
     quoting: bool | None = None,
-) -> Iterator[Any]:
+) -> Generator[Any, None, Header | None]:
     """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
 
     Values are text. Rows whose fields are all blank are left out. Spaces around names are
@@ -106,8 +106,9 @@ def csv_reader(
     columns = top.columns() if header is True else header
     if columns is False:
         yield from table.rows()
-    else:
-        yield from table.records(list(columns))
+        return None
+    yield from table.records(list(columns))
+    return Header(tuple(columns)) if any(columns) else None
 
 
 def _without_header(name: str, *, is_table: bool) -> str:

@@ -37,3 +37,13 @@ def test_a_notebook_shows_bars_that_grow(notebook):
     assert "value=1 max=3></progress></td><td>1/3, 2 running" in first
     assert "value=3 max=3></progress></td><td>3/3<" in second
     assert "job: active" == notebook[0]["text/plain"]
+
+
+def test_lines_show_sampling_and_a_stage_that_runs_again(capsys):
+    again = (StageView(name="map", running=2, done=5), StageView(name="reduce", pending=3, done=1))
+    with display("nocolor") as lines:
+        for more in ({"sampling": (StageView(name="sample", running=4),)}, {"stages": again}):
+            lines.update(JobView(name="job", owner="", state=JobState.ACTIVE, **more))
+    _, first, second = capsys.readouterr().err.splitlines()
+    assert first.startswith("Status: [sample] 0 pending, 0 waiting, 4 running")
+    assert "; waits for [map] 0 pending, 0 waiting, 2 running" in second

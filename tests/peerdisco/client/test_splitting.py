@@ -10,7 +10,7 @@ import pytest
 from fsspec.registry import _registry
 from fsspec.spec import AbstractBufferedFile
 
-from peerdisco import Job
+from peerdisco import Job, JobError
 from peerdisco.client import BadJob
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.functions import Task, parquet_reader
@@ -76,7 +76,9 @@ def run(source="store://a", **more):
 
 
 def read(reader):
-    return [key for key, _ in run(map=lambda entry, _: [(entry, 0)], map_reader=reader)]
+    return [
+        key for key, _ in run(map=lambda entry, _: [(entry, 0)], map_reader=reader, split_size=None)
+    ]
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -99,7 +101,8 @@ def test_a_bad_split_size_is_refused(size):
 
 
 def test_a_reader_of_the_user_gets_the_whole_file(write):
-    found = run(write([50] * 20), map_reader=lambda *given: parquet_reader(*given))
+    with pytest.warns(UserWarning, match="split_size has no effect"):
+        found = run(write([50] * 20), map_reader=lambda *given: parquet_reader(*given))
     assert [(number, 0) for number in range(1000)] == found
 
 
@@ -212,3 +215,24 @@ def test_a_reader_may_seek_anywhere_at_a_bounded_cost(store):
 
     assert [(place, TEXT[place : place + 700]) for place in places] == read(reader)
     assert sum(store.fetched) < 5 * len(TEXT)
+
+
+def test_errors_and_tasks_name_the_part_and_its_rows(write, cluster):
+    def failing(batch, params):
+        assert 777 not in batch["id"].to_pylist()
+        return []
+
+    reader = partial(parquet_reader, batch_rows=50)
+    options = {"map": failing, "map_reader": reader, "split_size": "256K"}
+    path, place = write([250] * 4), r"record 1 of part 4/4 of \S*a.parquet, rows 751 to 800"
+    with pytest.raises(AssertionError, match=place):
+        run(path, **options)
+    job = Job("parts", cluster).run(input=[path], **options)
+    with pytest.raises(JobError, match=place):
+        job.wait()
+    assert cluster.tasks(job.name, 0).tasks[1].input.startswith("part 2/4 of ")
+
+
+def test_split_size_is_not_for_text():
+    with pytest.warns(UserWarning, match="split_size has no effect"):
+        run("raw://a", map=lambda line, params: [], map_reader=None)

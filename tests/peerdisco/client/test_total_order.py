@@ -295,7 +295,7 @@ def test_a_cluster_samples_some_of_many_inputs_and_shows_nothing_of_that(cluster
     events = str(list(job.events()))
     assert "[sample:63]" in events
     assert "[sample:64]" not in events
-    assert pieces[70] == list(job.debug("map:70"))
+    assert sorted(pieces[70]) == sorted(job.debug("map:70"))
 
 
 @pytest.mark.parametrize("as_tables", [False, True])
@@ -327,3 +327,21 @@ def test_an_error_of_the_map_names_its_own_task(cluster):
     with pytest.raises(JobError) as raised:
         run([[]] * 3, peer=cluster, map=failing).wait()
     assert "map task 2" in str(raised.value)
+
+
+def test_debug_has_the_ranges_of_the_job(cluster):
+    pieces = [[(key, 0) for key in range(600, 0, -1)], [(key, 0) for key in range(600)]]
+    job = run(pieces, 3, cluster)
+    job.wait()
+    assert next(iter(job.debug("map:0")))[0] < 300  # the first partition comes first
+
+
+def test_a_job_that_fails_while_it_samples_shows_these_stages(cluster):
+    job = run([[(1, 1), (2, 1)], [(None, 1)]], 3, cluster)
+    with pytest.raises(JobError, match="needs comparable keys") as caught:
+        job.wait()
+    assert "sort=True" not in str(caught.value)
+    assert [("sample", 2), ("ranges", 0)] == [(s.name, s.done) for s in job.status().sampling]
+    assert 2 == cluster.tasks(job.name, 0).total
+    with pytest.raises(BadJob, match="only samples"):
+        job.debug()

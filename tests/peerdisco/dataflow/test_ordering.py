@@ -58,7 +58,7 @@ def test_no_more_than_a_few_files_are_open_at_once(files, monkeypatch, runs):
 
 
 def test_keys_that_cannot_be_compared_are_the_users_error(files):
-    with pytest.raises(BadRecord, match="sort=True needs comparable keys"):
+    with pytest.raises(BadRecord, match="sorting needs comparable keys"):
         sorted_records([Batch(["a", 1], [1, 1], None)], files, "sort", 1 << 20)
 
 
@@ -98,7 +98,7 @@ def test_what_numpy_and_pandas_lack_is_sorted_last(files):
 def test_keys_without_an_order_are_refused_as_they_would_part_equal_ones(files, memory):
     keys = [frozenset([1]), frozenset([2]), frozenset([1])]
     batches = [Batch([key], [1], None) for key in keys]
-    with pytest.raises(BadRecord, match="sort=True needs keys with a total order"):
+    with pytest.raises(BadRecord, match="sorting needs keys with a total order"):
         list(sorted_records(batches, files, "sort", memory))
 
 

@@ -130,6 +130,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
             last counts.
         forecasts: Those of its events that warn of its size.
+        warnings: Those that warn that its results may be wrong.
+        sampling: The stages that find the ranges of keys for a total order, until they have.
+        ranges: Then the URL of these.
     """
 
     version: int = 0
@@ -141,6 +144,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     error: ErrorView | None = None
     side_results: tuple[tuple[str, str], ...] = ()
     forecasts: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    sampling: tuple[StageView, ...] = ()
+    ranges: str = ""
 
 
 class JobPage(View, frozen=True, kw_only=True):

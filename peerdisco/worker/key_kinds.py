@@ -1,0 +1,83 @@
+"""Notices a join whose keys cannot meet, such as "7" and 7, which go to different partitions.
+
+Every partition has every table, even without rows, so each task that reads them can tell.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import date
+from numbers import Number
+from typing import Any
+
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.messages import KEYS_APART
+
+TEXT, NUMBERS, TIMES = "text", "numbers", "times"
+REMEDY = "convert them to one type in the map, or in the stage that writes them"
+
+_Kinds = tuple[str, ...]
+"""Of each key column; empty for one that says nothing."""
+
+
+class KeyKinds:
+    """The kinds of the keys that one task has read from the stage before.
+
+    Args:
+        is_strict: Whether such tables fail the task. Other jobs get a warning: earlier releases
+            ran them, and their tables may be unrelated.
+    """
+
+    def __init__(self, warn: Callable[[str], None], *, is_strict: bool) -> None:
+        self._warn = warn
+        self._is_strict = is_strict
+        self._tables: dict[tuple[str, _Kinds], str] = {}
+        self._of_pairs: set[str] = set()
+
+    def add_table(self, table: Any, keys: Sequence[str], name: str) -> None:
+        """Compare a table with those of other names. Raises BadRecord."""
+        kinds = tuple(_column_kind(table[key]) for key in keys)
+        if not kinds or (name, kinds) in self._tables:
+            return
+        columns = ", ".join(f"{key} ({table[key].type})" for key in keys)
+        described = f"the table {name!r} has the keys {columns}"
+        for (other, its_kinds), its_words in self._tables.items():
+            if other != name and not _may_meet(kinds, its_kinds):
+                remedy = REMEDY if len(kinds) == len(its_kinds) else "give both as many keys"
+                message = f"{KEYS_APART}: {', but '.join(sorted([its_words, described]))}; {remedy}"
+                if self._is_strict:
+                    raise BadRecord(message)
+                self._warn(message)
+        self._tables[name, kinds] = described
+
+    def add_pairs(self, keys: Sequence[Any]) -> None:
+        """Look at the ends of a batch. Pairs have no names, so mixed keys may be intended."""
+        self._of_pairs.update(filter(None, map(_value_kind, [*keys[:1], *keys[-1:]])))
+        if len(self._of_pairs) > 1:
+            kinds = " and ".join(sorted(self._of_pairs))
+            self._warn(f"{KEYS_APART}: the keys are {kinds}, and '7' is not 7; {REMEDY}")
+
+
+def _may_meet(one: _Kinds, other: _Kinds) -> bool:
+    pairs = zip(one, other, strict=False)
+    return len(one) == len(other) and all(a == b or not a or not b for a, b in pairs)
+
+
+def _column_kind(column: Any) -> str:
+    from pyarrow import types
+
+    kind = column.type.value_type if types.is_dictionary(column.type) else column.type
+    is_guessed = column.null_count == len(column) and (len(column) or types.is_floating(kind))
+    if is_guessed:  # pandas takes a column without values for floats
+        return ""
+    if types.is_temporal(kind):
+        return TIMES
+    if types.is_primitive(kind) or types.is_decimal(kind):
+        return "" if types.is_null(kind) else NUMBERS
+    return TEXT if str(kind).removeprefix("large_").startswith(("string", "binary")) else ""
+
+
+def _value_kind(key: Any) -> str:
+    if isinstance(key, str | bytes):
+        return TEXT
+    return NUMBERS if isinstance(key, Number) else TIMES if isinstance(key, date) else ""

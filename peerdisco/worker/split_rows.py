@@ -1,0 +1,39 @@
+"""`SplitRows`: which rows of a Parquet file a task was at, so that an error can name them."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from contextlib import suppress
+from typing import IO, Any
+
+from peerdisco.messages import Split
+
+
+class SplitRows:
+    """Follows the batches of one split."""
+
+    def __init__(self, file: IO[bytes], split: Split) -> None:
+        self._file = file
+        self._split = split
+        self._start = self._end = 0
+
+    def through(self, batches: Iterator[Any]) -> Generator[Any, None, Any]:
+        """The same batches; returns what their reader does."""
+        while True:
+            self._start = self._end
+            try:
+                batch = next(batches)
+            except StopIteration as end:
+                return end.value
+            self._end += len(batch)
+            yield batch
+
+    def described(self) -> str:
+        """Those of the current batch, from 1 in the whole file; empty if they are unknown."""
+        from peerdisco.dataflow.columns.parquet import first_row
+
+        if self._start < self._end:
+            with suppress(Exception):  # it must not hide the error that it is for
+                first = first_row(self._file, self._split.number, self._split.count)
+                return f"rows {first + self._start + 1} to {first + self._end}"
+        return ""
