@@ -98,3 +98,11 @@ def test_a_split_without_row_groups_is_a_table(tmp_path):
 def test_an_empty_input_is_named_as_the_cause():
     with pytest.warns(UserWarning, match="empty"), pytest.raises(BadRecord, match="name is empty"):
         run({"id": [7]}, {}, inputs=NAMED | {"b": []})
+
+
+def test_a_pipeline_does_not_join_the_text_of_a_csv_with_integers(tmp_path):
+    (tmp_path / "a").write_text("id\n7\n")
+    parquet.write_table(pa.table({"id": [7]}), tmp_path / "b")
+    stages = pipeline({"a": csv_reader, "b": parquet_reader})
+    with pytest.raises(BadRecord, match=r"id \(string\), but .* id \(int64\); convert"):
+        Job().run(inputs={one: tmp_path / one for one in "ab"}, pipeline=stages, runner="inline")

@@ -165,7 +165,7 @@ def test_a_file_that_changes_between_two_tasks_is_refused(store, write, is_remot
 
 
 def test_a_text_is_read_while_it_arrives(store):
-    found = run(map=lambda line, _: [(line, sum(store.fetched))], map_reader=None)
+    found = run(split_size=None, map=lambda line, _: [(line, sum(store.fetched))], map_reader=None)
     assert "".join(line for line, _ in found).encode() == TEXT
     assert found[0][1] < len(TEXT) / 4
     assert len(store.fetched) < 10
