@@ -15,7 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from peerdisco import jobpack
+from peerdisco.program.modules import OURS
 from peerdisco.worker.process.template import ENVIRONMENT_NAMES, import_all
+from peerdisco_common.codec import BadMessage, decode
 
 _ARROW = ("numpy", "pyarrow", "pyarrow.acero", "pyarrow.compute", "pyarrow.parquet")
 _OURS = ("columns.parquet", "columns.parts", "writing.parquet")
@@ -33,9 +35,24 @@ MODULES = {
 }
 """What is loaded for a job whose pickles have that name."""
 
-UNSHARED = ENVIRONMENT_NAMES | {"isolated"}
+UNSHARED = ENVIRONMENT_NAMES | {"isolated", "required_files", "runpy", "addsitedir", "exec_module"}
 """A job with one of these names loads its libraries by itself: it may set a variable that they read
-when they are loaded, such as a number of threads, or it has asked for that."""
+when they are loaded, such as a number of threads, or run code that is not in its pickles, or it has
+asked for that."""
+
+HARMLESS = frozenset(
+    {
+        *sys.stdlib_module_names,
+        *OURS,
+        *MODULES,
+        "__main__",
+        "cloudpickle",
+        "dateutil",
+        "disco",
+        "pytz",
+    }
+)
+"""Modules whose import changes no setting of a shared library. That of any other might."""
 
 SEARCHED_BYTES = 4 << 20
 """How much of a job's pickles is searched; most are much smaller."""
@@ -46,6 +63,8 @@ _HEAD_BYTES = 64
 _NAMES = re.compile(
     rb"\x8c.(%b)(?!\w)" % "|".join(map(re.escape, [*MODULES, *UNSHARED])).encode(), re.DOTALL
 )
+
+_WORDS = re.compile(rb"\x8c.([A-Za-z_]\w*)[\w.]*\x94", re.DOTALL)
 
 Versions = dict[str, tuple[int, ...]]
 """By the path of a file or folder, numbers that change with it."""
@@ -69,7 +88,36 @@ def libraries_of(pack: Path) -> Libraries:
         return Libraries()
     names = {name.decode() for name in _NAMES.findall(searched)}
     modules = sorted({module for name in names for module in MODULES.get(name, ())})
-    return Libraries(tuple(modules), len(searched) < SEARCHED_BYTES and names.isdisjoint(UNSHARED))
+    may_share = bool(modules) and len(searched) < SEARCHED_BYTES and names.isdisjoint(UNSHARED)
+    return Libraries(tuple(modules), may_share and not _runs_other_code(searched))
+
+
+def _runs_other_code(data: bytes) -> bool:
+    """Whether a job may import a module that is neither in its pickles nor harmless.
+
+    Any word in the pickles may be the name of one: to be wrong here only costs time.
+    """
+    try:
+        payload = decode(data, jobpack.Payload)
+    except BadMessage:
+        return True
+    words = {word.decode() for word in _WORDS.findall(payload.functions + payload.params)}
+    if payload.packages or payload.disco_pack or {"sys", "path"} <= words:
+        return True
+    words -= HARMLESS | {name.partition(".")[0] for name in payload.modules}
+    for folder in sys.path:
+        with suppress(OSError):
+            named = (name for name in os.listdir(folder or ".") if name.partition(".")[0] in words)
+            if any(_is_code(Path(folder, name)) for name in named):
+                return True
+    return False
+
+
+def _is_code(path: Path) -> bool:
+    """Whether it is a module or a package. The node's working directory has other things, too."""
+    if not path.is_dir():
+        return path.suffix in (".py", ".pyc", ".so")
+    return path.parent.name.endswith("-packages") or any(path.glob("*.py"))
 
 
 def load(modules: Iterable[str]) -> Versions:

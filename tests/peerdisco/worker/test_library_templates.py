@@ -66,6 +66,19 @@ async def test_a_job_may_still_choose_its_number_of_threads(tasks):
     assert await tasks.values(choose) == ["7"]
 
 
+async def test_an_imported_module_may_choose_the_number_of_threads(tasks, library):
+    library.with_name("mycfg.py").write_text("import os\nos.environ['POLARS_MAX_THREADS'] = '7'\n")
+
+    def configured(line, params):
+        import mycfg  # noqa: F401 - for its effect
+        import polars as pl
+
+        yield line, pl.THREADS
+
+    await tasks.values(looking("polars"))
+    assert await tasks.values(configured) == ["7"]
+
+
 async def test_a_changed_library_is_loaded_anew_while_older_jobs_go_on(tasks, library):
     older = tasks.pack(looking("polars"))
     [(loader, _, _)] = tasks.read(await tasks.complete(older))
