@@ -51,7 +51,8 @@ async def open_document(
     stamp = one.split.stamp if one.split else ""
     copy = partial(fetch_http, url, config=config, stamp=stamp)
     async with downloads.spool.creating(name) as file:
-        if len(one.urls) > 1:  # a stream could not continue at a mirror
+        # A stream could not continue at a mirror, nor once a signature in the query has expired.
+        if len(one.urls) > 1 or ("?" in url and not one.split):
             await copy(file)
         elif document := await open_http(url, file, config, stamp):
             return downloads.add_file(document.size, partial(document.pieces, config), copy)

@@ -48,7 +48,9 @@ def choose_splits(
         for entry in map(readable, islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX)):
             # Replicas elsewhere than in DDFS have different stamps.
             is_one = len(entry) == 1 or (entry and entry[0].startswith(BLOB))
-            if is_one and entry[0].partition(":")[0] not in schemes:
+            # A signed URL may expire before the last split is read; a whole file is copied at once.
+            may_expire = is_one and not size and entry[0].startswith(WEB) and "?" in entry[0]
+            if is_one and not may_expire and entry[0].partition(":")[0] not in schemes:
                 urls[entry[0]] = None
     survey = _Survey(cluster, size or SPLIT_BYTES_MIN)
     with ThreadPoolExecutor(FILES_AT_ONCE) as pool:

@@ -141,6 +141,15 @@ def lines(cluster, web):
     return "".join(line for line, _ in job.result()).encode()
 
 
+def test_a_signed_url_is_fetched_at_once(cluster, table, web):
+    """It might have expired by the time of a later request."""
+    web.url += "?signature=1"
+    web.later, web.changes_at = b"expired", 0
+    assert lines(cluster, web) == TEXT
+    web.data, web.later = table.read_bytes(), None
+    assert tasks_of(run(cluster, web.url, split_size=None)) == 1
+
+
 @pytest.mark.parametrize("lacks", ["nothing", "has_ranges", "has_etag"])
 def test_a_text_comes_from_any_server(cluster, web, lacks):
     setattr(web, lacks, False)
