@@ -316,7 +316,8 @@ def _output(name: str, value: Any) -> str:
     if not (url.startswith((TAG, f"{FILE}/")) or is_foreign(url)):
         raise BadOption(
             f"{name} must be tag://name, file:///folder if all nodes share that, or a URL such as "
-            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file here, use result().save()"
+            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file on this machine, "
+            "leave it out, and redirect what the command prints or use result().save() in Python"
         )
     return url
 

@@ -37,6 +37,7 @@ TEMPORARY = "_temporary"
 DIGITS_MIN = 5
 
 _PART = re.compile(r"part-[0-9]{5,}-[0-9a-f]{8}\.(txt|csv|jsonl|parquet)")
+_MARK = re.compile(r"[0-9a-f]{8}")
 _LOGIN = re.compile(r"(?<=://)(?:[^/]*|[^/:]*:[^@]*)@")
 _QUERY = re.compile(r"\?.*?(?=::|$)")
 
@@ -73,6 +74,11 @@ def part_names(job: str, form: str, count: int) -> list[str]:
 def mark_of(job: str) -> str:
     """What the names of a job's files have in common."""
     return blake2b(job.encode(), digest_size=4).hexdigest()
+
+
+def is_mark(name: str) -> bool:
+    """Whether a name in `TEMPORARY` is that of some job's folder. Spark has its own there."""
+    return _MARK.fullmatch(name) is not None
 
 
 def is_part(name: str) -> bool:

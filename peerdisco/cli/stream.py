@@ -55,6 +55,14 @@ if TYPE_CHECKING:
     show_default=True,
     help="Number of reduce tasks, or auto.",
 )
+@click.option(
+    "--output", "target", metavar="URL", help="Tag (tag://name) or folder that the tasks write."
+)
+@click.option(
+    "--output-format",
+    metavar="FORMAT",
+    help="text, csv, jsonl or parquet.  [default: by extension]",
+)
 @click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
 @client_command
 def stream(
@@ -66,6 +74,8 @@ def stream(
     encoding: str | None,
     name: str,
     partitions: int | Literal["auto"],
+    target: str | None,
+    output_format: str | None,
     detach: bool,
     cluster: Cluster,
     output: Output,
@@ -86,6 +96,8 @@ def stream(
     commands: dict[str, Any] = {
         key: Command(line, codes) for key, line in (("map", mapping), ("reduce", reducing)) if line
     }
+    written = {"output": target, "output_format": output_format}
+    commands |= {key: value for key, value in written.items() if value is not None}
     job = Job(name, cluster).run(
         input=list(inputs),
         partitions=partitions,

@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
+from peerdisco import written_output
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
     JobError,
@@ -91,6 +92,7 @@ class Job(Future):
     _has_shown_messages = False
     _shown_forecasts: tuple[str, ...] = ()
     _known_side_results: SideResults | None = None
+    _output = ""
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
         self.name = name or type(self).__name__
@@ -200,6 +202,7 @@ class Job(Future):
         """Submit a job with all the arguments of `run`."""
         name = unique_job_name(self.name.partition("@")[0])
         self._inline_job = None
+        self._output = written_output.shown(str(arguments.get("output") or ""))
         if arguments.get("runner") == "inline":
             from peerdisco.client.jobs.inline import InlineJob  # it loads the worker's code
 
@@ -287,7 +290,7 @@ class Job(Future):
     def results(self) -> tuple[str, ResultUrls]:
         """The state, under Disco's name for it, and the result URLs so far."""
         job = self.status()
-        return job.state.value, ResultUrls(job.results, self.cluster)
+        return job.state.value, ResultUrls(job.results, self.cluster, self._output)
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[float, str, str]]]:
         """The history from an offset on, as (next offset, (time, node, text))."""
@@ -323,7 +326,7 @@ class Job(Future):
                 NOT_FOUND, f"job {self.name} has no stage {stage!r}: it has {', '.join(names)}"
             )
         if job.state is JobState.READY and stage == names[-1]:
-            return ResultUrls(job.results, self.cluster)
+            return ResultUrls(job.results, self.cluster, self._output)
         urls = self._job_host.stage_outputs(self.name, names.index(stage))
         return ResultUrls([[url] for url in urls], self.cluster)
 
@@ -412,7 +415,7 @@ class Job(Future):
             message = job.error.message if job.error else "it was killed"
             raise JobError(job.name, message, job.error)
         self._show_messages()
-        return ResultUrls(job.results, self.cluster)
+        return ResultUrls(job.results, self.cluster, self._output)
 
     def _show_messages(self) -> None:
         """Pass on warnings about what readers and commands got, and standard error of commands.

@@ -34,10 +34,12 @@ class Replicas(list[str]):
     """The URLs of one result, and the cluster that they belong to.
 
     It is pickled as a plain list, so connections and tokens never leave this process.
+    `output` is that of its job, if the result only names the parts there.
     """
 
-    def __init__(self, urls: Sequence[str], cluster: Cluster) -> None:
+    def __init__(self, urls: Sequence[str], cluster: Cluster, output: str = "") -> None:
         super().__init__(urls)
+        self.output = output
         self.cluster = cluster
 
     def __reduce__(self) -> tuple[type[list[str]], tuple[list[str]]]:
@@ -47,8 +49,8 @@ class Replicas(list[str]):
 class ResultUrls(list[list[str]]):
     """The URLs of all results; `result_iterator` takes them together, in slices and one by one."""
 
-    def __init__(self, urls: Iterable[Sequence[str]], cluster: Cluster) -> None:
-        super().__init__(Replicas(replicas, cluster) for replicas in urls)
+    def __init__(self, urls: Iterable[Sequence[str]], cluster: Cluster, output: str = "") -> None:
+        super().__init__(Replicas(replicas, cluster, output) for replicas in urls)
 
 
 def result_iterator(

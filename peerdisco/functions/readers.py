@@ -87,7 +87,7 @@ def parquet_reader(
     BadRow. pyarrow must be installed on the nodes.
 
     A job makes several tasks of a large file, and sets `split`: which part of its row groups to
-    read, from 0, and of how many parts.
+    read, from 0, and of how many parts. If you set it yourself, files are not split further.
 
     If the input is a folder, those in it such as `year=2026` are columns too: of integers if the
     values are digits, unless `text_partitions` names them. `_SUCCESS` and checksums are skipped.

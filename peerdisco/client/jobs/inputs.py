@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
-from peerdisco.client.jobs.output import only_committed
+from peerdisco.client.jobs.output import check_ended, only_committed
 from peerdisco.client.jobs.remote_files import remote_files
+from peerdisco.client.results import Replicas
 from peerdisco.client.storage.entries import as_stored, entry_of, without_second_urls
 from peerdisco.client.storage.folders import local_table
 from peerdisco.client.storage.sources import FILES_AT_ONCE, is_plain, sources_of
@@ -89,10 +90,18 @@ def find_inputs(
 
     `schemes` are those that functions of the job open.
     """
-    found = [
-        place for entry in _as_list(inputs) for place in _find(cluster, entry, protected, in_table)
-    ]
-    found = only_committed(found)
+    found: list[Location] = []
+    named: set[Location] = set()
+    for given in _as_list(inputs):
+        try:
+            places = _find(cluster, given, protected, in_table)
+        except BadInput:
+            check_ended(given)  # the better reason
+            raise
+        found += places
+        if not isinstance(given, str | Path) or places in ([Path(given)], [(given,)]):
+            named.update(places)
+    found = only_committed(found, named)
     urls = [url for entry in found if isinstance(entry, tuple) for url in entry]
     if foreign := {url.partition(":")[0]: url for url in urls if is_foreign(url)}:
         _check_schemes(foreign, tuple(schemes))
@@ -209,7 +218,15 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
     if isinstance(inputs, str | Path):
         return [inputs]
     try:
-        return list(without_second_urls(inputs))
+        given = [inputs] if isinstance(inputs, Replicas) and inputs.output else list(inputs)
+        for one in given:
+            if isinstance(one, Replicas) and one.output:
+                source = one.output if istag(one.output) else f"{one.output.rstrip('/')}/"
+                raise BadInput(
+                    "the results of a job with an output only name its parts: to read its "
+                    f"records, pass input=[{source!r}] with a reader for their format"
+                )
+        return list(without_second_urls(given))
     except TypeError:
         raise BadInput(f"input must be a list of names or URLs; got {inputs!r}") from None
 
@@ -238,6 +255,8 @@ def _find(
     if entry.startswith(FILE) and os.path.isfile(f"{file_path(entry)}/{SUCCESS}"):
         parts = sorted(filter(is_part, os.listdir(file_path(entry))))  # the output of a job
         return [(f"{entry.rstrip('/')}/{name}",) for name in parts] or [(entry,)]
+    if entry.startswith(FILE) and os.path.isdir(file_path(entry)):
+        check_ended(entry)
     if has_scheme(entry):
         return [(_readable_by_nodes(cluster, entry),)]
     if Path(entry).exists():

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Container, Sequence
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, TypeVar
@@ -32,11 +34,13 @@ from peerdisco.written_output import (
     shown,
     without_credentials,
 )
+from peerdisco_common.plural import plural
 from peerdisco_common.urls import FILE, file_path, is_foreign, tag_name
+from peerdisco_webui.rest.file_names import file_name
 
 L = TypeVar("L", bound=Path | tuple[str, ...])
 
-_STAGED = re.compile(rf"/{TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
+_STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
 
 
 def with_output(stages: tuple[Stage, ...], values: dict[str, Any]) -> tuple[Stage, ...]:
@@ -70,9 +74,10 @@ def check_target(cluster: Cluster, output: str) -> None:
 
 
 def _check_tag(cluster: Cluster, output: str) -> None:
+    files = []
     try:
         tag = cluster.tag(tag_name(output), token=default_token(write=False))
-        needs_token = tag.write_protected
+        needs_token, files = tag.write_protected, list(map(file_name, tag.urls))
     except NotFound:
         needs_token = default_token(write=True) is not None  # the user expects the tag to get it
     except TokenNeeded:
@@ -82,6 +87,11 @@ def _check_tag(cluster: Cluster, output: str) -> None:
             f"the output {output} needs a write token, or would get that of {WRITE_TOKEN_VARIABLE}"
             ", but a job cannot hold a token, since every user can read it. Without one, write to "
             "another tag, and move its blobs: DDFS().put(tag, DDFS().blobs(other))"
+        )
+    if not all(file and is_part(file.name) for file in files):
+        raise BadJob(
+            f"the output {output} has data that is not the output of a job, which would be lost: "
+            f"name another tag, or delete this one first (peerdisco ddfs rm {tag_name(output)})"
         )
 
 
@@ -93,25 +103,52 @@ def store_parts(cluster: Cluster, spec: JobSpec, parts: Sequence[Input]) -> None
     cluster.replace(name, list(map(entry_of, blobs, names)))
 
 
-def only_committed(found: Sequence[L]) -> list[L]:
-    """Inputs without those files of a job's output that are not its parts. Raises BadInput."""
+def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
+    """Inputs without those files of a job's output that are not its parts. Raises BadInput.
+
+    Those that the user has `named` one by one stay, except for a `_SUCCESS` beside parts.
+    """
     names = [str(one) if isinstance(one, Path) else one[0] for one in found]
     places = [name.rpartition("/") for name in names]
-    folders = dict.fromkeys(folder + slash for folder, slash, file in places if is_part(file))
-    listed = {folder: _listed(folder) for folder in folders}
-    kept = []
-    for one, name, (folder, slash, file) in zip(found, names, places, strict=True):
-        parts = listed.get(folder + slash)
-        if parts and is_part(file) and file not in parts:
-            warn(f"parts in {shown(folder) or '.'} are left out: its {SUCCESS} does not list them")
-        elif not (parts is not None and file == SUCCESS) and not _STAGED.search(name):
+    with_parts = {folder + slash for folder, slash, file in places if is_part(file)}
+    listed = cache(_listed)
+    kept, left_out = [], Counter[str]()
+    for one, name, (above, slash, file) in zip(found, names, places, strict=True):
+        folder = above + slash
+        if file == SUCCESS and folder in with_parts:
+            continue
+        if one in named:
             kept.append(one)
+        elif staged := _STAGED.search(name):
+            listed(name[: staged.start()])
+        elif is_part(file) and listed(folder) and file not in listed(folder):
+            left_out[folder] += 1
+        else:
+            kept.append(one)
+    for folder, count in left_out.items():
+        warn(
+            f"left out {plural(count, 'part')} in {shown(folder) or '.'} that its {SUCCESS} does "
+            f"not list: to read the parts of several jobs, name each, or remove {SUCCESS}"
+        )
     return kept
 
 
-def _listed(folder: str) -> set[str]:
-    """The parts in a folder's `_SUCCESS`; none if it has none, or cannot be listed here."""
-    read: Callable[[], bytes]
+def check_ended(entry: object) -> None:
+    """Raises BadInput for a folder, or a pattern in one, with only what a job has yet to commit."""
+    if isinstance(entry, str | Path):
+        folder = re.sub(r"(/[^/]*\*[^/]*)*/?\Z", "", str(entry), count=1) + "/"
+        if {name for name in _files(folder)[0] if name[0] != "."} == {TEMPORARY}:
+            raise _not_ended(folder)
+
+
+def _not_ended(folder: str) -> BadInput:
+    return BadInput(
+        f"{shown(folder) or '.'} has no {SUCCESS}: the job that writes it has failed or not ended"
+    )
+
+
+def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
+    """The names in a folder, none if it cannot be listed here, and a reader of its `_SUCCESS`."""
     try:
         if is_foreign(folder):
             from fsspec.core import url_to_fs
@@ -119,19 +156,23 @@ def _listed(folder: str) -> set[str]:
             system, path = url_to_fs(folder)
             system.invalidate_cache()
             files = {one.rstrip("/").rpartition("/")[2] for one in system.ls(path, detail=False)}
-            read = lambda: system.cat_file(f"{path.rstrip('/')}/{SUCCESS}")  # noqa: E731 - short
-        else:
-            place = Path(file_path(folder) if folder.startswith(FILE) else folder)
-            files, read = set(os.listdir(place)), (place / SUCCESS).read_bytes
-    except Exception:  # only the nodes may be able to; such files were named one by one
-        return set()
+            return files - {""}, lambda: system.cat_file(f"{path.rstrip('/')}/{SUCCESS}")
+        place = Path(file_path(folder) if folder.startswith(FILE) else folder)
+        return set(os.listdir(place)), (place / SUCCESS).read_bytes
+    except Exception:  # only the nodes may be able to
+        return set(), bytes
+
+
+def _listed(folder: str) -> set[str]:
+    """The parts in a folder's `_SUCCESS`; none if it has none, or cannot be listed here."""
+    files, read = _files(folder)
     try:
         parts = set(read().decode().split()) if SUCCESS in files else set()
     except Exception as error:  # the errors of fsspec's file systems have no common base
         reason = without_credentials(str(error), folder)
         raise BadInput(f"cannot read {shown(folder)}{SUCCESS}: {reason}") from None
     if not parts and TEMPORARY in files:
-        raise BadInput(f"{shown(folder)} has no {SUCCESS}: the job that writes it has not ended")
+        raise _not_ended(folder)
     if missing := sorted(parts - files):
         raise BadInput(f"{shown(folder)} lacks {missing[0]}, which its {SUCCESS} lists")
     return parts

@@ -111,18 +111,18 @@ def _save_text(content: Content, writer: TextWriter) -> None:
         for records in chain([[]], chunks_of(content.records)):
             writer.add_records(records, content.columns)
     else:
-        from peerdisco.dataflow.columns.tables import joined
         from peerdisco.dataflow.writing.parquet import common_shape
+        from peerdisco.dataflow.writing.widening import widened
 
         shape = common_shape(chain([first], tables))
         for table in content.tables():
-            writer.add_table(with_columns(joined([shape, table]), content.columns))
+            writer.add_table(with_columns(widened([shape, table]), content.columns))
     writer.finish()
 
 
 def _save_parquet(content: Content, path: Path) -> None:
     from peerdisco.dataflow.columns import ColumnOrder
-    from peerdisco.dataflow.writing.parquet import ParquetWriter, rewrite
+    from peerdisco.dataflow.writing.parquet import ParquetWriter, check_keys, encoded, rewrite
 
     # A pipe cannot be written again.
     beside = None if path.exists() else path.parent
@@ -143,6 +143,7 @@ def _save_parquet(content: Content, path: Path) -> None:
             writer.add_records(records, content.columns)
         writer.finish()
         opened.close()
+        check_keys(encoded(writer.shape))
         if len(pieces) == 1 and beside:
             pieces[0].replace(path)
             return

@@ -170,10 +170,11 @@ def _objects(table: Any, names: Sequence[str]) -> list[Any]:
     return list(zip(*lists, strict=True)) if lists else [None] * table.num_rows
 
 
-def joined(tables: Iterable[Any]) -> Any:
+def joined(tables: Iterable[Any], *, are_read: bool = True) -> Any:
     """One table with all rows, and the columns in the order of the first. Raises BadRecord.
 
-    Types may differ as far as one of them holds the values of both.
+    Types may differ as far as one of them holds the values of both. If the tables `are_read` from
+    files, an error has advice for their reader.
     """
     every = list(tables)
     schema = every[0].schema
@@ -186,7 +187,7 @@ def joined(tables: Iterable[Any]) -> Any:
                 "tables of one name must have the same columns; got "
                 f"{', '.join(names)} and {', '.join(one.column_names)}"
             )
-    whole = [_joined_column(name, [one[name] for one in every]) for name in names]
+    whole = [_joined_column(name, [one[name] for one in every], are_read) for name in names]
     fields = [
         pa.field(name, column.type, metadata=_common_metadata(one.field(name) for one in every))
         for name, column in zip(names, whole, strict=True)
@@ -194,7 +195,7 @@ def joined(tables: Iterable[Any]) -> Any:
     return pa.Table.from_arrays(whole, schema=pa.schema(fields))
 
 
-def _joined_column(name: str, parts: list[Any]) -> Any:
+def _joined_column(name: str, parts: list[Any], are_read: bool) -> Any:
     kind = parts[0].type
     try:
         if any(one.type != kind for one in parts):
@@ -203,7 +204,7 @@ def _joined_column(name: str, parts: list[Any]) -> Any:
     except pa.ArrowException as error:
         reason = f"the column {name!r}: {error}"
         kinds = [one.type for one in parts]
-        if pa.int64() in kinds and any(text in kinds for text in _TEXTS):
+        if are_read and pa.int64() in kinds and any(text in kinds for text in _TEXTS):
             reason += (
                 f". If it comes from folders such as {name}=12, pass text_partitions=[{name!r}] "
                 "to parquet_reader"

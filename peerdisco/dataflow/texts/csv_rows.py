@@ -20,6 +20,7 @@ from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, rea
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
+from peerdisco.written_output import is_part
 
 DELIMITERS = ",;\t|"
 """The candidates that are detected in the first row."""
@@ -57,9 +58,9 @@ def csv_reader(
 ) -> Generator[Any, None, Header | None]:
     """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
 
-    Values are text. Rows whose fields are all blank are left out. Spaces around names are
-    dropped; those at the start of values only if a space follows every delimiter in the first row,
-    as in `id, name`. `functools.partial` gives options,
+    Values are text. Rows whose fields are all blank are left out, except in a job's `output`.
+    Spaces around names are dropped; those at the start of values only if a space follows every
+    delimiter in the first row, as in `id, name`. `functools.partial` gives options,
     as in `map_reader=partial(csv_reader, delimiter=";")`.
 
     Args:
@@ -157,6 +158,8 @@ class Table:
         self._name = name
         self._text = iter(text)
         self._quoting = quoting
+        # What a job has written has commas, and a row of nulls there is a record.
+        self._is_output = is_part(origin_of(name)[0].rpartition("/")[2])
         self._begin = self.passed = 0  # `_begin`: lines before the current row
         self.delimiter = ","
         self.spaced = False
@@ -164,6 +167,7 @@ class Table:
 
     def begin(self, skip: int, delimiter: str | None) -> bool:
         """Go to the first row, and find out what separates the fields. False if there is none."""
+        delimiter = delimiter or ("," if self._is_output else None)
         self.passed += sum(1 for _ in islice(self._text, skip))
         first_line = next(self._text, "")
         if declared := SEPARATOR.fullmatch(first_line):
@@ -239,7 +243,7 @@ class Table:
         try:
             for fields in self._watched(parser) if is_doubtful else parser:
                 self._begin, self.passed = self.passed, above + parser.line_num
-                if any(map(str.strip, fields)):
+                if any(map(str.strip, fields)) or (fields and self._is_output):
                     yield fields
         except csv.Error as error:
             self._begin = self.passed

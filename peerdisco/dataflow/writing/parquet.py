@@ -17,9 +17,10 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.columns.arrays import array_of
 from peerdisco.dataflow.columns.categories import is_ordered
 from peerdisco.dataflow.columns.frames import NULLABLE, batches_of, with_pandas_metadata
-from peerdisco.dataflow.columns.tables import as_table, for_parquet, joined, pa
+from peerdisco.dataflow.columns.tables import as_table, for_parquet, pa
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.writing.cells import columns_of
+from peerdisco.dataflow.writing.widening import NO_KEYS, widened
 
 parquet: Any = import_module("pyarrow.parquet")
 
@@ -61,13 +62,40 @@ class ParquetWriter:
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
         """Take a chunk of records, which may be empty."""
+        try:
+            table = self._table_of(records, columns)
+        except BadRecord as error:
+            # Arrow may take these values among the others, such as a boolean after a float.
+            if not isinstance(getattr(error.__cause__, "__cause__", None), pa.ArrowException):
+                raise
+            try:
+                rows = zip(*columns_of(records, columns), strict=True)
+                pieces = self._pieces(list(rows), columns)
+                self._tables, table = [], self._joined([*self._tables, *pieces])
+            except BadRecord:
+                raise error from error.__cause__
+            self.buffered_bytes = 0
+        self.add_table(table)
+
+    def _pieces(self, rows: Sequence[Any], columns: Sequence[str]) -> list[Any]:
+        try:
+            return [self._table_of(rows, columns)]
+        except BadRecord:
+            if not (half := len(rows) // 2):
+                raise
+        return self._pieces(rows[:half], columns) + self._pieces(rows[half:], columns)
+
+    def _joined(self, tables: Sequence[Any]) -> Any:
+        return widened(tables if self.shape is None else [self.shape, *tables])
+
+    def _table_of(self, records: Sequence[Any], columns: Sequence[str]) -> Any:
         table = table_of(records, columns)
         for place, field in enumerate(table.schema):
             if pa.types.is_timestamp(field.type) and field.type.tz:  # as within one chunk
                 zone = self._zones.setdefault(field.name, field.type.tz)
                 column = table[place].cast(pa.timestamp(field.type.unit, zone))
                 table = table.set_column(place, field.name, column)
-        self.add_table(table)
+        return table
 
     def add_table(self, table: Any) -> None:
         """Take the rows of an Arrow table, which may have none."""
@@ -81,9 +109,9 @@ class ParquetWriter:
         if not self._tables:
             return
         tables, self._tables, self.buffered_bytes = self._tables, [], 0
-        table = _storable(joined(tables))
-        if self.shape is not None:
-            table = joined([self.shape, table])
+        has_order = any(is_ordered(field.type) for field in tables[0].schema)
+        # Categories are compared with the shape's only in the form in which they are stored.
+        table = self._joined([_storable(widened(tables) if has_order else self._joined(tables))])
         shape = shape_of(table)
         is_wider = self.shape is None or encoded(shape) != encoded(self.shape)
         if is_wider:
@@ -178,7 +206,7 @@ def rewrite(
 
 
 def _conformed(table: Any, shape: Any) -> Any:
-    table = joined([shape, table])
+    table = widened([shape, table])
     # Parquet has no seconds, for example, so what is read back may have another type.
     return table if table.schema == shape.schema else table.cast(shape.schema)
 
@@ -200,8 +228,14 @@ def common_shape(tables: Iterable[Any]) -> Any:
     """The shape that holds the values of all of at least one table. Raises BadRecord."""
     shapes: list[Any] = []
     for table in tables:
-        shapes = [shape_of(joined([*shapes, table]))]
+        shapes = [shape_of(widened([*shapes, table]))]
     return shapes[0]
+
+
+def check_keys(shape: bytes) -> None:
+    """Raises BadRecord unless Parquet can hold a whole table with this encoded shape."""
+    if NO_KEYS.encode() in shape:
+        raise BadRecord("Parquet cannot hold dictionaries of which none has a key: yield None")
 
 
 def encoded(shape: Any) -> bytes:

@@ -64,14 +64,28 @@ class CommitTask(Task):
 
     def _common_shape(self, manifests: Sequence[Manifest]) -> tuple[Any, set[str]]:
         """The shape of the whole table, and the parts that have another; None if none has."""
-        shapes = dict.fromkeys(one.shape for one in manifests)
-        if len(shapes) < 2:
-            return None, set()
-        from peerdisco.dataflow.writing.parquet import common_shape, decoded, encoded
+        from peerdisco.dataflow.writing.parquet import check_keys, common_shape, decoded, encoded
 
-        self._warn(REWRITTEN)
-        shape = common_shape(map(decoded, shapes))
+        first = {one.shape: one for one in reversed(manifests)}
+        shapes = list(dict.fromkeys(one.shape for one in manifests))
+        if len(shapes) < 2:
+            check_keys(b"".join(shapes))
+            return None, set()
+        shape = decoded(shapes[0])
+        for other in shapes[1:]:
+            try:
+                shape = common_shape([shape, decoded(other)])
+            except BadRecord as error:
+                task, earliest = (
+                    first[one].parts[0][0].split("-")[0] for one in (other, shapes[0])
+                )
+                raise BadRecord(
+                    f"task {task} has written other types than the tasks before it, from task "
+                    f"{earliest} on: {error}. Convert the values to one type before you yield them"
+                ) from error
         data = encoded(shape)
+        check_keys(data)
+        self._warn(REWRITTEN)
         return shape, {path for one in manifests if one.shape != data for path, _ in one.parts}
 
     def _manifest(self, local: LocalInput) -> Manifest:

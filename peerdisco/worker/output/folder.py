@@ -14,6 +14,7 @@ import io
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from glob import has_magic
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
@@ -22,6 +23,7 @@ from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.written_output import (
     SUCCESS,
     TEMPORARY,
+    is_mark,
     is_part,
     mark_of,
     shown,
@@ -67,7 +69,10 @@ class Folder:
         """The parts that it has. Raises BadFunctions if it has other files, which are not ours."""
         names = [name for name in self._names("") if not name.startswith(".")]
         known = (name == TEMPORARY or is_part(name) or is_marker(name) for name in names)
-        if others := [name for name, is_known in zip(names, known, strict=True) if not is_known]:
+        others = [name for name, is_known in zip(names, known, strict=True) if not is_known]
+        staged = self._names(TEMPORARY) if TEMPORARY in names else []
+        others += [f"{TEMPORARY}/{one}" for one in staged if one[0] != "." and not is_mark(one)]
+        if others:
             raise BadFunctions(
                 f"the output {shown(self._url)} has {others[0]!r}, which no job has written: name "
                 "a new or empty folder, or one with only the output of a job, which is replaced"
@@ -99,11 +104,13 @@ class Folder:
             if name not in parts:
                 self._remove(name)
                 yield
-        with suppress(WorkerFailed):  # an attempt that was stopped may still write there
-            for name in staged:
-                self._remove(f"{TEMPORARY}/{name}", recursive=True)
-            with self._explained():
-                self._system.rmdir(self._path(TEMPORARY))
+        for mark in filter(is_mark, staged):
+            with suppress(WorkerFailed):  # an attempt that was stopped may still write there
+                for name in self._names(f"{TEMPORARY}/{mark}"):
+                    self._remove(f"{TEMPORARY}/{mark}/{name}")
+                self._remove_empty(f"{TEMPORARY}/{mark}")
+        with suppress(WorkerFailed):
+            self._remove_empty(TEMPORARY)
 
     def _move_in(self, parts: Mapping[str, str], prepared: Callable[[str], str]) -> Iterator[None]:
         staged = self._names(self._own)  # first, since another attempt may move them meanwhile
@@ -164,15 +171,24 @@ class Folder:
         return []
 
     def _move(self, source: str, target: str) -> None:
-        with self._explained():
-            self._system.mv(self._path(source), self._path(target))
+        from fsspec import AbstractFileSystem
 
-    def _remove(self, name: str, *, recursive: bool = False) -> None:
-        with self._explained(), suppress(FileNotFoundError):
-            if recursive:
-                self._system.rm(self._path(name), recursive=True)
+        with self._explained():
+            # The general `mv` copies and removes, too, but takes its paths for patterns.
+            if has_magic(self._root) and type(self._system).mv is AbstractFileSystem.mv:
+                self._system.cp_file(self._path(source), self._path(target))
+                self._system.rm_file(self._path(source))
             else:
-                self._system.rm_file(self._path(name))
+                self._system.mv(self._path(source), self._path(target))
+
+    def _remove(self, name: str) -> None:
+        with self._explained(), suppress(FileNotFoundError):
+            self._system.rm_file(self._path(name))
+
+    def _remove_empty(self, folder: str) -> None:
+        if not self._names(folder):
+            with self._explained():
+                self._system.rmdir(self._path(folder))
 
     def _path(self, *names: str) -> str:
         return "/".join((self._root, *names))

@@ -8,6 +8,8 @@ import io
 import json
 import random
 from collections import Counter
+from contextlib import suppress
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
 
@@ -183,7 +185,7 @@ def test_tables_keep_their_types_and_are_matched_by_name(tmp_path, pa, parquet):
         ("csv", {"a": [1]}, None, "the same columns"),
         ("text", {"b": [1], "a": [2]}, None, "in the same order"),
         ("parquet", {"b": [1], "a": [2]}, ["x", "y"], "in the same order"),
-        ("parquet", {"a": ["x"], "b": [2]}, None, "columns of equal types"),
+        ("parquet", {"a": ["x"], "b": [2]}, None, "task 1 .* task 0 .* equal types"),
         ("parquet", {"a": [2**60 + 1], "b": [2]}, None, "column 'a'|not in range"),
     ],
 )
@@ -270,6 +272,83 @@ def test_other_files_are_never_replaced(tmp_path):
     assert ["thesis.txt"] == [one.name for one in tmp_path.iterdir()]
 
 
+def test_the_temporary_files_of_spark_are_not_ours(tmp_path):
+    (tmp_path / "_temporary/0").mkdir(parents=True)
+    with pytest.raises(BadJob, match="'_temporary/0', which no job has written"):
+        write(tmp_path, "text", COUNTS)
+
+
+def read(source, **options):
+    return [key for key, _ in run(input=source, map=lambda one, _: [(one, 0)], **options).result()]
+
+
+def test_the_folder_of_a_failed_first_job_is_no_input(tmp_path):
+    with pytest.raises(TypeError, match="line end"):
+        write(tmp_path, "text", COUNTS, [("bad\n", 3)])
+    patterns = [f"{start}{tmp_path}/{end}" for start in ("", "local://") for end in ("", "*", "**")]
+    for source in (tmp_path, tmp_path.as_uri(), f"{tmp_path}/**/*", *patterns):
+        with pytest.raises(BadInput, match="has no _SUCCESS"):
+            read([source])
+
+
+def test_a_part_that_is_not_listed_is_read_only_by_its_name(tmp_path):
+    write(tmp_path, "text", [("a", 1)])
+    (other := tmp_path / "part-00000-0123abcd.txt").write_text("b\n")
+    assert ["b\n"] * 3 == read([other, str(other), other.as_uri()])
+    for source in (tmp_path, tmp_path.as_uri(), f"{tmp_path}/part*"):
+        with pytest.warns(UserWarning, match="left out 1 part in"):
+            assert ["a\t1\n"] == read([source])
+
+
+def test_rows_of_nulls_come_back_from_csv(tmp_path):
+    write(tmp_path, "csv", [(None, None), ("a", 1), (" ", None)])
+    for source in (tmp_path, tmp_path.as_uri()):
+        rows = read([source], map_reader=csv_reader)
+        assert [["", ""], ["a", "1"], [" ", ""]] == [list(row.values()) for row in rows]
+
+
+def test_the_names_of_parts_are_no_input(tmp_path):
+    with pytest.raises(BadInput, match=f"pass input=..{tmp_path.as_uri()}/"):
+        read(write(tmp_path, "text", COUNTS).wait())
+
+
+def test_a_reader_keeps_its_own_split(tmp_path, pa, parquet):
+    parquet.write_table(pa.table({"a": range(4000)}), tmp_path / "a", row_group_size=500)
+    reader = partial(parquet_reader, split=(0, 2))
+    options = {"input": [tmp_path / "a"], "map_reader": reader, "split_size": "8K"}
+    job = run(map=lambda batch, _: [(0, batch.num_rows)], **options)
+    assert 2000 == sum(count for _, count in job.result())
+
+
+@pytest.mark.filterwarnings("ignore:tasks have written columns of different types")
+@pytest.mark.parametrize("seed", range(18))
+def test_parquet_takes_what_one_array_takes(tmp_path, pa, parquet, monkeypatch, seed):
+    draws = random.Random(seed)
+    pool = [
+        [0, 7, 100, Decimal("1.5"), Decimal("100.25")],
+        [1.5, True, False, 2],
+        [{}, {}, {"a": 1}, {"b": "x", "a": 0.5}],
+    ][seed % 3]
+    nested = [lambda one: one, lambda one: [one], lambda one: {"in": one}][seed // 3 % 3]
+    while True:
+        values = [nested(draws.choice([*pool, None])) for _ in range(9)]
+        with suppress(pa.ArrowException):
+            parquet.write_table(pa.table({"value": values}), tmp_path / "whole")
+            break
+    expected = parquet.read_table(tmp_path / "whole")["value"]
+    pairs = list(enumerate(values))
+    results = run(input=["raw://0"], map=given, params=[pairs]).result()
+    results.save(tmp_path / "a.parquet")
+    assert expected == parquet.read_table(tmp_path / "a.parquet")["value"]
+    monkeypatch.setattr("peerdisco.dataflow.writing.parquet.GROUP_BYTES", 1)
+    results.save(tmp_path / "b.parquet")
+    write(
+        tmp_path / "c", "parquet", pairs[:1], pairs[1:2], pairs[2:3], *([one] for one in pairs[3:])
+    )
+    for name in ("b.parquet", "c"):
+        assert expected.to_pylist() == parquet.read_table(tmp_path / name)["value"].to_pylist()
+
+
 class Died(BaseException):
     """The process ends here."""
 
@@ -346,11 +425,13 @@ def test_errors_have_no_credentials(tmp_path, shaky):
     assert raised.value.__suppress_context__
 
 
-def test_an_object_store_gets_the_same(tmp_path):
+@pytest.mark.parametrize("name", ["out", "out[1]"])
+def test_an_object_store_gets_the_same(tmp_path, name):
     store = fsspec.filesystem("memory")
     for word in ("old", "new"):
-        write(f"memory://{tmp_path.name}/out", "text", [(word, 1)], [(word, 2)])
-    listing, *files = store.cat(store.find(tmp_path.name)).values()
-    store.rm(tmp_path.name, recursive=True)
+        write(f"memory://{tmp_path.name}/{name}", "text", [(word, 1)], [(word, 2)])
+    listing, *files = map(store.cat_file, found := store.find(tmp_path.name))
+    for path in found:
+        store.rm_file(path)
     assert 2 == len(listing.split())
     assert [b"new\t1\n", b"new\t2\n"] == files

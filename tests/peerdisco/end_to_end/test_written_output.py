@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -56,7 +57,7 @@ def test_a_tag_is_replaced_and_read_by_the_next_job(cluster, three, peerdisco):
 
 
 @pytest.mark.filterwarnings("ignore:tasks have written columns of different types")
-def test_the_parts_in_a_tag_have_one_schema(cluster):
+def test_the_parts_in_a_tag_have_one_schema(cluster, three):
     pytest.importorskip("pyarrow")
 
     def mixed(entry, params):
@@ -76,6 +77,29 @@ def test_the_parts_in_a_tag_have_one_schema(cluster):
         assert [("double", one) for one in (None, 1, 0.5)] == list(job.result())
         with pytest.raises(BadInput, match="one of several Parquet files"):
             as_one_file(DDFS(cluster), tag)
+    pandas = pytest.importorskip("pandas")
+    frames = (pandas.read_parquet(io.BytesIO(file.read())) for file in DDFS(cluster).pull(tag))
+    assert ["0", "1", "2"] == sorted(pandas.concat(frames)["key"])
+    pytest.importorskip("fsspec")
+    with pytest.raises(BadInput, match="one of several Parquet files"):
+        pandas.read_parquet(f"ddfs://{tag[6:]}", storage_options={"peer": three[0].http})
+
+
+def test_a_tag_with_other_data_is_not_replaced(cluster, tmp_path):
+    ddfs = DDFS(cluster)
+    (tmp_path / "mine.txt").write_text("1\n")
+    ddfs.chunk("written:mine", [str(tmp_path / "mine.txt")])
+    with pytest.raises(BadJob, match="not the output of a job"):
+        Job("same", peer=cluster).run(
+            input=["tag://written:mine"], map=ten, output="tag://written:mine", output_format="csv"
+        )
+    assert b"1\n" == as_one_file(ddfs, "written:mine")
+
+
+def test_commands_write_an_output(cluster, three, peerdisco):
+    options = ("--map", "tr a b", "--output", "tag://written:stream@txt")
+    peerdisco("job", "stream", *options, "raw://a", peer=three[0].http)
+    assert b"b\n" == as_one_file(DDFS(cluster), "written:stream@txt")
 
 
 def test_a_tag_with_a_write_token_is_not_written(cluster, tmp_path):
@@ -86,8 +110,8 @@ def test_a_tag_with_a_write_token_is_not_written(cluster, tmp_path):
             time.sleep(0.01)
         yield entry, 1
 
-    ddfs.put("written:kept@txt", [["raw://old"]])
     job = Job("late", peer=cluster).run(map=waits, **options)
+    ddfs.put("written:kept@txt", [["raw://old"]])
     ddfs.setattr("written:kept@txt", "ddfs:write-token", "secret")
     (tmp_path / "go").touch()
     with pytest.raises(JobError, match=r"cannot write the output .* write token"):
