@@ -16,15 +16,20 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, Output, Stage
+from peerdisco.output_index import DATA, INDEX, Entry, count_of, entry_at
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
+    Extent,
     InputKind,
     LocalInput,
     RunTask,
+    Stream,
     decode_response,
     encode,
 )
@@ -85,6 +90,17 @@ def task(stage: str, number: int, inputs: list[LocalInput], partitions: int) -> 
     return RunTask(assignment, "pack", tuple(inputs), f"{stage}-{number}", MEMORY_BYTES_MAX)
 
 
+def reduce_task(label: int, outputs: list[tuple[int, Entry]], partitions: int) -> RunTask:
+    """As a node runs it that holds all outputs; each is given with the number of its map."""
+    inputs, streams = [], []
+    for stream, (number, entry) in enumerate(outputs, 1):
+        path = f"map-{number}/{DATA}"
+        streams.append(Stream(stream, entry.size, (Extent(path, entry.offset, entry.size),)))
+        local = LocalInput(path, InputKind.RECORDS, f"output-{stream}", size=entry.size)
+        inputs.append(replace(local, stream=stream, checksum=entry.checksum))
+    return replace(task("reduce", label, inputs, partitions), streams=tuple(streams))
+
+
 def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, float]:
     stages = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
     spec = JobSpec("bench", "bench", stages, (), partitions, jobpack.PYTHON)
@@ -96,17 +112,19 @@ def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, fl
     service = Service(LocalFiles(root))
 
     start = time.process_time()
-    by_label: dict[int, list[LocalInput]] = {}
+    by_label: dict[int, list[tuple[int, Entry]]] = {}
     shuffled = 0
     for number, local in enumerate(inputs):
-        for output in run(service, task("map", number, [local], partitions)).outputs:
-            segment = LocalInput(output.url, InputKind.RECORDS, output.url)
-            by_label.setdefault(output.label, []).append(segment)
-            shuffled += output.size
+        run(service, task("map", number, [local], partitions))
+        index = (root / f"map-{number}" / INDEX).read_bytes()
+        for position in range(count_of(index)):
+            entry = entry_at(index, position)
+            by_label.setdefault(entry.label, []).append((number, entry))
+            shuffled += entry.size
     mapped = time.process_time()
     results: list[Output] = []
     for label in sorted(by_label):
-        results += run(service, task("reduce", label, by_label[label], partitions)).outputs
+        results += run(service, reduce_task(label, by_label[label], partitions)).outputs
     end = time.process_time()
 
     counts: dict[str, int] = {}

@@ -34,8 +34,8 @@ PATIENCE_S = 280
         ),
         pytest.param(
             "volume",
-            "--only wide,save --peers= --size 0.0001",
-            ("wide_daemon_mb", "save_client_mb"),
+            "--only wide,sort,save,words,table,sim --peers= --size 0.0001",
+            ("wide_daemon_mb", "sort_growth", "save_client_mb", "sim_10tb_coordinator_mb"),
             marks=pytest.mark.skipif(
                 not all(map(find_spec, ("fsspec", "numpy", "pyarrow"))),
                 reason="needs fsspec, numpy and pyarrow",

@@ -53,8 +53,9 @@ from peerdisco_common.codec import decode
 
 FRAME_BYTES_MAX = 64 << 20
 
-SHORT_TASK_S = 0.01
-"""After a task that took less than this, its process may run another one of the job."""
+SHORT_TASK_S = 0.05
+"""After a task that took less than this, its process may run another one of the job.
+A new process costs about a fifth of it."""
 
 RANDOM_STATES = {"numpy.random": "seed", "torch": "seed"}
 """The function that reseeds each library's random state, by module."""

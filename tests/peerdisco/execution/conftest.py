@@ -111,7 +111,7 @@ class Peer:
         """In other pieces than they were sent: the network keeps no borders."""
         sent = 0
         async for piece in pieces:
-            step = max(7, len(piece) // 1000)
+            step = max(7, len(piece) // 20)
             for start in range(0, len(piece), step):
                 if after is not None and sent >= after:
                     raise ConnectionResetError("cut")
