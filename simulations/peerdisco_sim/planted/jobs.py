@@ -14,8 +14,10 @@ from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, TaskKey
+from peerdisco.execution.shuffle.merging import Merge
 from peerdisco.messages import WIRE, Finished
 from peerdisco.peers.service import Peers
+from peerdisco.worker import service
 from peerdisco.worker.input_streams import InputStreams
 from peerdisco.worker.messages import LocalInput, Stream
 from peerdisco_dht.blobs import blob_store
@@ -160,6 +162,18 @@ def unchecked_outputs() -> None:
     reading = InputStreams.read
     put(InputStreams, "add", add)
     put(InputStreams, "read", read)
+
+
+@bug("J1 wrong result", "J2", schedule=lambda seed: _lost_outputs(seed, "scatter"))
+def short_merge() -> None:
+    """A node leaves a task out when it merges tiny outputs, and no reader counts its records."""
+    original = Merge._cut
+
+    def cut(self: Merge, number: int, index: bytes) -> None:
+        original(self, number, index if number else b"")
+
+    put(Merge, "_cut", cut)
+    put(service, "_check_bundles", lambda *_: None)
 
 
 @bug("B8 too many calls", "M6", "N5", schedule=with_work("small_jobs"))
