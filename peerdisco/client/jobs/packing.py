@@ -91,7 +91,10 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     is_read = plan.stages[0].grouping is Grouping.SPLIT  # a task of `group_all` runs without input
     splits = (reads_row_groups(one.functions, plan.stages[0].name) for one in plans.values())
     if plan.values.get("split_size") and not (is_read and any(splits)):
-        warn("split_size has no effect: it is for maps and 'split' stages with parquet_reader")
+        warn(
+            "split_size has no effect: it is for maps and 'split' stages with a parquet_reader "
+            "that has no `split` of its own"
+        )
     for one in sources:
         if is_read and not one.found and not isinstance(one.plan.values.get("input"), ResultUrls):
             warn(f"the input {one.name!r} is empty" if one.name else "the job has no input")

@@ -316,7 +316,8 @@ def test_a_reader_keeps_its_own_split(tmp_path, pa, parquet):
     parquet.write_table(pa.table({"a": range(4000)}), tmp_path / "a", row_group_size=500)
     reader = partial(parquet_reader, split=(0, 2))
     options = {"input": [tmp_path / "a"], "map_reader": reader, "split_size": "8K"}
-    job = run(map=lambda batch, _: [(0, batch.num_rows)], **options)
+    with pytest.warns(UserWarning, match="split_size has no effect"):
+        job = run(map=lambda batch, _: [(0, batch.num_rows)], **options)
     assert 2000 == sum(count for _, count in job.result())
 
 

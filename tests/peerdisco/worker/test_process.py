@@ -121,7 +121,7 @@ async def test_a_process_with_threads_or_children_takes_no_other_task(tasks):
 
 async def test_a_long_task_has_its_process_for_itself(tasks):
     def slow(line, params):
-        time.sleep(0.02)
+        time.sleep(0.1)
         yield line, 1
 
     assert not (await tasks.complete(tasks.pack(slow))).again
