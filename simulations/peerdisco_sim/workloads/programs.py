@@ -93,11 +93,7 @@ def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
     )
     truth = Counter(word for text in texts for word in text.split())
     functions = {"map": count_words, "reduce": add_up}
-    partitions = draws.choice((1, 3, 8, messages.AUTO_LABELS_MIN))
-    is_auto = partitions == messages.AUTO_LABELS_MIN
-    return SampleProgram(
-        functions, texts, partitions, truth=Counter(truth.items()), auto_partitions=is_auto
-    )
+    return SampleProgram(functions, texts, draws.choice((1, 3, 8)), truth=Counter(truth.items()))
 
 
 # -- sort -----------------------------------------------------------------------------------

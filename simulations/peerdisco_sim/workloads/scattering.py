@@ -24,13 +24,14 @@ WIDE_SHARE, WIDE_INPUTS, WIDE_LABELS = 0.3, 36, 22
 """A wide job has so many outputs that the log lists few of them, and nodes merge them."""
 WIDE_GROUPINGS = (Grouping.GROUP_LABEL, Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
 FLAKY = 9
-"""One attempt in this many fails, so that stages stay half done for a while."""
+"""One attempt in this many fails, so that stages stay half done for a while. Not so in wide jobs:
+their tasks run so often that the pauses after failures would grow beyond a storm's length."""
 
 
 def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
     """Pass on the numbers of a text or an earlier stage. Even-numbered attempts draw alike."""
     del label
-    if Task.attempt % FLAKY == 0:
+    if Task.attempt % FLAKY == 0 and labels < WIDE_LABELS:
         raise ConnectionResetError("the server has restarted")
     seed = Task.attempt % 2 * Task.attempt
     for entry in entries:
