@@ -10,8 +10,9 @@ Bundles are derived from the state, and are not part of it. The nodes' side is `
 from __future__ import annotations
 
 from array import array
-from collections.abc import Sequence
-from operator import attrgetter
+from bisect import insort
+from collections.abc import Collection, Sequence
+from operator import attrgetter, itemgetter
 
 from blake3 import blake3
 
@@ -29,16 +30,21 @@ _version, _digest = attrgetter("finished_version"), attrgetter("digest")
 
 Placed = tuple[int, int, Task]
 """A task's place in the order of its stage, its number, and the task."""
+Holding = tuple[str, bool]
+"""The node of some tasks, and whether they have finished after a certain version."""
 
 
-def by_holder(stage: Stage, since: int = 0) -> dict[tuple[str, bool], list[Placed]]:
-    """The tasks with outputs, by their node and whether they finished after a version."""
-    held: dict[tuple[str, bool], list[Placed]] = {}
+def _holding(task: Task, since: int) -> Holding:
+    return task.holder, task.finished_version > since
+
+
+def by_holder(stage: Stage, since: int = 0) -> dict[Holding, list[Placed]]:
+    """The tasks that have outputs, in their order."""
+    held: dict[Holding, list[Placed]] = {}
     tasks = stage.tasks
     for place, number in enumerate(stage.numbers):
         if (task := tasks[number]).outputs:
-            key = task.holder, task.finished_version > since
-            held.setdefault(key, []).append((place, number, task))
+            held.setdefault(_holding(task, since), []).append((place, number, task))
     return held
 
 
@@ -58,17 +64,38 @@ class Bundles:
 
     def __init__(self, before: Stage, stage: Stage) -> None:
         self._starts = tuple(stage.tasks[number].label for number in stage.numbers)
-        readers = blake3(encode(self._starts)).digest()
+        self._readers = blake3(encode(self._starts)).digest()
+        self._since = stage.opened_version
+        self._known = list(before.tasks)
+        self._ids: dict[Holding, str] = {}
         self._tasks: dict[str, list[Placed]] = {}
-        bundles = []
-        for (node, _), tasks in by_holder(before, stage.opened_version).items():
-            places, _, held = zip(*tasks, strict=True)
-            numbers = array("q", (*places, *map(_version, held))).tobytes()
-            names = node + "".join(map(_digest, held))
-            bundle = blake3(readers + numbers + names.encode()).hexdigest(ID_BYTES)
-            self._tasks[bundle] = tasks
-            bundles.append(Bundle(node, bundle))
-        self.encoded = encode(bundles)
+        self._put(by_holder(before, self._since))
+
+    def renew(self, before: Stage, finished: Collection[int]) -> None:
+        """Some tasks have run again. Only the bundles that had or get them change."""
+        changed: dict[Holding, list[Placed]] = {}
+        for task in (one for n in finished for one in (self._known[n], before.tasks[n])):
+            if (key := _holding(task, self._since)) not in changed:
+                held = self._tasks.get(self._ids.get(key, ""), ())
+                changed[key] = [one for one in held if one[1] not in finished]
+        places = {number: place for place, number in enumerate(before.order)}
+        for number in finished:
+            if (task := before.tasks[number]).outputs:
+                placed = places.get(number, number), number, task
+                insort(changed[_holding(task, self._since)], placed, key=itemgetter(0))
+        self._known = list(before.tasks)
+        self._put(changed)
+
+    def _put(self, changed: dict[Holding, list[Placed]]) -> None:
+        for key, tasks in changed.items():
+            self._tasks.pop(self._ids.pop(key, ""), None)
+            if tasks:
+                places, _, held = zip(*tasks, strict=True)
+                numbers = array("q", (*places, *map(_version, held))).tobytes()
+                names = key[0] + "".join(map(_digest, held))
+                bundle = blake3(self._readers + numbers + names.encode()).hexdigest(ID_BYTES)
+                self._ids[key], self._tasks[bundle] = bundle, tasks
+        self.encoded = encode([Bundle(key[0], bundle) for key, bundle in self._ids.items()])
 
     def contents(self, bundle: str) -> BundleContents:
         """What a bundle contains; nothing if it is not one of these."""

@@ -178,7 +178,7 @@ class CoordinatorCore:
         self._faults = NodeFaults()
         self._failed_sums = 0
         self._bundles: dict[int, Bundles] = {}
-        """Those of the latest assignment of each stage: making new ones takes a walk through it."""
+        """Those of the latest assignment of each stage."""
         self._forecasts = Forecasts(self._draft, self._config.sizes)
         self._disks = Disks(self._draft, self._config.sizes)
         self._awaiting_inputs: dict[int, None] = {}

@@ -133,8 +133,8 @@ class JobState:
         """Cached for the stages whose totals were requested."""
         self._grouped: dict[int, dict[tuple[int, str], int]] = {}
         """For concurrent stages: the tasks by the label and node of their groups."""
-        self._bundles: dict[int, Bundles] = {}
-        """Cached, by the stage that reads them."""
+        self._bundles: dict[int, tuple[Bundles, dict[int, None]]] = {}
+        """Cached by the stage that reads them, with the tasks that have finished since."""
 
     @property
     def is_draft(self) -> bool:
@@ -304,8 +304,12 @@ class JobState:
     def bundles(self, stage: int) -> Bundles:
         """The bundles that a stage reads."""
         if stage not in self._bundles:
-            self._bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage])
-        return self._bundles[stage]
+            self._bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage]), {}
+        bundles, finished = self._bundles[stage]
+        if finished:
+            bundles.renew(self.stages[stage - 1], finished)
+            finished.clear()
+        return bundles
 
     def bundled(self, key: TaskKey) -> Bundled | None:
         """The inputs of a ready task, if they are bundled."""
@@ -528,12 +532,13 @@ class JobState:
         self._bundles.clear()
         self.blocks.clear()
 
-    def count_done(self, stage: int, task: Task) -> None:
+    def count_done(self, stage: int, number: int) -> None:
         """Count a task that has just become done."""
         self.stages[stage].done += 1
-        self._bundles.pop(stage + 1, None)
+        if stage + 1 in self._bundles:
+            self._bundles[stage + 1][1][number] = None
         if stage in self._totals:
-            self._totals[stage].add(task)
+            self._totals[stage].add(self.task((stage, number)))
 
     def reopen(self, stage: int, number: int) -> None:
         """A done task has to run again, since its outputs are lost."""
@@ -548,6 +553,7 @@ class JobState:
         self._totals.pop(stage, None)
         self._grouped.pop(stage, None)
         self._bundles.pop(stage, None)
+        self._bundles.pop(stage + 1, None)
 
     # Copies.
 

@@ -383,7 +383,7 @@ def _complete(
     _pass_on(state, attempt.stage, attempt.task)
     if holds_segments(task):
         state.segments_on[attempt.node] = None
-    state.count_done(attempt.stage, task)
+    state.count_done(attempt.stage, attempt.task)
     stage = state.stages[attempt.stage]
     if not state.is_draft:
         state.blocks.finished(attempt.stage, attempt.task, stage.tasks)

@@ -105,6 +105,10 @@ class Job:
     def unbundled(self, key):
         if (bundled := self.state.bundled(key)) is None:
             return ()
+        fresh = self.state.draft().bundled(key).bundles
+        assert set(decode(fresh, tuple[Bundle, ...])) == set(
+            decode(bundled.bundles, tuple[Bundle, ...])
+        )
         first, last = bundled.labels or (0, LABELS)
         found = tuple(
             Input((one.url,), records=one.records)
