@@ -11,6 +11,7 @@ import gc
 import marshal
 import os
 import socket
+import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,7 +37,7 @@ class _Template:
     """A template as its parent has it.
 
     Attributes:
-        versions: Of a library template, a file in memory to which it writes what it has loaded.
+        versions: Of a library template, a nameless file to which it writes what it has loaded.
     """
 
     process: int
@@ -109,7 +110,7 @@ class Templates:
             self._release(template)
             template = None
         if template is None:
-            versions = os.memfd_create("versions")
+            versions = _nameless_file(self._root)
             template = self._fork(
                 descriptors,
                 lambda ours: _run_library(self._root, ours, modules, versions),
@@ -140,6 +141,14 @@ class Templates:
         if template not in chain(self._of_jobs.values(), self._kept.values()):
             template.close()
             self._children.kill(template.process)
+
+
+def _nameless_file(root: Path) -> int:
+    """In memory if possible, since the disk may be full; conda's Python cannot do that."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("versions")
+    with tempfile.TemporaryFile(dir=root, prefix="versions-") as file:
+        return os.dup(file.fileno())
 
 
 def _run_library(
