@@ -102,7 +102,8 @@ class _Bundle:
 
     def unmerge(self) -> None:
         """Serve the original outputs from now on."""
-        self.groups = [(members, None) for members, _ in self.groups or ()]
+        if self.groups is not None:  # else it would count as found, and empty
+            self.groups = [(members, None) for members, _ in self.groups]
 
 
 async def _no_bundle(_job: str, _stage: int, _bundle: str) -> None:

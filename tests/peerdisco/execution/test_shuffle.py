@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from peerdisco.execution.shuffle import merging
 from peerdisco.execution.shuffle.client import decode_summed
+from peerdisco.execution.shuffle.messages import Selection
 from peerdisco.messages import (
     Bundle,
     BundleContents,
@@ -192,3 +193,14 @@ async def test_a_node_sums_its_outputs_by_label(shuffle):
     for label in sums.labels:
         some = [one for one in outputs if one.label == label]
         assert (sum(one.size for one in some), len(some)) == sums.between(label, label)
+
+
+async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(world, shuffle):
+    async def silent(*_):
+        return None
+
+    job = await shuffle()
+    job.nodes[1].runner.outputs.find_bundle = silent
+    await job.nodes[0].runner.shuffle.diagnose("b", Selection((), "job@1", 1, "b", (0, 1)), None)
+    job.nodes[1].runner.outputs.find_bundle = job.find
+    assert job.expected(0) == world.results(await job.reduce(0))
