@@ -16,7 +16,7 @@ PARTITIONS_MAX = (1 << 63) - 1
 LABEL_DIGITS_MAX = 40
 """Enough for a hash of 128 bits."""
 OUTPUTS_MAX = 100_000
-"""Per task: a file for each label, or each file that a worker in another language names."""
+"""Per task: one for each label, or each file that a worker in another language names."""
 ZIP_ENTRIES_MAX = 100_000
 """In the zip of a Disco job pack, which every task unpacks."""
 SPEC_BYTES_MAX = 31 << 20
