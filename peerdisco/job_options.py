@@ -170,6 +170,19 @@ def _switch(_name: str, value: Any) -> bool | None:
     return True if value else None
 
 
+def _boolean(name: str, value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise BadOption(f"{name} must be True, False or None; got {value!r:.100}")
+    return value
+
+
+def truth(text: str) -> bool:
+    """The value of a flag that can turn something on or off. Raises ValueError."""
+    if text.lower() not in ("true", "false"):
+        raise ValueError(f"{text!r} is neither true nor false")
+    return text.lower() == "true"
+
+
 def _unless_empty(check: Check) -> Check:
     """A check for which an empty value, or 0, means that the option is not set."""
     return lambda name, value: check(name, value) if value else None
@@ -759,6 +772,15 @@ _TABLE = (
         _priority,
         wire=2,
         flag=Flag("Priority of the job; higher ones go first [0].", int),
+    ),
+    Option(
+        "backups",
+        "Whether idle nodes run copies of slow tasks. Default: yes, except in `map`, the Executor "
+        "and stages with GPUs.",
+        Destination.RUN_OPTIONS,
+        _boolean,
+        wire=3,
+        flag=Flag("Whether slow tasks get speculative copies.", truth, metavar="true|false"),
     ),
 )
 

@@ -19,6 +19,9 @@ INPUTS_MAX = 100_000
 LOGGED_BYTES_MAX = 64 << 10
 """A smaller job pack is stored in the job's log, and so are results whose total is smaller."""
 
+BLOCK_LOGGED_BYTES_MAX = 8 << 10
+"""A smaller block of items is no blob, and is stored in the job's log."""
+
 AUTO_LABELS_MIN = 64
 """The `partitions` of a job with `auto_partitions`; its coordinator may choose more."""
 
@@ -62,6 +65,7 @@ class RunOptions(Message, frozen=True, array_like=True):
         max_failed_inputs: The share of the inputs whose tasks may fail permanently.
         max_cores: How many of its tasks may run at the same time; 0 for no limit.
         priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
+        backups: Whether slow attempts get speculative copies; None leaves it to each stage.
     """
 
     retries: int | None = None
@@ -70,6 +74,7 @@ class RunOptions(Message, frozen=True, array_like=True):
     max_failed_inputs: float | None = None
     max_cores: int = 0
     priority: int = 0
+    backups: bool | None = None
 
 
 KEYS_APART = "rows that a join should match may never meet"
@@ -90,6 +95,41 @@ class Split(Message, frozen=True, array_like=True):
     checksum: str = ""
     stamp: str = ""
     number: int = 0
+
+
+class Block(Message, frozen=True, array_like=True):
+    """Consecutive items of a job, pickled together.
+
+    Attributes:
+        url: Of their blob; empty if they are in `data`.
+        values: URLs of the blobs of large values that they refer to.
+    """
+
+    count: int
+    url: str = ""
+    data: bytes = b""
+    values: tuple[str, ...] = ()
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """All blobs that a task needs for it."""
+        return (self.url, *self.values) if self.url else self.values
+
+
+class Batch(Message, frozen=True, array_like=True):
+    """The items of one task, which are in one block; see `coordination/state/batches.py`.
+
+    Attributes:
+        first: The number of the first one within the job.
+        skip: How many items of the block come before it.
+        slice_s: After this time the task begins no further item, and others get the rest.
+    """
+
+    first: int
+    count: int
+    skip: int
+    slice_s: float
+    block: Block
 
 
 class JobSpec(Message, frozen=True, array_like=True):
@@ -120,6 +160,8 @@ class JobSpec(Message, frozen=True, array_like=True):
         auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
         output: The tag or the folder that its tasks write, without credentials; may be empty.
         output_format: That of the files there.
+        blocks: Its items, if it is a job over items and not over `inputs`.
+        is_open: Whether further items may be added.
     """
 
     name: str
@@ -146,6 +188,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     auto_partitions: bool = False
     output: str = ""
     output_format: str = ""
+    blocks: tuple[Block, ...] | None = None
+    is_open: bool = False
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -161,6 +205,7 @@ class Input(Message, frozen=True, array_like=True):
         digest: As its producer reported it; empty when it has no index.
         name: Of the job's named input that it is a part of.
         split: The part to read; None for all.
+        items: In a job over items, instead of URLs: the first one's number, and their count.
     """
 
     urls: tuple[str, ...]
@@ -172,10 +217,14 @@ class Input(Message, frozen=True, array_like=True):
     digest: str = ""
     name: str = ""
     split: Split | None = None
+    items: tuple[int, int] | None = None
 
     @property
     def described(self) -> str:
         """Its display name, also if a task made it; empty when its URLs are enough."""
+        if self.items:
+            first, count = self.items
+            return f"items {first} to {first + count - 1}" if count > 1 else f"item {first}"
         if self.split:
             return (
                 f"part {self.split.number + 1}/{self.split.count} of {self.origin or self.urls[0]}"
@@ -278,6 +327,7 @@ class Assignment(Message, frozen=True, array_like=True):
         ranges: The URL of the blob with the ranges by which a map labels its keys, if there is one.
         bundled: What it reads instead of `inputs`, if the stage before is large.
         outputs_listed_max: More outputs are reported as one, with their `count`; 0 for no limit.
+        batch: What it reads instead of `inputs`, in a job over items.
     """
 
     job: str
@@ -300,6 +350,7 @@ class Assignment(Message, frozen=True, array_like=True):
     ranges: str = ""
     bundled: Bundled | None = None
     outputs_listed_max: int = 0
+    batch: Batch | None = None
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -403,6 +454,8 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         digest: Of the index of the outputs, if the Assignment asks for one.
         column_orders: Of the tables among the job's results; see `column_orders.py`.
         heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
+        work_s: How long the items of a batch took, without loading. `records_in` of them are done,
+            and `records_out` of these have returned a value.
     """
 
     outputs: tuple[Output, ...]
@@ -417,6 +470,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     digest: str = ""
     column_orders: tuple[tuple[str, int], ...] = ()
     heavy_keys: tuple[tuple[str, int], ...] = ()
+    work_s: float = 0.0
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):

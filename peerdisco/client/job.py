@@ -159,6 +159,7 @@ class Job(Future):
         output: str | None = None,
         output_format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
         output_columns: Sequence[str] | None = None,
+        backups: bool | None = None,
     ) -> Self:
         """Submit the job under a new unique name; returns when the cluster has stored it durably.
 

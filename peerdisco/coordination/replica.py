@@ -18,8 +18,8 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.state.giving_up import on_newer_release
 from peerdisco.coordination.state.log_events import (
-    Batch,
     Entry,
+    EventBatch,
     JobEnded,
     JobPhase,
     JobRestarted,
@@ -39,7 +39,7 @@ ENTRY_BYTES_MAX = 4 << 20
 
 def command(events: Sequence[LogEvent]) -> bytes:
     """The log entry of events that are committed together."""
-    return encode(Batch(tuple(events)))
+    return encode(EventBatch(tuple(events)))
 
 
 def commands(events: Sequence[LogEvent]) -> list[bytes]:
@@ -93,9 +93,9 @@ class JobReplica:
     def apply(self, index: int, command: bytes) -> None:  # noqa: ARG002 - election's signature
         """Apply a committed entry. Raises BadMessage when this version does not know its events."""
         entry = decode(command, Entry)
-        batch: Batch = entry
+        batch: EventBatch = entry
         if entry.newer and entry.wire <= self._wire:
-            batch, self._restarted_on = decode(entry.newer, Batch), entry.wire
+            batch, self._restarted_on = decode(entry.newer, EventBatch), entry.wire
         for event in batch.events:
             apply(self.state, event)
         self._changed()

@@ -98,6 +98,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         node: The node's name, for messages.
         client: Where clients in the task reach the cluster; empty if they need a client string.
         ranges_path: The file of the assignment's `ranges`.
+        blob_paths: The files of the blobs that its batch needs, by their URLs.
     """
 
     assignment: Assignment
@@ -110,6 +111,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     client: str = ""
     ranges_path: str = ""
     streams: tuple[Stream, ...] = ()
+    blob_paths: dict[str, str] = {}
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

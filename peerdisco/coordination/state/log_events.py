@@ -2,7 +2,7 @@
 
 The leader decides what happens and stamps it with its time; `apply` only turns events into
 state, so that another version comes to the same state. Events that are committed together form a
-`Batch`, which is one log entry.
+`EventBatch`, which is one log entry.
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
@@ -264,19 +264,19 @@ LogEvent = (
 )
 
 
-class Batch(Message, frozen=True, array_like=True):
+class EventBatch(Message, frozen=True, array_like=True):
     """One log entry: events that are committed together, in order."""
 
     events: tuple[LogEvent, ...]
 
 
-class Entry(Batch, frozen=True, array_like=True):
-    """A log entry as it is read: a `Batch`, or one of a job that was restarted on a newer release.
+class Entry(EventBatch, frozen=True, array_like=True):
+    """A log entry as it is read: a `EventBatch`, or one of a job that was restarted on a newer release.
 
     Attributes:
         events: For voters that do not support `wire`. After a restart they say that the job died.
         wire: The version of `newer`.
-        newer: An encoded `Batch` that all other voters apply instead.
+        newer: An encoded `EventBatch` that all other voters apply instead.
     """
 
     wire: int = 0

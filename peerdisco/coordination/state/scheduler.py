@@ -409,11 +409,10 @@ class Scheduler:
 
         Where the task failed, it runs again only when it runs or failed on all other nodes too.
         """
-        if not state.attempts:
+        if not state.attempts or (min_age := self._backup_age_min(state)) == math.inf:
             return Choice()
         oldest: TaskKey | None = None
         oldest_due, again = now, []
-        min_age = self._backup_age_min(state)
         ended = []
         for number, began in self._started.items():
             attempt = state.attempts.get(number)
@@ -435,9 +434,10 @@ class Scheduler:
         return Choice(again_at=min(again, default=None))
 
     def backups_at(self, state: JobState) -> float | None:
-        """The earliest time at which an attempt may get a backup; None while none runs."""
+        """The earliest time at which an attempt may get a backup; None while none may."""
         first = next((one for one in self._started.items() if one[0] in state.attempts), None)
-        return None if first is None else first[1] + self._backup_age_min(state)
+        due = math.inf if first is None else first[1] + self._backup_age_min(state)
+        return due if due < math.inf else None
 
     def _backup_due(
         self, state: JobState, number: int, attempt: Attempt, node: str, alive: Collection[str]
@@ -445,6 +445,8 @@ class Scheduler:
         """From when on a node may run another copy of an attempt's task; infinity for never."""
         task = state.task((attempt.stage, attempt.task))
         if number != task.running[-1] or len(task.running) >= self._config.copies_max:
+            return math.inf
+        if not state.has_backups(attempt.stage):
             return math.inf
         holders = [state.attempts[one].node for one in task.running]
         if node in holders and any(other not in holders for other in alive):
@@ -479,7 +481,8 @@ class Scheduler:
 
     def _backup_age_min(self, state: JobState) -> float:
         """The least age at which an attempt of any stage gets a backup."""
-        return min(self._backup_age(stage, everywhere=False) for stage in range(len(state.stages)))
+        stages = filter(state.has_backups, range(len(state.stages)))
+        return min((self._backup_age(one, everywhere=False) for one in stages), default=math.inf)
 
     def _backup_age(self, stage: int, *, everywhere: bool, scale: float = 1.0) -> float:
         """The age at which an attempt of a stage gets a backup.

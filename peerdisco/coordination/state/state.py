@@ -219,6 +219,13 @@ class JobState:
         limit = self.spec.options.max_cores if self.spec is not None else 0
         return 0 < limit <= len(self.attempts)
 
+    def has_backups(self, stage: int) -> bool:
+        """Whether slow attempts of a stage get speculative copies."""
+        assert self.spec is not None
+        del stage
+        wanted = self.spec.options.backups
+        return self.spec.blocks is None if wanted is None else wanted
+
     def may_lack(self, attempt: Attempt) -> bool:
         """Whether the job may succeed without this task's input."""
         if attempt.stage or self.spec is None or self.wire < RETRYING_WIRE:

@@ -20,9 +20,9 @@ from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
-    Batch,
     CoordinatorElected,
     Entry,
+    EventBatch,
     InputsResolved,
     JobEnded,
     JobRestarted,
@@ -155,7 +155,7 @@ class JobChecker:
     def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
         if not self.rules.is_new(job, index):
             return lambda _: None
-        for event in decode(decode(command, Entry).newer or command, Batch).events:
+        for event in decode(decode(command, Entry).newer or command, EventBatch).events:
             self._event(job, event)
         return lambda _: self._look_for_versions(job, replica.state)
 
