@@ -10,6 +10,7 @@ working directory; only `file://` inputs have absolute ones.
 from __future__ import annotations
 
 import enum
+from collections.abc import Mapping
 
 from peerdisco.messages import Assignment, Failed, Finished, Split
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -111,7 +112,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     client: str = ""
     ranges_path: str = ""
     streams: tuple[Stream, ...] = ()
-    blob_paths: dict[str, str] = {}
+    blob_paths: Mapping[str, str] = {}
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

@@ -1,7 +1,7 @@
 """The events in a job's replicated log.
 
 The leader decides what happens and stamps it with its time; `apply` only turns events into
-state, so that another version comes to the same state. Events that are committed together form a
+state, so that another version comes to the same state. Events that are committed together form an
 `EventBatch`, which is one log entry.
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
@@ -271,7 +271,7 @@ class EventBatch(Message, frozen=True, array_like=True):
 
 
 class Entry(EventBatch, frozen=True, array_like=True):
-    """A log entry as it is read: a `EventBatch`, or one of a job that was restarted on a newer release.
+    """A log entry as it is read, also one of a job that was restarted on a newer release.
 
     Attributes:
         events: For voters that do not support `wire`. After a restart they say that the job died.

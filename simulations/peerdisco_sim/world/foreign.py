@@ -12,7 +12,7 @@ from collections.abc import Generator
 from typing import BinaryIO
 
 from peerdisco.dataflow.files import Files
-from peerdisco.dataflow.record_stream import EventBatch, RecordWriter
+from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
 from peerdisco.foreign.frames import FrameReader, encode_frame, payload_of
 from peerdisco.foreign.protocol import (
@@ -111,6 +111,6 @@ def _write(file: BinaryIO, words: Counter[str], *, is_result: bool) -> int:
     if not is_result:
         return file.write("".join(f"{word} {number}\n" for word, number in words.items()).encode())
     writer = RecordWriter(file)
-    writer.write(EventBatch(list(words), list(words.values()), None))
+    writer.write(Batch(list(words), list(words.values()), None))
     writer.finish()
     return writer.size
