@@ -60,6 +60,9 @@ class NodeConfig:
         local: Timings for a cluster on one machine instead of a network.
         task_memory_bytes: What one task may hold before it spills to disk.
         record_memory_bytes: What all tasks together may hold, if the slots are raised at run time.
+        memory_bytes: What tasks may reserve together; 0 if it is unknown.
+        gpus: Its devices, as `CUDA_VISIBLE_DEVICES` names them.
+        labels: `name` or `name=value`, for jobs that ask for them.
         udp: Which library serves the UDP port.
         local_users: Users that need no token on loopback.
         disco_clients: Whether Disco's clients on other machines are served.
@@ -86,6 +89,9 @@ class NodeConfig:
     disco_clients: DiscoClients = DiscoClients.LOCAL
     local_token: str = field(default="", repr=False)
     record_memory_bytes: int = 1 << 50
+    memory_bytes: int = 0
+    gpus: tuple[str, ...] = ()
+    labels: tuple[str, ...] = ()
 
     @property
     def udp_host(self) -> str:

@@ -29,6 +29,46 @@ WIRE = 3
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
 
 
+GPU = 1000
+"""One whole device in `Resources.gpus`."""
+
+
+class Resources(Message, frozen=True, array_like=True):
+    """What a task asks for; see `resources.py`.
+
+    Attributes:
+        cpus: Its slots, and the threads of its numeric libraries. With 0 it has one slot, and the
+            libraries are left as they are.
+        memory_bytes: Reserved for it, and the limit of its process; 0 for neither.
+        gpus: Thousandths: a share of one device, or a multiple of `GPU` for whole ones.
+        labels: `name` or `name=value`; its node must have all of them.
+    """
+
+    cpus: int = 0
+    memory_bytes: int = 0
+    gpus: int = 0
+    labels: tuple[str, ...] = ()
+
+    @property
+    def slots(self) -> int:
+        """How many slots it takes."""
+        return max(1, self.cpus)
+
+
+class Capacity(Message, frozen=True, array_like=True):
+    """What a node has for all its tasks together.
+
+    Attributes:
+        memory_bytes: 0 if it is unknown, as of a node of an earlier release.
+        gpus: The number of devices; they are numbered from 0.
+    """
+
+    slots: int = 0
+    memory_bytes: int = 0
+    gpus: int = 0
+    labels: tuple[str, ...] = ()
+
+
 class Grouping(enum.StrEnum):
     """How the outputs of one stage are grouped into the tasks of the next (Disco's names)."""
 
@@ -42,6 +82,8 @@ class Grouping(enum.StrEnum):
 class Stage(Message, frozen=True, array_like=True):
     """One step of a job's pipeline.
 
+    The last four fields are those of `Resources`; None stands for the job's value.
+
     Attributes:
         name: No other stage of the job has it.
         grouping: How the outputs of the stage before become its tasks.
@@ -51,6 +93,10 @@ class Stage(Message, frozen=True, array_like=True):
     name: str
     grouping: Grouping
     concurrent: bool = False
+    cpus: int | None = None
+    memory_bytes: int | None = None
+    gpus: int | None = None
+    labels: tuple[str, ...] | None = None
 
 
 class RunOptions(Message, frozen=True, array_like=True):
@@ -65,6 +111,7 @@ class RunOptions(Message, frozen=True, array_like=True):
         max_failed_inputs: The share of the inputs whose tasks may fail permanently.
         max_cores: How many of its tasks may run at the same time; 0 for no limit.
         priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
+        cpus: As in `Resources`, and so are `gpus` and `labels`; a stage may have its own.
         backups: Whether slow attempts get speculative copies; None leaves it to each stage.
     """
 
@@ -74,6 +121,9 @@ class RunOptions(Message, frozen=True, array_like=True):
     max_failed_inputs: float | None = None
     max_cores: int = 0
     priority: int = 0
+    cpus: int = 0
+    gpus: int = 0
+    labels: tuple[str, ...] = ()
     backups: bool | None = None
 
 
@@ -318,7 +368,7 @@ class Assignment(Message, frozen=True, array_like=True):
         final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
         wire: The job's wire version, which also says how keys are partitioned.
         timeout_s: As in the job's RunOptions.
-        memory_bytes: As in the job's RunOptions.
+        memory_bytes: As in `resources`, which earlier releases do not read.
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
         logged_bytes_max: Results whose total size is smaller are reported with their bytes.
         indexed: Whether the outputs get an index (`output_index.py`). Results need none: they
@@ -350,6 +400,7 @@ class Assignment(Message, frozen=True, array_like=True):
     ranges: str = ""
     bundled: Bundled | None = None
     outputs_listed_max: int = 0
+    resources: Resources = Resources()
     batch: Batch | None = None
 
 

@@ -238,7 +238,7 @@ class Node:
             memory_bytes_max=config.task_memory_bytes,
             memory_bytes_shared=config.record_memory_bytes,
         )
-        return Runner(
+        runner = Runner(
             self.identity.node_id,
             config.name,
             self._machine.disk,
@@ -247,6 +247,8 @@ class Node:
             self.peers,
             self._with_overrides("execution", execution),
         )
+        runner.offer(config.memory_bytes, config.gpus, config.labels)
+        return runner
 
     def _coordination_ports(self) -> Ports:
         return Ports(
@@ -413,6 +415,9 @@ class Node:
             wire=(1, self._wire),
             left_open=is_left_open(self.config),
             trusts_network=self.config.disco_clients is DiscoClients.TRUSTED_NETWORK,
+            memory_bytes=self.config.memory_bytes,
+            gpus=len(self.config.gpus),
+            labels=self.config.labels,
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
 

@@ -64,16 +64,16 @@ class OutputReader:
         self._config = config
         self._leader_client = LeaderClient(ports, config)
 
-    async def run(self, assignment: Assignment) -> Outcome:
-        """Run an attempt, whatever its inputs are."""
+    async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
+        """Run an attempt on these GPUs, whatever its inputs are."""
         if not any(map(_is_kept, assignment.inputs)):
-            return await self._execution.run(assignment)
+            return await self._execution.run(assignment, devices)
         try:
-            return await self._run_on_kept(assignment)
+            return await self._run_on_kept(assignment, devices)
         except LookupError as error:
             return Failed(TaskError(ErrorKind.INPUT, str(error.args[0])))
 
-    async def _run_on_kept(self, assignment: Assignment) -> Outcome:
+    async def _run_on_kept(self, assignment: Assignment, devices: tuple[int, ...]) -> Outcome:
         known = await self._places([one.urls[0] for one in assignment.inputs if _is_kept(one)])
         if known is None:
             return RECOMPUTING
@@ -86,7 +86,7 @@ class OutputReader:
             for place in (places.get(one.urls[0], ()) if _is_kept(one) else (one,))
         ]
         here = msgspec.structs.replace(assignment, inputs=tuple(inputs))
-        outcome = await self._execution.run(here)
+        outcome = await self._execution.run(here, devices)
         if not isinstance(outcome, InputsLost):
             return outcome
         for number in outcome.producers:

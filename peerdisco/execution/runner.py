@@ -38,6 +38,7 @@ from peerdisco.machine import Disk, Processes
 from peerdisco.messages import (
     YIELDED,
     Assignment,
+    Capacity,
     ErrorKind,
     Failed,
     Finished,
@@ -140,6 +141,7 @@ class Running:
         started_at: On the loop's clock.
         forgotten: Whether its job is over, so that none of its files may stay.
         ranges: The path of the blob that the assignment names as `ranges`.
+        devices: The numbers of the GPUs that it was given.
     """
 
     assignment: Assignment
@@ -149,6 +151,7 @@ class Running:
     records_out: int = 0
     forgotten: bool = False
     ranges: str = ""
+    devices: tuple[int, ...] = ()
 
     def report(self, progress: Progress) -> None:
         """Update the counts from a worker's report."""
@@ -231,6 +234,8 @@ class Runner:
         self._disk = disk
         self._config = config
         self._slots = config.slots
+        self._offered = Capacity()
+        self._gpus: tuple[str, ...] = ()
         self._pool = Pool(processes, config)
         self._stager = Stager(me, disk, rpc, blobs, config)
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
@@ -257,6 +262,16 @@ class Runner:
         """How many attempts may run at the same time."""
         return self._slots
 
+    @property
+    def capacity(self) -> Capacity:
+        """What this node has for all its attempts together."""
+        return msgspec.structs.replace(self._offered, slots=self._slots)
+
+    def offer(self, memory_bytes: int, gpus: tuple[str, ...], labels: tuple[str, ...]) -> None:
+        """Set what the node has beside slots, before it runs; see `NodeConfig`."""
+        self._offered = Capacity(0, memory_bytes, len(gpus), labels)
+        self._gpus = gpus
+
     def resize(self, slots: int) -> None:
         """Change the number of slots."""
         self._slots = slots
@@ -272,8 +287,11 @@ class Runner:
             group.create_task(self._collect_garbage())
             group.create_task(self.outputs.run())
 
-    async def run(self, assignment: Assignment) -> Outcome:
-        """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome."""
+    async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
+        """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome.
+
+        The caller has reserved its resources; `devices` are the numbers of its GPUs, from 0.
+        """
         number, self._runs = self._runs, self._runs + 1
         job, attempt = assignment.job, assignment.attempt
         directory = attempt_directory(SPOOL, job, attempt, number)
@@ -281,6 +299,7 @@ class Runner:
         target = attempt_directory(SEGMENTS, job, attempt, number)
         work = work_directory(job, attempt, number)
         running = self._begin(number, assignment)
+        running.devices = devices
         garbage = [target, work]
         try:
             async with background() as spawn:

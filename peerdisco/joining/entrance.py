@@ -17,6 +17,7 @@ from peerdisco.errors import JoinFailed
 from peerdisco.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
+from peerdisco.messages import Capacity
 from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
 from peerdisco.status.pauses import pause_of
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -196,6 +197,12 @@ class ClusterMembers:
         versions = {node: _python_of(self._membership.member(node)) for node in alive}
         unfit = [node for node in alive if versions[node] not in ("", python)]
         return unfit if len(unfit) < len(alive) else []
+
+    def capacities(self) -> dict[str, Capacity]:
+        """What each living node has for tasks, as far as it has announced that."""
+        members = map(self._membership.member, self._membership.alive())
+        facts = {member.id: member.metadata.get(FACTS_KEY) for member in members if member}
+        return {node: facts_of(value).for_tasks for node, value in facts.items() if value}
 
     def paused(self) -> list[str]:
         """Ids of the living nodes that get no new tasks."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 
+from peerdisco.messages import Capacity
 from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_gossip import Member
 
@@ -31,6 +32,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         wire: The lowest and the highest wire version that it supports; see `wire_versions.py`.
         left_open: Whether it still admits all local users, as an earlier release did.
         trusts_network: Whether it serves Disco's clients on other machines.
+        memory_bytes: As in `Capacity`, and so are `gpus` and `labels`.
     """
 
     name: str = ""
@@ -45,6 +47,14 @@ class NodeFacts(Message, frozen=True, array_like=True):
     wire: tuple[int, int] = (1, 1)
     left_open: bool = False
     trusts_network: bool = False
+    memory_bytes: int = 0
+    gpus: int = 0
+    labels: tuple[str, ...] = ()
+
+    @property
+    def for_tasks(self) -> Capacity:
+        """What it has for tasks."""
+        return Capacity(self.slots, self.memory_bytes, self.gpus, self.labels)
 
 
 class NodeLoad(Message, frozen=True, array_like=True):

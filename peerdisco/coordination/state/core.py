@@ -80,6 +80,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
+from peerdisco.resources import resources_of
 from peerdisco.sampling import keys_per_task
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
@@ -636,6 +637,7 @@ class CoordinatorCore:
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
         sample_keys = keys_per_task(draft.partitions, len(draft.stages[0].tasks))
+        resources = resources_of(draft.spec, stage)
         return Assignment(
             job=self._job,
             pack=draft.pack,
@@ -649,7 +651,7 @@ class CoordinatorCore:
             final=draft.is_final(stage),
             wire=draft.wire,
             timeout_s=draft.spec.options.timeout_s or 0.0,
-            memory_bytes=draft.spec.options.memory_bytes or 0,
+            memory_bytes=resources.memory_bytes,
             missing=given.missing,
             logged_bytes_max=draft.logged_bytes_max(stage),
             indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
@@ -657,6 +659,7 @@ class CoordinatorCore:
             ranges="" if stage else draft.ranges or "",
             bundled=draft.bundled(key),
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
+            resources=resources,
         )
 
     def _respond(self, pull: _Request) -> DueResponse:

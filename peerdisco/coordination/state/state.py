@@ -50,6 +50,7 @@ from peerdisco.messages import (
     MoreInputs,
     TaskError,
 )
+from peerdisco.resources import resources_of
 from peerdisco.sampling import STAGE_NAMES
 from peerdisco.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
@@ -473,7 +474,7 @@ class JobState:
         key = attempt.stage, attempt.task
         if self.task(key).done:
             return None
-        allowed = (self.spec.options.memory_bytes if self.spec is not None else None) or 0
+        allowed = 0 if self.spec is None else resources_of(self.spec, attempt.stage).memory_bytes
         reason = out_of_memory(self.task_name(*key), self.task(key), error, nodes, allowed)
         return None if reason is None else self.attributed(attempt, reason)
 

@@ -537,7 +537,7 @@ class FakeExecution:
         self.forgotten.append(job)
         self.segments = {key: data for key, data in self.segments.items() if key[0] != job}
 
-    async def run(self, assignment):
+    async def run(self, assignment, devices=()):
         self.ran.append(assignment)
         gates, stage = self.world.gates, assignment.stage_name
         await gates.get(f"{stage}:{assignment.task}", gates.get(stage, self.world.open_gate)).wait()
