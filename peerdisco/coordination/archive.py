@@ -71,7 +71,7 @@ class Archive:
         """Archive a job, durably. Idempotent."""
         name, results = job.status.name, job.status.results
         if len(job.tasks) > TASKS_BYTES_MAX:  # so that reading a status stays fast
-            tasks = await self._blobs.put_bytes(job.tasks, owner=name)
+            tasks = await self._blobs.put_bytes(job.tasks, owner=name, vital=True)
             job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
         side_results = [(one.url,) for one in job.status.side_results]

@@ -375,3 +375,31 @@ async def test_what_jobs_need_to_end_is_taken_by_a_node_that_is_low_on_space(clu
     with pytest.raises(Unavailable, match="low disk space"):
         await first.storage.blobs.put_bytes(b"data")
     assert (await first.storage.blobs.put_bytes(b"result", vital=True)).copies == 2
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+@pytest.mark.parametrize("size", [*SIZES, 3 * MIB])
+def test_what_jobs_need_to_end_is_stored_through_a_node_whose_disk_is_full(world, size, is_noticed):
+    async def story(cluster):
+        full, *others = cluster.nodes.values()
+        fill_up(full, 0)
+        if is_noticed:
+            await asyncio.sleep(3 * space.AGE_S)
+        data = random.Random(size).randbytes(size)
+        info = await full.storage.blobs.put_bytes(data, vital=True)
+        assert info.copies >= 2
+        await asyncio.sleep(1)
+        assert {node.id for node in others} <= set(counting(cluster, info.id))
+        assert await full.storage.blobs.read(info.id, limit_bytes=size) == data
+        make_room(full)
+        await asyncio.sleep(60)
+        assert len(counting(cluster, info.id)) == 3
+
+    world(story, 3)
+
+
+@in_cluster(2)
+async def test_a_node_that_could_not_keep_a_vital_blob_does_not_count_as_a_copy(cluster):
+    fill_up(cluster[0], 0)
+    with pytest.raises(Unavailable, match="1 of 2 copies"):
+        await cluster[0].storage.blobs.put_bytes(bytes(100_000), vital=True)

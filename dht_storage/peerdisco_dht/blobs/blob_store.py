@@ -197,8 +197,8 @@ class BlobStore:
             new = BlobRow(chunks.size, Where.FILE, role, pins, lease, replicas=replicas)
             return await self._keep(blob, new, [hashes])
 
-    def small_copy(self, data: bytes, pins: Pins) -> Keep:
-        """The request that stores a small blob on another node."""
+    def whole_copy(self, data: bytes, pins: Pins) -> Keep:
+        """The request that stores a blob from memory on another node."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0

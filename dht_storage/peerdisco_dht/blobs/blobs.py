@@ -65,7 +65,8 @@ class Blobs:
         When this returns, as many nodes as `durability` says have verified the hash and synced
         their copies; the others follow. Equal content gives the same blob; each owner's claim to it
         is tracked separately, see `delete`. A blob that is `vital` for the cluster's operation is
-        accepted by a read-only node too, and copies of a small one by nodes that are low on space.
+        held in memory, and accepted even by a node whose disk is full; copies of a small one also
+        by nodes that are low on space.
 
         Raises StorageFull when this node has no free space, Unavailable when too few nodes could
         store it, Limit when it is too large, and whatever `source` raises.

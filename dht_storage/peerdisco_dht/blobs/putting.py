@@ -7,6 +7,9 @@ and the receiver verifies every chunk either way. A small blob is in memory, so 
 it at the same time. The put is acknowledged as soon as enough nodes have synced copies; the
 remaining ones continue in the background, and repair handles failures.
 
+A vital blob has no client that could try another node. If this node's disk cannot take it, it is
+sent from memory.
+
 Few streams are written at a time, but a slow client does not block others from the disk: it holds a
 slot only while there is something to write.
 """
@@ -15,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
@@ -37,6 +41,8 @@ from peerdisco_dht.errors import Limit, Unavailable
 from peerdisco_dht.layout.layout import NodeState
 from peerdisco_dht.ports import Members, NodeId
 from peerdisco_dht.site import Site
+
+logger = logging.getLogger(__name__)
 
 UPLOADS_MAX = 128
 """Maximum number of concurrent large uploads; each takes up to 2 MiB of memory. Others wait."""
@@ -65,7 +71,7 @@ class PutOptions:
     Attributes:
         replicas: Requested copies, at most the replica set; None for the layout's number.
         owner: Whose pin holds the blob.
-        vital: Whether a small blob may take reserved space.
+        vital: Whether the cluster's operation depends on the blob; see Blobs.put.
     """
 
     replicas: int | None = None
@@ -101,10 +107,17 @@ class Putter:
         async for piece in source:
             pieces.append(piece)
             size += len(piece)
-            if size > INLINE_BYTES_MAX:
+            if size > INLINE_BYTES_MAX and not options.vital:
                 async with self._uploads:
                     return await self._put_large(pieces, source, options)
-        return await self._put_small(b"".join(pieces), options)
+        data = b"".join(pieces)
+        if size > INLINE_BYTES_MAX:
+            try:
+                async with self._uploads:
+                    return await self._put_large(pieces, source, options)
+            except OSError as error:
+                logger.info(f"event=vital_blob_not_kept {size=} {error=}")
+        return await self._put_whole(data, options)
 
     async def adopt(self, path: str, size: int, options: PutOptions) -> BlobInfo:
         """Store a file of this node's disk; see Blobs.adopt."""
@@ -113,7 +126,7 @@ class Putter:
         if size <= INLINE_BYTES_MAX:
             data = await disk.read(path, 0, size)
             _check_size(path, len(data), size)
-            return await self._put_small(data, options)
+            return await self._put_whole(data, options)
         async with self._writing:
             chunker = Chunker()
             for start in range(0, size, CHUNK_BYTES):
@@ -129,11 +142,11 @@ class Putter:
         if not self._site.layouts.layout.nodes:
             raise Unavailable("this node has not received the storage layout yet")
 
-    async def _put_small(self, data: bytes, options: PutOptions) -> BlobInfo:
-        """Store a small blob, which each replica keeps in its index."""
-        small = replace(self._blob_store.small_copy(data, self._pins(options)), vital=options.vital)
-        targets = self._targets(small.id, options)
-        return await self._spread(small.id, len(data), small.pins, targets, small)
+    async def _put_whole(self, data: bytes, options: PutOptions) -> BlobInfo:
+        """Store a blob from memory."""
+        whole = replace(self._blob_store.whole_copy(data, self._pins(options)), vital=options.vital)
+        targets = self._targets(whole.id, options)
+        return await self._spread(whole.id, len(data), whole.pins, targets, whole)
 
     async def _put_large(
         self, pieces: list[bytes], source: AsyncIterator[bytes], options: PutOptions
@@ -197,23 +210,25 @@ class Putter:
         )
 
     async def _spread(
-        self, blob: str, size: int, pins: Pins, targets: Targets, small: Keep | None = None
+        self, blob: str, size: int, pins: Pins, targets: Targets, whole: Keep | None = None
     ) -> BlobInfo:
         """Send copies until enough are synced; leave the rest to the background.
 
-        A large blob is on this node already; a `small` one is written meanwhile.
+        The blob is on this node already, unless it comes `whole`. A small one is then written
+        meanwhile; for a large one this node is asked like any other, and may refuse.
         """
         results: _Results = asyncio.Queue()
         spares = deque(targets.spares)
-        asked = [node for node in targets.now if node != self._site.me]
+        is_here = whole is None or size <= INLINE_BYTES_MAX
+        holders = [self._site.me] if is_here and self._site.me in targets.now else []
+        asked = [node for node in targets.now if node not in holders]
         for node in asked:
-            self._begin(node, blob, pins, results, small)
+            self._begin(node, blob, pins, results, whole)
         waiting = len(asked)
-        if small is not None:
+        if is_here and whole is not None:
             keep = self._blob_store.keep_inline
             role = self._role(targets)
-            _check_held(await keep(blob, small.data, pins, role, small.lease, small.replicas))
-        holders = [self._site.me] if self._site.me in targets.now else []
+            _check_held(await keep(blob, whole.data, pins, role, whole.lease, whole.replicas))
         if any(node not in targets.now for node in targets.replica_set):
             self._repair(blob)
         reason = "no node with free space is alive"
@@ -240,7 +255,7 @@ class Putter:
                 continue
             reason = stored.reason if stored is not None else reason
             if spares:
-                self._begin(spares.popleft(), blob, pins, results, small)
+                self._begin(spares.popleft(), blob, pins, results, whole)
                 waiting += 1
         return BlobInfo(blob, size, len(holders))
 
@@ -253,7 +268,7 @@ class Putter:
             return "", None
 
     def _begin(
-        self, node: NodeId, blob: str, pins: Pins, results: _Results, small: Keep | None
+        self, node: NodeId, blob: str, pins: Pins, results: _Results, whole: Keep | None
     ) -> None:
         """Send a copy in the background; the result also arrives when the storage stops."""
 
@@ -261,7 +276,7 @@ class Putter:
             if task.cancelled() or task.exception():
                 results.put_nowait((node, Stored(Copy.FAILED, reason="the storage is stopping")))
 
-        sending = self._send(node, blob, pins, results, small)
+        sending = self._send(node, blob, pins, results, whole)
         self._site.background.start(sending).add_done_callback(ended)
 
     async def _send(
@@ -270,12 +285,12 @@ class Putter:
         blob: str,
         pins: Pins,
         results: _Results,
-        small: Keep | None,
+        whole: Keep | None,
     ) -> None:
-        if small is None:
+        if whole is None:
             stored = await self._sender.send(node, blob, pins)
         else:
-            stored = await self._sender.send_small(node, small)
+            stored = await self._sender.send_whole(node, whole)
         results.put_nowait((node, stored))
         if stored.copy in (Copy.FAILED, Copy.FULL):
             await self._blob_store.settle()  # repair copies from here

@@ -1,13 +1,14 @@
-"""Sends one copy of a blob from this node's blob store to a peer."""
+"""Sends one copy of a blob to a peer, from this node's blob store or from memory."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from contextlib import nullcontext
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, CorruptCopy
-from peerdisco_dht.blobs.identity import ChunkList
+from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, chunk_list_of
 from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Stored
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.service import HOLD, KEEP, PUSH
@@ -62,11 +63,34 @@ class Sender:
                 blob, pins, chunks.size, chunks.hashes, row.lease, background, row.replicas
             )
             source = self._unverified(blob, chunks, throttle, hurry=hurry)
-            if background:
-                return await self._push(peer, offer, source)
-            async with self._streams:
-                return await self._push(peer, offer, source)
+            async with nullcontext() if background else self._streams:
+                stored = await self._push(peer, offer, source)
+                if stored.copy is Copy.FAILED:
+                    # The receiver verifies the bytes, so the sender need not. But if it fails, our
+                    # own copy may be corrupt, and reading it to the end shows this.
+                    async for _ in self._chunks(blob, chunks):
+                        pass
+            return stored
         except (OSError, BadMessage, CorruptCopy) as error:
+            return Stored(Copy.FAILED, reason=f"{peer}: {error}")
+
+    async def send_whole(self, peer: NodeId, keep: Keep) -> Stored:
+        """Send a blob of any size from memory; failures are returned as in `send`."""
+        if len(keep.data) <= INLINE_BYTES_MAX:
+            return await self.send_small(peer, keep)
+
+        async def source() -> AsyncIterator[bytes]:
+            for start in range(0, len(keep.data), CHUNK_BYTES):
+                yield keep.data[start : start + CHUNK_BYTES]
+
+        chunks = chunk_list_of(keep.data)
+        offer = Offer(
+            keep.id, keep.pins, chunks.size, chunks.hashes, keep.lease, replicas=keep.replicas
+        )
+        try:
+            async with self._streams:
+                return await self._push(peer, offer, source())
+        except (OSError, BadMessage) as error:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_small(self, peer: NodeId, keep: Keep) -> Stored:
@@ -82,7 +106,6 @@ class Sender:
         return complete(peer, stored.items, items)
 
     async def _push(self, peer: NodeId, offer: Offer, source: AsyncIterator[bytes]) -> Stored:
-        chunks = ChunkList(offer.size, offer.hashes)
         data = await self._site.rpc.push(
             peer,
             PUSH,
@@ -91,14 +114,7 @@ class Sender:
             timeout=self._site.config.transfer_timeout_s,
             size=offer.size,
         )
-        stored = decode(data, Stored)
-        if stored.copy is Copy.FAILED:
-            # The receiver verifies the bytes, so the sender need not; if the receiver reports a
-            # failure,
-            # our own copy may be corrupt, and reading it to the end shows this.
-            async for _ in self._chunks(offer.id, chunks):
-                pass
-        return stored
+        return decode(data, Stored)
 
     async def _chunks(self, blob: str, chunks: ChunkList) -> AsyncIterator[bytes]:
         for index in range(chunks.count):

@@ -312,6 +312,7 @@ class FakeBlobs:
         self.data: dict[str, bytes] = {}
         self.owners: dict[str, dict[str, None]] = {}
         self.refusal = ""
+        self.is_full = False
 
     async def admit(self, data):
         return f"b3-{zlib.crc32(data):08x}{len(data):056x}"
@@ -320,6 +321,8 @@ class FakeBlobs:
         await asyncio.sleep(0)
         if self.refusal:
             raise Unavailable(self.refusal)
+        if self.is_full and not vital:
+            raise Unavailable("the disk of this node is full")
         name = await self.admit(data)
         self.data[name] = data
         self.owners.setdefault(name, {})[owner] = None

@@ -232,9 +232,10 @@ async def test_the_archive_lacks_tasks_that_would_make_it_unreadable(monkeypatch
 
 @pytest.mark.parametrize("inputs", [("raw://a b a", "raw://b c"), ("raw://a b",) * 1000])
 async def test_any_node_knows_the_tasks_of_a_job_that_has_ended(world, pack, inputs):
-    """Those of a large job are archived apart from it."""
+    """Those of a large job are archived apart from it, also by a coordinator without space."""
     await world.start("n0", "n1")
     await world.nodes["n0"].jobs.submit(pack(inputs=inputs))
+    world.blobs.is_full = True
     await world.ended("n0", "job@1")
     await world.until(lambda: "disco:job:job@1" in world.tags.urls)
     await world.until(lambda: not any(world.stored.values()))
