@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import pickle
 import sysconfig
 import traceback
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
+import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.limits import OverLimit
@@ -33,10 +35,16 @@ EXCEPTION_BYTES_MAX = 16 << 10
 PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
 """System errors that a retry does not change."""
 
-_OURS = str(Path(__file__).parents[1])
-_HIDDEN = (_OURS, str(Path(cloudpickle.__file__).parent))
+# With separators: a package such as `peerdisco_jobs` may be installed beside ours.
+_OURS = (
+    f"{Path(__file__).parents[1]}{os.sep}",
+    f"{Path(peerdisco_common.__file__).parent}{os.sep}",
+)
+_HIDDEN = (*_OURS, f"{Path(cloudpickle.__file__).parent}{os.sep}")
 """Files whose frames are omitted from tracebacks."""
 _LIBRARY = sysconfig.get_paths()["stdlib"]
+_INSTALLED = sysconfig.get_paths()["purelib"]
+"""Without a virtual environment this may be within `_LIBRARY`."""
 
 
 def explain(
@@ -126,7 +134,8 @@ def _raised_by_us(error: BaseException) -> bool:
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
         if frame.filename.startswith(_OURS):
             return True
-        if not frame.filename.startswith((_LIBRARY, "<frozen")):
+        is_standard = frame.filename.startswith((_LIBRARY, "<frozen"))
+        if not is_standard or frame.filename.startswith(_INSTALLED):
             return False
     return False
 

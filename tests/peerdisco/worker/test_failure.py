@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 import tarfile
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +14,7 @@ from peerdisco import disk_space
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import ErrorKind
-from peerdisco.worker.failure import as_data
+from peerdisco.worker.failure import as_data, explain
 from peerdisco.worker.messages import InputKind, LocalInput
 
 
@@ -36,6 +37,15 @@ def test_a_raising_map_is_shown_with_its_own_frames_its_input_and_its_record(ben
     assert "in parse" in lines[1]
     assert lines[-1] == "  (worker under test: map task 3)"
     assert "worker/tasks.py" not in error.traceback
+
+
+def test_a_package_that_is_installed_beside_ours_is_the_users():
+    file = f"{Path(disk_space.__file__).parent}_jobs/fetch.py"
+    with pytest.raises(ConnectionResetError) as raised:
+        exec(compile("raise ConnectionResetError", file, "exec"))
+    error = explain(raised.value, url="", record=0, place="")
+    assert error.kind is ErrorKind.USER
+    assert file in error.traceback
 
 
 def failing_loop(records, params):
