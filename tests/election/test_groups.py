@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 
 import pytest
@@ -278,18 +277,21 @@ async def test_invitations_that_come_while_an_outdated_copy_is_deleted_form_one_
         assert first.recoveries == 1
 
 
-async def test_who_gives_up_forming_a_group_leaves_no_bug_to_report(make_net, caplog):
+async def test_who_gives_up_forming_a_group_leaves_no_bug_to_report(make_net):
     class Stuck(BrokenStore):
         async def commit(self, writes):
             await asyncio.get_running_loop().create_future()
 
+    # Not the log: the garbage of earlier tests reports there too, whenever it is collected.
+    reports: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, report: reports.append(report))
     net = make_net()
     net.stores["a"] = Stuck()
     async with net.running("a"):
         for work in (net.form("a"), net.nodes["a"].dissolve("g")):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(work, 0.01)
-    assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+    assert not reports
 
 
 async def test_a_dissolved_group_leaves_no_row(make_net):
