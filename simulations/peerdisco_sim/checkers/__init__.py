@@ -13,8 +13,9 @@ as an exception into a node's code.
     lookups      B7
     jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1 by the workloads, which know the results
     traffic      M6 B8
-    hygiene      N1 N2 N5; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all others,
-                 which nodes that trust wall time do not survive (tested); N6 by `campaign.py`
+    hygiene      N1 N2 N5 N8; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all
+                 others, which nodes that trust wall time do not survive (tested); N6 by
+                 `campaign.py`
     progress     N6, that clients are served in the recovery phase
 
 `run/trust.py` destroys machines when the cluster reports that it can lose one (V1: no data may be

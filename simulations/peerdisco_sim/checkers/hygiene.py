@@ -4,6 +4,7 @@ N1  no node logs an error or an exception; the world itself reports unhandled on
 N2  a node that was asked to stop leaves no task, no socket and no timer
 N5  heaps and queues stay bounded
 N7  no request of a client ends in a 500 (the client reports that)
+N8  nothing that is sent names a folder of the installation, on which the run would then depend
 """
 
 from __future__ import annotations
@@ -11,9 +12,12 @@ from __future__ import annotations
 import asyncio
 import re
 
+from peerdisco.node import Node
+from peerdisco_sim.checkers import taps
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT
 from peerdisco_sim.world.disk import DEVICE_ERRNOS, SimDisk
+from peerdisco_sim.world.installation import path_in
 from peerdisco_sim.world.recorder import TimedEvent
 
 EXPECTED_ERRORS = re.compile(
@@ -29,7 +33,7 @@ TRAFFIC_WAITING_MAX = 20_000
 
 
 class HygieneChecker:
-    """Checks N1, N2 and N5."""
+    """Checks N1, N2, N5 and N8."""
 
     name = "hygiene"
 
@@ -37,9 +41,21 @@ class HygieneChecker:
         self._arena = arena
         arena.recorder.subscribe(self._happened)
         arena.world.after(INTERVAL_S, self._look)
+        # The world buffers all bytes for its digest, so one search covers many messages.
+        taps.before(arena.world, "_digest_all", lambda: self._check_sent(arena.world._wire))
+        arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """Nothing to check: these rules are checked continuously."""
+        """N8 for the last messages; all else is checked continuously."""
+        self._check_sent(self._arena.world._wire)
+
+    def _observe(self, _name: str, node: Node) -> None:
+        """N8 for the requests of calls, which WebSockets mask on the wire."""
+        taps.before(node.peers, "call", lambda _to, _method, body, **_: self._check_sent(body))
+
+    def _check_sent(self, data: bytes | bytearray) -> None:
+        if folder := path_in(data):
+            self._arena.fail("N8 path sent", f"{folder}; see peerdisco_sim/world/installation.py")
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "down" and event.detail == "stopped":

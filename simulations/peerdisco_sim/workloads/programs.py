@@ -7,7 +7,7 @@ This file is part of what a run sends, and therefore of its digest:
 
 - Job packs contain the names of the functions and exceptions that they use.
 - The status of a failed job contains a traceback, with the line numbers of the failing function.
-  Only its file name is replaced by a constant, so that the path of a checkout does not matter.
+  The path of the checkout does not matter (`world/installation.py`).
 """
 
 from __future__ import annotations
@@ -383,10 +383,6 @@ def reduce_badly(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[t
     total = sum(number for _, number in pairs)
     yield "mean", total // (total - total)
 
-
-for _raises in (raise_on_poison, reduce_badly):
-    # Tracebacks are part of a job's status, and a run must not depend on the path of this file.
-    _raises.__code__ = _raises.__code__.replace(co_filename="mistakes.py")
 
 MISTAKES: tuple[tuple[Functions, str], ...] = (
     ({"map": raise_on_poison, "reduce": add_up}, "cannot digest poison"),

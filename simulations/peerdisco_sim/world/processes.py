@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 from peerdisco.machine import Output
 from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.files import SimFiles
+from peerdisco_sim.world.installation import portable, portable_response
 
 if TYPE_CHECKING:
     from peerdisco_sim.world.disk import SimDisk
@@ -264,7 +265,7 @@ class SimProcess:
             next(self._responses, None) if next_input is None else self._responses.send(next_input)
         )
         self._wants_input = response is not None and waits_for_node(response)
-        return response
+        return response and portable_response(response)
 
     def _next_frame(self) -> bytes:
         frame = self._inbox.popleft()
@@ -332,7 +333,7 @@ class _Printed(io.TextIOBase):
 
     def write(self, text: str) -> int:
         if self.output is not None:
-            self.output.write(text.encode("utf-8", "backslashreplace"))
+            self.output.write(portable(text).encode("utf-8", "backslashreplace"))
         return len(text)
 
     def writable(self) -> bool:
