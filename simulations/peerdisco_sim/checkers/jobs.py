@@ -143,7 +143,7 @@ class JobChecker:
         taps.around_async(node.storage.blobs, "put_bytes", put)
         taps.around_async(node.storage.blobs, "_tracked", storing)
         taps.before(node.groups, "_admit", admitted)
-        taps.around_async(node.runner, "run", lambda assignment: self._runs(node, assignment))
+        taps.around_async(node.runner, "run", lambda assignment, *_: self._runs(node, assignment))
         taps.around_async(node.runner, "more_inputs", self._waits)
         taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
         taps.around_async(directory, "submit", submitted)
