@@ -12,7 +12,6 @@ Daemons import this module, so it imports nothing of the client.
 from __future__ import annotations
 
 import enum
-import math
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -22,8 +21,9 @@ from inspect import isasyncgenfunction, iscoroutinefunction
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
+from peerdisco import amounts
+from peerdisco.amounts import BadOption as BadOption
 from peerdisco.foreign import DISCO_PACK
-from peerdisco.sizes import parse_size
 from peerdisco.written_output import FORMATS, shown
 from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
 
@@ -41,18 +41,10 @@ FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
 INPUT_NAME_CHARACTERS_MAX = 100
 RETRIES_MAX = 100
-PRIORITY_MAX = 1000
-MEMORY_BYTES_MIN = 64 << 20
-"""Python and its libraries alone need about this much."""
-SPLIT_BYTES_MIN = 1 << 10
 
 Check = Callable[[str, Any], Any]
 """Takes an option's name and a value other than None. Returns the value in its canonical form, or
 None if it means that the option is not set. Raises BadOption."""
-
-
-class BadOption(ValueError):
-    """An option has an invalid value. The message names the option."""
 
 
 class Destination(enum.Enum):
@@ -188,6 +180,11 @@ def _unless_empty(check: Check) -> Check:
     return lambda name, value: check(name, value) if value else None
 
 
+def _unless_zero(check: Check) -> Check:
+    """A check whose result 0, or an empty one, means that the option is not set."""
+    return lambda name, value: check(name, value) or None
+
+
 def _function(name: str, value: Any) -> Any:
     if not callable(value):
         raise BadOption(f"{name} must be a function; got {value!r:.100}")
@@ -230,7 +227,7 @@ def _named_inputs(name: str, inputs: Any) -> dict[str, Any]:
 def _partitions(name: str, value: Any) -> Any:
     if isinstance(value, str) and value == AUTO:
         return AUTO
-    if not _is_integer(value) or value < 0:
+    if not amounts.is_integer(value) or value < 0:
         raise BadOption(f"{name} must be an integer, {AUTO!r} or None; got {value!r}")
     return value
 
@@ -352,7 +349,7 @@ def _columns(name: str, value: Any) -> list[str]:
 
 
 def _entry_count(name: str, value: Any) -> Any:
-    if not _is_integer(value) or value < 0:
+    if not amounts.is_integer(value) or value < 0:
         raise BadOption(f"{name} must be a number of entries; got {value!r:.100}")
     return value
 
@@ -362,66 +359,6 @@ def _exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
     if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
         raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
     return classes
-
-
-def _integer(name: str, value: Any, minimum: int, maximum: float = math.inf) -> Any:
-    if not _is_integer(value) or not minimum <= value <= maximum:
-        limits = f"from {minimum} to {maximum}" if maximum < math.inf else f"of {minimum} or more"
-        raise BadOption(f"{name} must be an integer {limits}; got {value!r:.100}")
-    return value
-
-
-def _priority(name: str, value: Any) -> Any:
-    return _integer(name, value, -PRIORITY_MAX, PRIORITY_MAX) or None
-
-
-def _seconds(name: str, value: Any) -> float:
-    """Seconds; 0 for no limit."""
-    if not _is_number(value) or not value > 0:
-        raise BadOption(
-            f"{name} must be a number of seconds above 0, or math.inf for no limit; "
-            f"got {value!r:.100}"
-        )
-    return 0.0 if value == math.inf else float(value)
-
-
-def _share(name: str, value: Any) -> float:
-    if not _is_number(value) or not 0 <= value < 1:
-        raise BadOption(
-            f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
-        )
-    return float(value)
-
-
-def _memory(name: str, value: Any) -> Any:
-    """Bytes, from a number or a text such as `512M`; 0 for no limit."""
-    size: Any = parse_size(value) if isinstance(value, str) else value
-    if size == math.inf:
-        return 0
-    if not _is_integer(size) or size < MEMORY_BYTES_MIN:
-        raise BadOption(
-            f"{name} must be a number of bytes or a size such as '2G', at least "
-            f"{MEMORY_BYTES_MIN >> 20}M; got {value!r:.100}"
-        )
-    return size
-
-
-def _split_size(name: str, value: Any) -> Any:
-    size: Any = parse_size(value) if isinstance(value, str) else value
-    if not _is_integer(size) or size < 0 or 0 < size < SPLIT_BYTES_MIN:
-        raise BadOption(
-            f"{name} must be 0, a number of bytes or a size such as '64M', at least "
-            f"{SPLIT_BYTES_MIN >> 10}K; got {value!r:.100}"
-        )
-    return size
-
-
-def _is_integer(value: object) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool)
-
-
-def _is_number(value: object) -> bool:
-    return _is_integer(value) or isinstance(value, float)
 
 
 # The table. Values for workers are pickled, and therefore unpickled, in its order.
@@ -622,7 +559,7 @@ _TABLE = (
         "With `parquet_reader`, a larger file becomes a task for about so many bytes of it, such "
         "as `'64M'`; 0 keeps each file one task. Default: 16M to 128M, to fill the slots.",
         Destination.CLIENT,
-        _split_size,
+        amounts.split_size,
         flag=Flag("Bytes of a Parquet file for each task, such as 64M.", metavar="SIZE"),
     ),
     Option(
@@ -716,7 +653,7 @@ _TABLE = (
         "retries",
         "Maximum number of retries of a task after transient failures.",
         Destination.RUN_OPTIONS,
-        partial(_integer, minimum=0, maximum=RETRIES_MAX),
+        partial(amounts.integer, minimum=0, maximum=RETRIES_MAX),
         wire=2,
         flag=Flag("Retries of a failed task.", int),
     ),
@@ -733,27 +670,52 @@ _TABLE = (
         "Time limit of a task in seconds, after which it is ended and retried; `math.inf` for "
         "none.",
         Destination.RUN_OPTIONS,
-        _seconds,
+        amounts.seconds,
         field="timeout_s",
         wire=2,
         flag=Flag("Time limit of a task, in seconds.", float),
     ),
     Option(
-        "memory",
-        "Memory limit of a task's process, in bytes or such as `'2G'`. On Linux, exceeding it "
-        "raises `MemoryError`.",
+        "cpus",
+        "The slots that each task takes, and the threads of its numeric libraries. Default: one.",
         Destination.RUN_OPTIONS,
-        _memory,
+        amounts.cpus,
+        wire=3,
+        flag=Flag("Slots and threads of each task [1].", int),
+    ),
+    Option(
+        "gpus",
+        "The GPUs of each task: whole devices, or a fraction of one such as 0.25. "
+        "`CUDA_VISIBLE_DEVICES` names them.",
+        Destination.RUN_OPTIONS,
+        _unless_zero(amounts.gpus),
+        wire=3,
+        flag=Flag("GPUs of each task, or a fraction of one.", float, metavar="NUMBER"),
+    ),
+    Option(
+        "labels",
+        "Tasks run only on nodes that have all these labels, such as `['ssd', 'gpu=a100']`.",
+        Destination.RUN_OPTIONS,
+        _unless_zero(amounts.labels),
+        wire=3,
+        flag=Flag("Labels that a task's node must have.", metavar="NAME[=VALUE],..."),
+    ),
+    Option(
+        "memory",
+        "Memory of each task, in bytes or such as `'2G'`. It is reserved on the node, and on "
+        "Linux, exceeding it raises `MemoryError`.",
+        Destination.RUN_OPTIONS,
+        amounts.memory,
         field="memory_bytes",
         wire=2,
-        flag=Flag("Memory limit of a task, such as 2G.", metavar="SIZE"),
+        flag=Flag("Memory reserved for each task, and its limit, such as 2G.", metavar="SIZE"),
     ),
     Option(
         "max_failed_inputs",
         "The share of the inputs that may fail permanently without ending the job. The results "
         "lack them, and an event names each.",
         Destination.RUN_OPTIONS,
-        _share,
+        amounts.share,
         wire=2,
         flag=Flag("Tolerated share of failed inputs, such as 0.01.", float),
     ),
@@ -761,7 +723,7 @@ _TABLE = (
         "max_cores",
         "Maximum number of tasks at a time.",
         Destination.RUN_OPTIONS,
-        partial(_integer, minimum=1),
+        partial(amounts.integer, minimum=1),
         wire=2,
         flag=Flag("Maximum number of tasks at a time.", int),
     ),
@@ -769,7 +731,7 @@ _TABLE = (
         "priority",
         "Jobs with a higher priority get free slots first. Default: 0.",
         Destination.RUN_OPTIONS,
-        _priority,
+        amounts.priority,
         wire=2,
         flag=Flag("Priority of the job; higher ones go first [0].", int),
     ),
@@ -787,7 +749,7 @@ _TABLE = (
 OPTIONS = {option.name: option for option in _TABLE if not option.internal}
 """The parameters of `Job.run`, by name."""
 FUNCTION_OPTIONS = tuple(option.name for option in _TABLE if option.is_function)
-PASSED_ONLY = ("inputs", "output", "output_format", "output_columns", "split_size")
+PASSED_ONLY = ("inputs", "output", "output_format", "output_columns", "split_size", "cpus", "gpus")
 """Those without a source that users expect to have one, like `input`."""
 CLASSIC_OPTIONS = (*of_stage("map", "reduce"), "partitions")
 """Those that a job with a pipeline cannot have."""

@@ -38,6 +38,7 @@ from peerdisco.program.files import Package, needed_packages, source_lines
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickled
 from peerdisco.program.pickling import Unpicklable as Unpicklable
+from peerdisco.resources import check_resources, resources_of, wire_of_stages
 from peerdisco.splits import SPLITS_MAX
 from peerdisco.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -149,7 +150,7 @@ def new_spec(
         **sent_to(Destination.SPEC, values),
         "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values)),
     }
-    wire = max(wire_version(values), fields.pop("wire", 1))
+    wire = max(wire_version(values), wire_of_stages(stages), fields.pop("wire", 1))
     if derived["partitions"] == AUTO:
         is_shuffled = any(stage.grouping is Grouping.GROUP_LABEL for stage in stages)
         derived |= {
@@ -258,6 +259,11 @@ def check_new(spec: JobSpec) -> None:
         limits.check_label(max(map(abs, spec.labels), default=0))
     except limits.OverLimit as error:
         raise BadPack(str(error)) from None
+    try:
+        for asked in dict.fromkeys(resources_of(spec, n) for n in range(len(spec.stages))):
+            check_resources(asked)
+    except ValueError as error:
+        raise BadPack(f"invalid resources of a stage: {error}") from None
     if len(spec.owner) > OWNER_CHARACTERS_MAX or not spec.owner.isprintable():
         raise BadPack(
             f"invalid job owner {spec.owner[:60]!r}: use at most {OWNER_CHARACTERS_MAX} "

@@ -1,13 +1,22 @@
 """What tasks ask for (`Resources`) and what nodes have (`Capacity`). Pure.
 
-`host/allowance.py` finds what a machine has, and `coordination/` reserves it.
+`daemon/capacity.py` finds what a node has, and `coordination/` reserves it.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 
-from peerdisco.messages import JobSpec, Resources
+from peerdisco.messages import GPU, JobSpec, Resources, Stage
+
+RESOURCES_WIRE = 3
+CPUS_MAX = 1024
+GPUS_MAX = 128
+LABELS_BYTES_MAX = 200
+"""Of a node's labels, with commas between: they are gossiped in one value with its other facts."""
+
+_LABEL = re.compile(r"[\w./-]+(=[\w./:+-]+)?", re.ASCII)
 
 
 def resources_of(spec: JobSpec, stage: int) -> Resources:
@@ -19,6 +28,37 @@ def resources_of(spec: JobSpec, stage: int) -> Resources:
         gpus=job.gpus if own.gpus is None else own.gpus,
         labels=job.labels if own.labels is None else own.labels,
     )
+
+
+def wire_of_stages(stages: Iterable[Stage]) -> int:
+    """The lowest wire version whose nodes give these stages their own resources."""
+    own = (value for one in stages for value in (one.cpus, one.memory_bytes, one.gpus, one.labels))
+    return RESOURCES_WIRE if any(value is not None for value in own) else 1
+
+
+def check_resources(asked: Resources) -> None:
+    """Raises ValueError for what our own client never asks."""
+    is_whole = asked.gpus % GPU == 0 and 0 <= asked.gpus <= GPUS_MAX * GPU
+    if not 0 <= asked.cpus <= CPUS_MAX or not (is_whole or 0 < asked.gpus < GPU):
+        raise ValueError(f"cpus={asked.cpus}, gpus={asked.gpus} thousandths")
+    if asked.memory_bytes < 0:
+        raise ValueError(f"memory={asked.memory_bytes}")
+    checked_labels(asked.labels)
+
+
+def checked_labels(labels: str | Iterable[str]) -> tuple[str, ...]:
+    """Labels without repeats, from a list or a text with commas. Raises ValueError."""
+    if isinstance(labels, str):
+        labels = filter(None, (one.strip() for one in labels.split(",")))
+    unique = tuple(dict.fromkeys(labels))
+    for label in unique:
+        if not _LABEL.fullmatch(label):
+            raise ValueError(
+                f"{label!r:.100} is no label: use name or name=value, made of A-Z a-z 0-9 _ - . /"
+            )
+    if (size := len(",".join(unique))) > LABELS_BYTES_MAX:
+        raise ValueError(f"they have {size} characters together: use at most {LABELS_BYTES_MAX}")
+    return unique
 
 
 def missing_labels(wanted: Iterable[str], declared: Sequence[str]) -> list[str]:

@@ -201,7 +201,7 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
     parameters = [
         one.replace(annotation=one.empty, default=_shown(one.default))
         for one in inspect.signature(function).parameters.values()
-        if one.name != "self"
+        if one.name != "self" and not one.name.startswith("_")
     ]
     parts = str(inspect.Signature(parameters))[1:-1]
     if len(name) + len(parts) > 96:

@@ -12,7 +12,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
@@ -160,6 +160,9 @@ class Job(Future):
         output_format: Literal["parquet", "csv", "jsonl", "text"] | None = None,
         output_columns: Sequence[str] | None = None,
         backups: bool | None = None,
+        cpus: int | None = None,
+        gpus: float | None = None,
+        labels: str | Collection[str] | None = None,
     ) -> Self:
         """Submit the job under a new unique name; returns when the cluster has stored it durably.
 

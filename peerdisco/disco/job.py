@@ -33,6 +33,8 @@ from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
+RESOURCES = frozenset({"cpus", "gpus", "labels"})
+"""Options whose names a program's own worker may use for other things."""
 """The arguments of `run` that have an effect."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""
@@ -136,8 +138,9 @@ class Job(client.Job):
             **{name: described[name] for name in FROM_JOBDICT},
             "required_files": unzipped(worker.jobhome(self, **jobargs)),
         }
-        self._extra = {name: value for name, value in given.items() if name not in PARAMETERS}
-        return super().run(**{name: one for name, one in given.items() if name in PARAMETERS})
+        ours = PARAMETERS - (RESOURCES if overridden(worker) else RESOURCES & worker.keys())
+        self._extra = {name: value for name, value in given.items() if name not in ours}
+        return super().run(**{name: one for name, one in given.items() if name in ours})
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         def extra(name: str) -> Any:

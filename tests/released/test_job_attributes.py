@@ -42,6 +42,13 @@ def test_an_attribute_that_cannot_be_the_option_is_the_programs_own(name, value)
         assert [("four", 4)] == results(job)
 
 
+def test_attributes_named_like_resources_ask_for_nothing():
+    names = {"labels": ["spam", "ham"], "memory": {}, "cpus": lambda self: 2, "gpus": None}
+    assert [("four", 4)] == results(type("Own", (Lengths,), names)())
+    with pytest.warns(UserWarning, match=r"pass it as run\(gpus="):
+        assert [("four", 4)] == results(type("Own", (Lengths,), {"gpus": 2})())
+
+
 def test_the_same_holds_for_the_globals_of_a_submitted_file():
     module = type(pytest)("counting")
     vars(module).update(map=Lengths.map, pipeline="weekly", encoding={"a": 1})

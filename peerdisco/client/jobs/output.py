@@ -56,7 +56,8 @@ def with_output(stages: tuple[Stage, ...], values: dict[str, Any]) -> tuple[Stag
     extension = re.split(r"[.@]", shown(output).rstrip("/").rpartition("/")[2].lower())[1:][-1:]
     if not values.setdefault("output_format", EXTENSIONS.get("".join(extension), "")):
         raise BadJob(f"the output {shown(output)} needs an output_format: {', '.join(FORMATS)}")
-    return (*stages, Stage(COMMIT, Grouping.GROUP_ALL))
+    commit = Stage(COMMIT, Grouping.GROUP_ALL, cpus=0, gpus=0)  # it only moves files
+    return (*stages, commit)
 
 
 def check_target(cluster: Cluster, output: str) -> None:

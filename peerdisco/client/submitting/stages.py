@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from inspect import isgeneratorfunction, signature
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from inspect import getattr_static, isgeneratorfunction, signature
 from typing import Any
 
-from peerdisco import messages
+from peerdisco import amounts, messages
 from peerdisco.client.errors import BadJob
-from peerdisco.job_options import check_not_async, stream_chain
+from peerdisco.client.warnings import warn
+from peerdisco.job_options import OPTIONS, Check, check_not_async, stream_chain
 from peerdisco.messages import Grouping
 
 FUNCTIONS = {
@@ -22,11 +23,20 @@ FUNCTIONS = {
 SWITCHES = ("combine", "sort", "repeats_input")
 STREAMS = {"input_chain": "input_stream", "output_chain": "output_stream"}
 """The names of the chains of streams in a job pack."""
+RESOURCES: dict[str, Check] = {
+    "cpus": amounts.cpus,
+    "memory": amounts.memory,
+    "gpus": amounts.gpus,
+    "labels": amounts.labels,
+}
+"""Unlike the checks of a job's options, these keep a 0, which replaces the job's value."""
 
 
-@dataclass(eq=False)
+@dataclass(eq=False, init=False)
 class Stage:
     """One step of a job's pipeline: the functions that each of its tasks runs.
+
+    `cpus`, `memory`, `gpus` and `labels` replace the job's options of these names for this stage.
 
     Attributes:
         name: Display name, unique within the job.
@@ -54,6 +64,35 @@ class Stage:
     output_chain: Sequence[Callable[..., Any]] = ()
     combine: bool = False
     sort: bool = False
+    # The resources are no attributes, since subclasses may use their names for other things.
+    _resources: Mapping[str, Any] | None = field(default=None, repr=False, kw_only=True)
+
+    def __init__(
+        self,
+        name: str = "",
+        init: Callable[[Any, Any], Any] | None = None,
+        process: Callable[[Any, Any, int, Any], None] | None = None,
+        done: Callable[[Any, Any], None] | None = None,
+        input_hook: Callable[[Any, Sequence[int]], Iterable[int]] | None = None,
+        input_chain: Sequence[Callable[..., Any]] | Mapping[str, Any] = (),
+        output_chain: Sequence[Callable[..., Any]] = (),
+        combine: bool = False,
+        sort: bool = False,
+        *,
+        cpus: int | None = None,
+        memory: int | str | None = None,
+        gpus: float | None = None,
+        labels: str | Collection[str] | None = None,
+        _resources: Mapping[str, Any] | None = None,  # as `dataclasses.replace` passes them on
+    ) -> None:
+        self.name = name
+        self.init, self.process, self.done, self.input_hook = init, process, done, input_hook
+        self.input_chain, self.output_chain = input_chain, output_chain
+        self.combine, self.sort = combine, sort
+        given = {"cpus": cpus, "memory": memory, "gpus": gpus, "labels": labels}
+        asked = {key: value for key, value in given.items() if value is not None}
+        if asked or _resources:
+            self._resources = {**(_resources or {}), **asked}
 
 
 Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
@@ -88,7 +127,9 @@ def described_stages(
             raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
         if name in functions:
             raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
-        described = messages.Stage(name, _grouping(name, grouping), any(concurrent))
+        described = messages.Stage(
+            name, _grouping(name, grouping), any(concurrent), **_resources(name, stage)
+        )
         if described.concurrent and not stages:
             raise BadJob(f"stage {name!r} cannot be concurrent: no stage runs before the first")
         stages.append(described)
@@ -111,6 +152,18 @@ def _grouping(stage: str, name: Any) -> Grouping:
     except ValueError:
         known = ", ".join(Grouping)
         raise BadJob(f"unknown grouping {name!r} of stage {stage!r}: use one of {known}") from None
+
+
+def _resources(name: str, stage: Stage) -> dict[str, Any]:
+    """What a stage asks for, by the fields of `messages.Stage`. Raises BadOption."""
+    asked = stage._resources or {}  # noqa: SLF001 - of this module's class
+    for key in ("cpus", "gpus"):
+        if key not in asked and isinstance(getattr_static(stage, key, None), int | float):
+            warn(f"the attribute {key} of stage {name!r} reserves nothing: use Stage({key}=...)")
+    return {
+        OPTIONS[key].field or key: RESOURCES[key](f"{key} of stage {name!r}", value)
+        for key, value in asked.items()
+    }
 
 
 def _functions(name: str, stage: Stage) -> dict[str, Any]:
