@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 import struct
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import IO, Any, NamedTuple, cast
 
@@ -26,8 +26,10 @@ from peerdisco.foreign import DISCO_PACK
 from peerdisco.job_options import AUTO, Destination, sent_to, wire_version
 from peerdisco.messages import (
     AUTO_LABELS_MIN,
+    BLOCK_LOGGED_BYTES_MAX,
     INPUTS_MAX,
     WIRE,
+    Block,
     Grouping,
     JobSpec,
     RunOptions,
@@ -42,13 +44,15 @@ from peerdisco.resources import check_resources, resources_of, wire_of_stages
 from peerdisco.splits import SPLITS_MAX
 from peerdisco.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
-from peerdisco_common.urls import split_token
+from peerdisco_common.urls import BLOB, split_token
 
 MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding. Its last byte is the lowest wire version that can run the pack."""
 
 AUTO_WIRE = 3
 """From this version on, coordinators size the reduces by the data."""
+ITEMS_WIRE = 3
+"""From this version on, a job may have items in place of inputs."""
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
@@ -75,6 +79,7 @@ READY_MADE_MODULE = "peerdisco.functions"
 _TABLE_WRITERS = re.compile(rb"\x8c\x07Columns|\x8c\x12partitioned_output")
 """Pickled names that the stages of a pipeline can use from wire version 3 on."""
 
+_BLOB_URL = re.compile(rf"{BLOB}b3-[0-9a-f]{{64}}")
 _HEAD = struct.Struct(">8sI")
 
 
@@ -250,6 +255,9 @@ def check_new(spec: JobSpec) -> None:
     Jobs that earlier releases have accepted are not checked, so that they can still be read.
     """
     check_no_tokens(spec.inputs)
+    if spec.blocks is not None:
+        _check_items(spec)
+        check_blocks(spec.blocks)
     counts = [split.count for _, _, split in spec.splits]
     if min(counts, default=1) < 1 or sum(counts) > SPLITS_MAX:
         raise BadPack(f"a job's files can have 1 to {SPLITS_MAX} splits: raise split_size")
@@ -269,6 +277,26 @@ def check_new(spec: JobSpec) -> None:
             f"invalid job owner {spec.owner[:60]!r}: use at most {OWNER_CHARACTERS_MAX} "
             "printable characters"
         )
+
+
+def _check_items(spec: JobSpec) -> None:
+    is_one_map = [stage.grouping for stage in spec.stages] == [Grouping.SPLIT]
+    has_more = spec.inputs or spec.temporary or spec.output or spec.by_ranges
+    if not is_one_map or has_more or spec.auto_partitions or spec.wire < ITEMS_WIRE:
+        raise BadPack("a job over items has one stage, and no other inputs or outputs")
+
+
+def check_blocks(blocks: Sequence[Block]) -> None:
+    """Raises BadPack for blocks that no worker could read."""
+    if len(blocks) > INPUTS_MAX:
+        raise BadPack(f"a job's items can have at most {INPUTS_MAX} blocks: use several jobs")
+    for block in blocks:
+        is_too_long = len(block.data) > BLOCK_LOGGED_BYTES_MAX
+        if block.count < 1 or is_too_long or not all(map(_BLOB_URL.fullmatch, block.urls)):
+            raise BadPack(
+                f"a block needs items, at most {BLOCK_LOGGED_BYTES_MAX} bytes of data, and URLs "
+                "of blobs"
+            )
 
 
 def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:

@@ -18,6 +18,7 @@ from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
 from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
+from peerdisco.api.items import ItemsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.nodes import NodesApi
 from peerdisco.api.outputs import OutputsApi
@@ -101,6 +102,7 @@ class Api:
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack))
         self.tasks = add(TasksApi(coordination.details, name_of))
+        self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
         self.raft = add(RaftApi(raft, name_of))

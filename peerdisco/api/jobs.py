@@ -266,12 +266,15 @@ class JobsApi:
                 for attempt in job.running
             ),
             results=job.results,
-            error=_error(job.error) if job.error else None,
+            error=error_view(job.error) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
             forecasts=forecasts_in(job.events),
             warnings=tuple(one.message for one in job.events if one.message.startswith(_DOUBT)),
             sampling=tuple(map(_stage, job.sampling)),
             ranges=job.ranges,
+            items=max(0, job.items),
+            items_done=job.records if job.items > 0 else 0,
+            items_failed=job.records - job.stages[0].records_out if job.items > 0 else 0,
         )
 
 
@@ -291,7 +294,8 @@ def _stage(stage: StageStatus) -> StageView:
     )
 
 
-def _error(error: TaskError) -> ErrorView:
+def error_view(error: TaskError) -> ErrorView:
+    """An error as REST shows it."""
     return ErrorView(
         kind=error.kind.value,
         message=error.message,

@@ -66,6 +66,10 @@ class RerunApi:
         pack = jobpack.parse(data, python=None)
         new = new or self._unique_name(name.partition("@")[0][:PREFIX_CHARACTERS_MAX])
         kept = [urls for urls in pack.spec.inputs if any(url.startswith(BLOB) for url in urls)]
+        if pack.spec.is_open:
+            raise errors.Conflict(f"cannot run {name} again: its calls came from an Executor")
+        blobs = dict.fromkeys(url for block in pack.spec.blocks or () for url in block.urls)
+        kept += [(url,) for url in blobs]
         tag = INPUT_TAG + new if kept else ""
         # A retry must make the same pack, so the pack has no time of submission.
         spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)

@@ -18,12 +18,16 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import Session
+from peerdisco.messages import Block
 from peerdisco_webui.rest.jobs import (
+    DoneBatches,
     EventList,
     EventView,
     JobPage,
     JobSummary,
     JobView,
+    NewBlock,
+    NewItems,
     OutputList,
     Submitted,
 )
@@ -216,6 +220,22 @@ class Cluster:
         """Events with a number above `after`, oldest first."""
         query = {"after": after, "limit": limit}
         return self.session.call("GET", f"{_job_path(name)}/events", EventList, query=query).events
+
+    def add_items(
+        self, name: str, first: int, blocks: Sequence[Block], *, close: bool = False
+    ) -> None:
+        """Add items to an open job, numbered from `first` on. A retry never adds them twice.
+
+        Raises Refused with the status 409 if the job is closed and has not taken them.
+        """
+        new = (NewBlock(count=b.count, url=b.url, data=b.data, values=b.values) for b in blocks)
+        body = NewItems(first=first, blocks=tuple(new), close=close)
+        self.session.command("POST", f"{_job_path(name)}/items", value=body)
+
+    def done_batches(self, name: str, *, after: int = 0, wait_s: float = 0.0) -> DoneBatches:
+        """The done batches of a job over items but the first `after`; `wait_s` waits for one."""
+        path, query = f"{_job_path(name)}/batches", {"after": after, "wait_s": wait_s}
+        return self.session.call("GET", path, DoneBatches, query=query, timeout_s=wait_s + 10)
 
     def job_pack(self, name: str) -> bytes:
         """The job pack of a job, as it was submitted."""

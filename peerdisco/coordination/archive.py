@@ -70,6 +70,7 @@ class Archive:
     async def write(self, job: ArchivedJob) -> None:
         """Archive a job, durably. Idempotent."""
         name, results = job.status.name, job.status.results
+        results = results or tuple((one.url,) for one in job.done if one.url)
         if len(job.tasks) > TASKS_BYTES_MAX:  # so that reading a status stays fast
             tasks = await self._blobs.put_bytes(job.tasks, owner=name, vital=True)
             job = msgspec.structs.replace(job, tasks=b"", tasks_blob=tasks.id)

@@ -13,7 +13,10 @@ from typing import TypeVar, cast
 from peerdisco.coordination.details.messages import Survey, TaskPage, TasksRequest
 from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
 from peerdisco.coordination.state.messages import (
+    AddItems,
     BundleRequest,
+    DoneBatches,
+    DoneRequest,
     Form,
     Heartbeat,
     HeartbeatResponse,
@@ -53,6 +56,8 @@ STATUS = Method("job/status", StatusRequest, JobStatus)
 OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
 INPUTS = Method("job/inputs", InputsRequest, MoreInputs)
 BUNDLE = Method("job/bundle", BundleRequest, BundleContents)
+ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
+DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)
 SURVEY = Method("job/survey", JobRequest, Survey)
 HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)

@@ -37,7 +37,10 @@ from peerdisco.coordination.state.log_events import (
     LogEvent,
 )
 from peerdisco.coordination.state.messages import (
+    AddItems,
     BundleRequest,
+    DoneBatches,
+    DoneRequest,
     Heartbeat,
     HeartbeatResponse,
     InputsRequest,
@@ -47,7 +50,7 @@ from peerdisco.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.coordination.state.tasks import Stage
-from peerdisco.coordination.state.view import job_status
+from peerdisco.coordination.state.view import done_batches, job_status
 from peerdisco.coordination.summing import Summing
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import BundleContents, Finished, MoreInputs, TaskError
@@ -233,6 +236,39 @@ class Coordinator:
             return found
         is_needed = core.needs_slot(node, request.stage, asyncio.get_running_loop().time())
         return msgspec.structs.replace(found, must_yield=found.must_yield or is_needed)
+
+    async def add_items(self, request: AddItems) -> DoneBatches:
+        """Offer items to the job; the response says how many it has then. Raises Deposed."""
+        core = await self._ready()
+        core.add_items(request, self._ports.wall_time())
+        await self._committed()
+        state = self._replica.state
+        if state.items is None or state.items.total <= request.first:
+            await self._confirm()  # a newer leader may have taken them
+        return self._done_batches(after=len(state.items.done) if state.items else 0)
+
+    async def done_batches(self, request: DoneRequest) -> DoneBatches:
+        """The batches that are done, once there are new ones, or on timeout. Raises Deposed."""
+
+        def has_news() -> bool:
+            state = self._replica.state
+            if state.items is None:
+                return state.spec is not None or state.ended
+            return state.ended or len(state.items.done) > request.after
+
+        await self._ready()
+        timeout_s = min(request.timeout_s, self._config.status_wait_max_s)
+        await self._until(has_news, asyncio.get_running_loop().time() + timeout_s)
+        if not has_news():
+            await self._confirm()
+        return self._done_batches(request.after)
+
+    def _done_batches(self, after: int) -> DoneBatches:
+        state = self._replica.state
+        if state.spec is None and not state.ended:
+            raise Deposed("it has not received the job yet")
+        total, done = (state.items.total, state.items.done) if state.items else (-1, [])
+        return done_batches(total, done, after, state.phase, state.error)
 
     async def status(self, request: StatusRequest) -> JobStatus:
         """The committed status, once it is newer than the request's, or after its timeout.

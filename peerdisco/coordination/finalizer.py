@@ -137,8 +137,9 @@ class Finalizer:
         tasks = await archived_tasks(state)
 
         def record() -> ArchivedJob:
+            done = tuple(state.items.done) if state.items else ()
             return ArchivedJob(
-                status(), state.spec, state.pack, tasks, logged_pack=state.logged_pack
+                status(), state.spec, state.pack, tasks, logged_pack=state.logged_pack, done=done
             )
 
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)

@@ -375,6 +375,8 @@ class JobGroups:
         serve(calls.INPUTS, lambda leader, node, request: leader.more_inputs(node, request))
         serve(calls.BUNDLE, lambda leader, _, request: leader.bundle(request))
         serve(calls.HEARTBEAT, lambda leader, node, request: leader.heartbeat(node, request))
+        serve(calls.ADD_ITEMS, lambda leader, _, request: leader.add_items(request))
+        serve(calls.DONE_BATCHES, lambda leader, _, request: leader.done_batches(request))
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
         serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))
 

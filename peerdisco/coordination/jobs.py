@@ -273,7 +273,7 @@ class Jobs:
 
         A change of coordinator in the meantime takes longer, by `status_timeout_s` at most.
         """
-        request, route = StatusRequest(name, since, timeout_s), self._route(name)
+        request, route = StatusRequest(name, since, timeout_s), self.route(name)
         config = self._config
         total_s = timeout_s + config.status_timeout_s
         try:
@@ -307,7 +307,7 @@ class Jobs:
         if not pack_id.startswith(LOGGED):
             return None
         try:
-            pack = await self._leader_client.call(calls.PACK, JobRequest(name), self._route(name))
+            pack = await self._leader_client.call(calls.PACK, JobRequest(name), self.route(name))
         except JobOver:
             pack = (await self.archived(name)).logged_pack
         if not pack:  # an attempt ran ahead of a submission that was never committed
@@ -418,7 +418,7 @@ class Jobs:
         request = JobRequest(name)
         with contextlib.suppress(JobOver):
             try:
-                await self._leader_client.call(calls.KILL, request, self._route(name))
+                await self._leader_client.call(calls.KILL, request, self.route(name))
             except JobLost:
                 await self._kill_lost(name)
             except JobUnreachable:
@@ -465,7 +465,7 @@ class Jobs:
         request = StatusRequest(name)
         while loop.time() < deadline:
             try:
-                await self._leader_client.call(calls.STATUS, request, self._route(name))
+                await self._leader_client.call(calls.STATUS, request, self.route(name))
             except JobOver:
                 return
             await asyncio.sleep(backoff.next())
@@ -484,7 +484,8 @@ class Jobs:
             return None
         return Route(founders[0], founders)
 
-    def _route(self, name: str) -> Route:
+    def route(self, name: str) -> Route:
+        """Where a job's coordinator is, as far as this node knows."""
         known = self._groups.route(name)
         return Route() if known is None else Route(*known)
 

@@ -6,6 +6,7 @@ import asyncio
 
 from peerdisco.coordination.agent import Agent
 from peerdisco.coordination.details.reader import DetailReader
+from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
@@ -22,6 +23,7 @@ class Coordination:
         groups: The Raft groups of jobs on this node.
         outputs: Reads outputs that jobs keep on the nodes that made them.
         details: Reads the tasks and attempts of jobs.
+        items: Adds items to jobs, and reads which are done.
     """
 
     def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:
@@ -31,6 +33,7 @@ class Coordination:
         self.agent = Agent(ports, config, self.outputs)
         self.jobs = Jobs(ports, self.groups, config)
         self.details = DetailReader(ports, config, self.jobs)
+        self.items = ItemJobs(ports, config, self.jobs)
         self.groups.on_over = self.agent.over
 
     async def run(self) -> None:

@@ -29,6 +29,8 @@ class ExecutionConfig:
         fetch_pause_s: Pause before the second request for a segment; it doubles with each.
         spool_bytes_max: Maximum disk space for the fetched inputs of one attempt. The node's
             reserve for metadata is kept free in any case.
+        shared_bytes_max: Disk space for fetched items and their large values, which stay for a
+            job's next tasks; those in use may exceed it.
         log_lines_max: How many of the last lines that an attempt printed are kept.
         log_lines_told: Maximum number of printed lines of an attempt that become events of the job
             each second. A long line counts as several, one for every 40 characters.
@@ -50,6 +52,7 @@ class ExecutionConfig:
     fetch_tries: int = 3
     fetch_pause_s: float = 0.1
     spool_bytes_max: int = 1 << 50
+    shared_bytes_max: int = 4 << 30
     log_lines_max: int = 500
     log_lines_told: int = 100
     log_line_characters_told: int = 200

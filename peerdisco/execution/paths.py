@@ -5,6 +5,7 @@
     spool/<job>/merged/<stage>/<number>      copies of tiny outputs, in the order of their readers
     spool/<job>/<attempt>.<run>/...          fetched inputs, removed after the attempt
     spool/<job>/work-<attempt>.<run>/        the working directory of the job's own code
+    spool/<job>/shared/<number>              blocks of items and their large values
     spool/<job>/pack-<blob>                  the job pack, removed with the job
 
 The path of a single output ends with its position in the index. Below wire version 3 there is no
@@ -48,6 +49,11 @@ def work_directory(job: str, attempt: int, run: int) -> str:
 def merged_directory(job: str, stage: int) -> str:
     """The directory of the merged outputs that a stage reads."""
     return f"{job_directory(SPOOL, job)}/merged/{stage}"
+
+
+def shared_directory(job: str) -> str:
+    """The directory of the blobs that a job's tasks share on this node."""
+    return f"{job_directory(SPOOL, job)}/shared"
 
 
 def pack_name(pack_id: str) -> str:

@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate, islice
@@ -20,6 +21,7 @@ import msgspec
 from peerdisco.disk_space import says_no_space
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads, SourceFailed
+from peerdisco.execution.job_blobs import JobBlobs
 from peerdisco.execution.paths import (
     SEGMENTS,
     SPOOL,
@@ -141,6 +143,8 @@ class Running:
         started_at: On the loop's clock.
         forgotten: Whether its job is over, so that none of its files may stay.
         ranges: The path of the blob that the assignment names as `ranges`.
+        blob_paths: Those of the blobs that its batch needs, by their URLs.
+        held: Keeps these until it ends.
         devices: The numbers of the GPUs that it was given.
     """
 
@@ -151,6 +155,8 @@ class Running:
     records_out: int = 0
     forgotten: bool = False
     ranges: str = ""
+    blob_paths: dict[str, str] = field(default_factory=dict)
+    held: AsyncExitStack = field(default_factory=AsyncExitStack)
     devices: tuple[int, ...] = ()
 
     def report(self, progress: Progress) -> None:
@@ -239,6 +245,7 @@ class Runner:
         self._pool = Pool(processes, config)
         self._stager = Stager(me, disk, rpc, blobs, config)
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
+        self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
@@ -302,7 +309,7 @@ class Runner:
         running.devices = devices
         garbage = [target, work]
         try:
-            async with background() as spawn:
+            async with background() as spawn, running.held:
                 staging = Staging(Downloads(spool, spawn, self._config))
                 outcome = await self._attempt(running, staging, target, work)
             if isinstance(outcome, Finished):
@@ -375,6 +382,7 @@ class Runner:
         for running in self._running.values():
             running.forgotten = running.forgotten or running.assignment.job == job
         self._kept.pop(job, None)
+        self._job_blobs.forget(job)
         for pack in [pack for pack in self._packs if pack[0] == job]:
             del self._packs[pack]
             self._pool.forget(pack[1])
@@ -406,9 +414,13 @@ class Runner:
                 running.ranges = await self._stager.blob(
                     blob_id(assignment.ranges), staging.spool, "ranges"
                 )
+            if assignment.batch is not None:
+                held = self._job_blobs.held(assignment.job, assignment.batch.block.urls)
+                running.blob_paths = await running.held.enter_async_context(held)
         except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
-            return self._failed(kind, f"cannot read the ranges of the job's keys: {error}")
+            what = "the job's items" if assignment.batch else "the ranges of the job's keys"
+            return self._failed(kind, f"cannot read {what}: {error}")
         try:
             inputs = await self._stage(assignment, assignment.inputs, staging)
             if unreadable := await self._stager.bundles(assignment, staging):
@@ -444,7 +456,10 @@ class Runner:
             memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
         request = RunTask(assignment, pack, tuple(inputs), target, memory, work, name, self.client)
         request = msgspec.structs.replace(
-            request, ranges_path=running.ranges, streams=staging.take_streams()
+            request,
+            ranges_path=running.ranges,
+            blob_paths=running.blob_paths,
+            streams=staging.take_streams(),
         )
         try:
             completed = await self._pool.execute(

@@ -71,6 +71,8 @@ class CommitBatcher:
             return 0.0
         if self.is_first and self._runs_ahead():
             return self._config.run_ahead_s
+        if self._draft.items is not None and not self.is_first:  # a client waits for each batch
+            return 0.0
         return self._config.gather_s if all(map(_may_wait, reversed(self.events))) else 0.0
 
     def _runs_ahead(self) -> bool:

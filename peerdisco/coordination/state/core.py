@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from peerdisco.coordination.state.batches import BatchCutter, checked_batch
 from peerdisco.coordination.state.batching import CommitBatcher
 from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
 from peerdisco.coordination.state.config import CoordinationConfig
@@ -37,6 +38,7 @@ from peerdisco.coordination.state.log_events import (
     ForecastMade,
     InputsListed,
     InputsResolved,
+    ItemsAdded,
     JobEnded,
     JobPhase,
     JobRestarted,
@@ -51,7 +53,7 @@ from peerdisco.coordination.state.log_events import (
     RangesFixed,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
+from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, Report
 from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
@@ -167,7 +169,8 @@ class CoordinatorCore:
         """For each node that holds outputs, the nodes that failed to read them."""
         self._faulty: dict[str, None] = {}
         """Nodes that failed a task which then succeeded on another one."""
-        if draft.lacks_inputs:  # an earlier coordinator did not complete the list
+        self._cutter = None if draft.items is None else BatchCutter(draft)
+        if self.wants_inputs and draft.lacks_inputs:  # an earlier coordinator's list is incomplete
             self._record(InputsListed(encode(()), 0, (), True, False, draft.submitted_at))
         for number, attempt in draft.attempts.items():
             self._began(number, attempt.stage, now)
@@ -225,7 +228,7 @@ class CoordinatorCore:
         """The spec whose inputs are to be resolved, if that is still to be done."""
         draft = self._draft
         is_open = draft.inputs is None or draft.lacks_inputs
-        return draft.spec if is_open and not draft.ended else None
+        return draft.spec if is_open and not draft.ended and draft.items is None else None
 
     # Requests. Events take effect in the draft at once and are committed by the next turn.
 
@@ -241,6 +244,17 @@ class CoordinatorCore:
         if self._draft.spec is None:
             spec = replace(spec, options=self._config.job.fill_in(spec.options))
             self._record(JobSubmitted(spec, pack, wall, wire, logged_pack))
+            self._cutter = None if self._draft.items is None else BatchCutter(self._draft)
+
+    def add_items(self, request: AddItems, wall: float) -> None:
+        """Take further items, if the job is open and has room for them. Idempotent."""
+        draft, items = self._draft, self._draft.items
+        if items is None or not items.is_open or request.first != items.total:
+            return
+        if not draft.ended and not draft.complete:
+            is_full = items.is_full(len(draft.inputs or ()))
+            blocks = () if is_full else request.blocks
+            self._record(ItemsAdded(request.first, blocks, request.close or is_full, wall))
 
     def resolved(self, inputs: Sequence[Input], nodes: Sequence[str], wall: float) -> None:
         """All of the job's inputs are known. For jobs of wire version 1 only."""
@@ -331,6 +345,8 @@ class CoordinatorCore:
             peer.unserved = 0
         self._heartbeats.pop(node, None)
         self._heartbeats[node] = request
+        if self._cutter is not None:
+            self._cutter.has_slots(node, request.slots + len(request.running))
         self._disks.reported(node, request.room_bytes)
         return True
 
@@ -472,11 +488,14 @@ class CoordinatorCore:
             number, outcome = report.attempt, report.outcome
             attempt = draft.attempts.get(number) or draft.lost_attempts.get(number)
             stage, size = None, 0
+            batch = self._unfinished_batch(attempt)
+            if batch is not None and isinstance(outcome, Finished):
+                outcome = checked_batch(outcome, draft.item_range(batch)[1])
             if attempt is not None and isinstance(outcome, Finished):
                 stage, size = attempt.stage, outcome.bytes_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
-                if stage == 0 and not (draft.ended or draft.is_sampling):
+                if stage == 0 and not (draft.ended or draft.is_sampling or draft.items):
                     self._warn(self._forecasts.map_finished(outcome))
             elif attempt is not None:
                 outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
@@ -487,11 +506,19 @@ class CoordinatorCore:
             if attempt is not None:
                 self._faults.note(pull.node, outcome, now)
                 self._disks.ended(attempt.stage, outcome)
+            if batch is not None and self._cutter is not None and draft.task((0, batch)).done:
+                self._cutter.done(batch, outcome, self._able)
             self._scheduler.ended(number, stage, now, size)
         known = dict.fromkeys(request.running)
         for number in list(draft.attempts_on.get(pull.node, ())):
             if number not in known:
                 self._record(AttemptLost(number, "its node does not know this attempt", self._wall))
+
+    def _unfinished_batch(self, attempt: Attempt | None) -> int | None:
+        """The task of an attempt, if it has a batch and is not done."""
+        if attempt is None or self._cutter is None or self._draft.task((0, attempt.task)).done:
+            return None
+        return attempt.task
 
     def _times(self, report: Report) -> tuple[float, float]:
         """When an attempt began and ended, by this node's clock."""
@@ -576,8 +603,11 @@ class CoordinatorCore:
             self._scheduler.inputs_complete(draft, number, now)
         if draft.ended:
             return
+        if draft.inputs is None:
+            self._cut_batches(now)
         while draft.fatal_error is None and (stage := draft.next_stage) is not None:
             self._record(StageOpened(stage, self._wall))
+        self._cut_batches(now)
         if draft.fatal_error is None and (ranges := draft.sampled_ranges) is not None:
             self._record(RangesFixed(ranges, self._wall))
             self._begin_to_schedule()
@@ -587,6 +617,12 @@ class CoordinatorCore:
             self._record(JobEnded(JobPhase.DEAD, (), draft.fatal_error, self._wall))
         elif draft.complete and not draft.keeps_results:
             self._record(JobEnded(JobPhase.READY, draft.final_results(), None, self._wall))
+
+    def _cut_batches(self, now: float) -> None:
+        if self._cutter is not None and self._draft.fatal_error is None:
+            event = self._cutter.next_event(self._able, now, self._wall)
+            if event is not None:
+                self._record(event)
 
     def _assign(self, pulls: Sequence[_Request], alive: Collection[str], now: float) -> None:
         """Assign tasks to the nodes that request some, one to each per round.
@@ -609,6 +645,7 @@ class CoordinatorCore:
                     self._peers[pull.node].unserved = missing
                     continue
                 given = self._assignment(choice, choice.task, pull.node, now)
+                self._cut_batches(now)
                 pull.assignments.append(given)
                 pull.inputs += len(given.inputs)
                 missing = pull.request.slots - len(pull.assignments)
@@ -646,7 +683,7 @@ class CoordinatorCore:
             task=task,
             attempt=number,
             label=draft.task(key).label,
-            inputs=given.inputs,
+            inputs=given.inputs if self._cutter is None else (),
             partitions=draft.partitions,
             final=draft.is_final(stage),
             wire=draft.wire,
@@ -659,6 +696,7 @@ class CoordinatorCore:
             ranges="" if stage else draft.ranges or "",
             bundled=draft.bundled(key),
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
+            batch=None if self._cutter is None else self._cutter.batch(task),
             resources=resources,
         )
 

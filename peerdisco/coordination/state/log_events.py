@@ -7,7 +7,7 @@ state, so that another version comes to the same state. Events that are committe
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`OutputsSummed`, `ForecastMade` and `RangesFixed`: 3).
+`OutputsSummed`, `ForecastMade`, `RangesFixed` and `ItemsAdded`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import enum
 
-from peerdisco.messages import Input, JobSpec, Outcome, Sums, TaskError
+from peerdisco.messages import Block, Input, JobSpec, Outcome, Sums, TaskError
 from peerdisco_common.codec import Message
 
 
@@ -82,6 +82,15 @@ class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
     count: int
     nodes: tuple[str, ...]
     is_first: bool
+    is_last: bool
+    at: float
+
+
+class ItemsAdded(Message, frozen=True, array_like=True, tag="items"):
+    """An open job has further items, from the number `first` on; with `is_last` it is closed."""
+
+    first: int
+    blocks: tuple[Block, ...]
     is_last: bool
     at: float
 
@@ -246,6 +255,7 @@ LogEvent = (
     | JobSubmitted
     | InputsResolved
     | InputsListed
+    | ItemsAdded
     | StageOpened
     | RangesFixed
     | Assigned

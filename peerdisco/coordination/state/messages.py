@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 
 from peerdisco.coordination.state.log_events import JobPhase, Printed
-from peerdisco.messages import Assignment, JobSpec, Outcome, SideResults, TaskError
+from peerdisco.messages import Assignment, Block, JobSpec, Outcome, SideResults, TaskError
 from peerdisco_common.codec import Message
 
 
@@ -132,6 +132,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         sources: For each result of a worker in another language, how it was made.
         sampling: The stages that find the ranges of its keys, until they have.
         ranges: Then the URL of these.
+        items: How many a job over items has; -1 for other jobs.
     """
 
     name: str
@@ -157,6 +158,31 @@ class JobStatus(Message, frozen=True, array_like=True):
     sources: tuple[ResultSource, ...] = ()
     sampling: tuple[StageStatus, ...] = ()
     ranges: str = ""
+    items: int = -1
+
+
+class DoneBatch(Message, frozen=True, array_like=True, gc=False):
+    """Items that are done, with the blob of their results; or one whose worker was lost."""
+
+    first: int
+    count: int
+    url: str = ""
+    error: TaskError | None = None
+
+
+class DoneBatches(Message, frozen=True, array_like=True):
+    """A page of the batches that are done, in the order of their ends.
+
+    Attributes:
+        items: As in the job's status.
+        has_more: Whether further ones are done.
+    """
+
+    items: int
+    batches: tuple[DoneBatch, ...]
+    has_more: bool
+    phase: JobPhase
+    error: TaskError | None
 
 
 class JobHandle(Message, frozen=True, array_like=True):
@@ -180,6 +206,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
         tasks: The details of its tasks, encoded (`TaskArchive`), if they are few.
         tasks_blob: The blob that has them, if they are many.
         logged_pack: The job pack, unless it is a blob.
+        done: The batches of a job over items, however it has ended.
     """
 
     status: JobStatus
@@ -188,6 +215,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
     tasks: bytes = b""
     tasks_blob: str = ""
     logged_pack: bytes = b""
+    done: tuple[DoneBatch, ...] = ()
 
 
 class RecordState(enum.StrEnum):
@@ -285,6 +313,21 @@ class StatusRequest(JobRequest, frozen=True, array_like=True):
     """Asks for a status newer than `since`, waiting up to `timeout_s` for one."""
 
     since: int = -1
+    timeout_s: float = 0.0
+
+
+class AddItems(JobRequest, frozen=True, array_like=True):
+    """Adds items to an open job, unless it has the item `first` already; and may close it."""
+
+    first: int
+    blocks: tuple[Block, ...]
+    close: bool = False
+
+
+class DoneRequest(JobRequest, frozen=True, array_like=True):
+    """Asks for the done batches but the first `after`, waiting up to `timeout_s` for one."""
+
+    after: int = 0
     timeout_s: float = 0.0
 
 

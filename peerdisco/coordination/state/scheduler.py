@@ -223,6 +223,8 @@ class Scheduler:
             return Choice()
         if self._probe is not None and self._is_due(state, self._probe, node, alive, now):
             return Choice(self._probe)
+        if state.items is not None and (retry := self._due_batch(state, node, alive, now)):
+            return Choice(retry)
         again: list[float] = []
         nothing_ready = True
         for stage in state.by_urgency():
@@ -268,6 +270,16 @@ class Scheduler:
         if nothing_ready and not state.ended:
             return self.backup(state, node, alive, now)
         return Choice(again_at=min(again, default=None))
+
+    def _due_batch(
+        self, state: JobState, node: str, alive: Collection[str], now: float
+    ) -> TaskKey | None:
+        """A batch to retry. These go first: new ones keep coming, and results are read in order."""
+        if not state.idle:
+            return None
+        self._end_pauses(0, state.idle[0], now)
+        keys = ((0, number) for number in islice(state.idle[0].again, self._config.scan_max))
+        return next((key for key in keys if self._is_due(state, key, node, alive, now)), None)
 
     def _is_due(
         self, state: JobState, key: TaskKey, node: str, alive: Collection[str], now: float

@@ -16,6 +16,7 @@ from peerdisco.coordination.state.bundles import Bundles
 from peerdisco.coordination.state.giving_up import out_of_memory
 from peerdisco.coordination.state.history import History
 from peerdisco.coordination.state.input_list import InputList
+from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.kept_outputs import (
     KeptOutput,
     KeptOutputs,
@@ -94,6 +95,7 @@ class JobState:
         logged_pack: The job pack, unless it is a blob.
         logged_results: The results that the coordinator has to make blobs of.
         ranges: As in `RangesFixed`; None before that.
+        items: Those of a job over items, whose `inputs` are its batches.
     """
 
     def __init__(self) -> None:
@@ -103,6 +105,7 @@ class JobState:
         self.logged_pack = b""
         self.logged_results: tuple[bytes, ...] = ()
         self.ranges: str | None = None
+        self.items: Items | None = None
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
@@ -229,7 +232,7 @@ class JobState:
 
     def may_lack(self, attempt: Attempt) -> bool:
         """Whether the job may succeed without this task's input."""
-        if attempt.stage or self.spec is None or self.wire < RETRYING_WIRE:
+        if attempt.stage or self.spec is None or self.wire < RETRYING_WIRE or self.items:
             return False
         if self.ready_at and self.wire >= EXACT_WIRE:  # results that were ready never shrink
             return False
@@ -238,6 +241,13 @@ class JobState:
     def task(self, key: TaskKey) -> Task:
         """The task with this stage and number."""
         return self.stages[key[0]].tasks[key[1]]
+
+    def item_range(self, task: int) -> tuple[int, int]:
+        """The first item of a task's batch, and their number."""
+        assert self.inputs is not None
+        found = self.inputs[task].items
+        assert found is not None
+        return found
 
     def has_all_inputs(self, stage: int) -> bool:
         """Whether all inputs of a stage's tasks are available."""
@@ -394,6 +404,8 @@ class JobState:
         assert self.complete
         if not self.stages:
             return tuple(item.urls for item in self.inputs or ())
+        if self.items is not None:
+            return self.items.results()
         last = self.stages[-1]
         outputs = _outputs_of(last, last.numbers)
         if self.spec is not None and self.spec.temporary:

@@ -12,6 +12,7 @@ from itertools import chain
 
 import msgspec
 
+from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
 from peerdisco.messages import (
@@ -309,6 +310,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     is_withheld: bool = False
     column_orders: dict[str, int] = {}
     ranges: str | None = None
+    items: Items | None = None
 
 
 def input_task(number: int) -> Task:

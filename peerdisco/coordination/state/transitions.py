@@ -4,7 +4,7 @@ It reads no clock and draws no random number, so the same events give the same s
 Repeated and late events are harmless: attempt numbers are used once, the first success of a task
 wins, and after `JobEnded` nothing changes any more, unless the results are withheld.
 
-The subtle parts are the loss of outputs, in `_reopen`, and outputs that differ when they are
+The subtle parts are the loss of outputs, in `losses.py`, and outputs that differ when they are
 recomputed, in `revision.py`. Which events happen is decided in `core.py`.
 """
 
@@ -20,6 +20,7 @@ from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
 from peerdisco.coordination.state.grouping import InputGroup, Part, group, group_bundles, grow
 from peerdisco.coordination.state.input_list import InputList
+from peerdisco.coordination.state.items import Items, may_be_of_item
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -28,6 +29,7 @@ from peerdisco.coordination.state.log_events import (
     ForecastMade,
     InputsListed,
     InputsResolved,
+    ItemsAdded,
     JobEnded,
     JobPhase,
     JobRestarted,
@@ -43,12 +45,12 @@ from peerdisco.coordination.state.log_events import (
     ResultsWithheld,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
+from peerdisco.coordination.state.losses import lose, reopen_lost
+from peerdisco.coordination.state.messages import AttemptState, DoneBatch, TaskAttempt
 from peerdisco.coordination.state.revision import revise
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     PAST_MAX,
-    READING_ALL,
     Attempt,
     Idle,
     Stage,
@@ -113,6 +115,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             _printed(state, event)
         case InputsListed():
             _listed(state, event)
+        case ItemsAdded():
+            _items_added(state, event)
         case CoordinatorElected():
             _elected(state, event)
         case JobSubmitted():
@@ -162,6 +166,15 @@ def _submitted(state: JobState, event: JobSubmitted) -> None:
         state.spec, state.pack, state.submitted_at = event.spec, event.pack, event.at
         state.wire, state.logged_pack = event.wire, event.logged_pack
         state.history.add_event(event.at, "", "New job initialized!")
+        if event.spec.blocks is not None:
+            state.items = Items(event.spec.is_open)
+            state.items.add(event.spec.blocks)
+
+
+def _items_added(state: JobState, event: ItemsAdded) -> None:
+    if (items := state.items) is not None and items.is_open and event.first == items.total:
+        items.add(event.blocks)
+        items.is_open = not event.is_last
 
 
 def _resolved(state: JobState, event: InputsResolved) -> None:
@@ -195,7 +208,8 @@ def _forget_inputs(state: JobState) -> None:
 
 def _restarted(state: JobState, event: JobRestarted) -> None:
     if event.wire > state.wire:
-        state.forget_tasks()
+        if state.items is None:  # results of items do not depend on each other
+            state.forget_tasks()
         state.wire, state.logged_results = event.wire, ()
         state.ready_at, state.results = 0.0, ()  # temporary ones are recomputed
         state.history.add_event(event.at, "", RESTARTED)
@@ -217,7 +231,8 @@ def _grow(state: JobState, at: float) -> None:
     state.idle[0].untried.update(dict.fromkeys(new))
     stage.is_growing = state.lacks_inputs
     if not stage.is_growing:
-        _add_opened(state, 0, at)
+        if state.items is None:
+            _add_opened(state, 0, at)
         if stage.complete:
             _add_complete(state, 0, at)
 
@@ -279,7 +294,7 @@ def _add_complete(state: JobState, stage: int, at: float) -> None:
         if was_complete or not following.complete:
             break
     if is_revised:  # tasks that begin again may need outputs that are lost
-        _reopen(state, at)
+        reopen_lost(state, at)
 
 
 def _assigned(state: JobState, event: Assigned) -> None:
@@ -339,6 +354,9 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     message = "DONE: [%s:%d] Task finished in %.3f s"
     state.history.add_event(at, attempt.node, message, name, attempt.task, seconds)
     state.logged_results += outcome.logged_results
+    if state.items is not None:
+        first, _ = state.item_range(attempt.task)
+        state.items.done.append(DoneBatch(first, outcome.records_in, outcome.outputs[0].url))
     # If only lost outputs are back, the earlier attempt counts: others have read what it put.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results
@@ -519,10 +537,14 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
     assert state.spec is not None
     word = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
     state.history.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
+    is_of_item = state.items is not None and may_be_of_item(error)
+    if is_of_item and state.item_range(attempt.task)[1] > 1:  # its items are cut anew
+        _complete(state, attempt, at, "", None)
+        return
     if error.out_of_memory:  # the leader decides, which knows the number of nodes
         places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
         state.change_task(attempt.stage, attempt.task, out_of_memory=places)
-        if state.may_lack(attempt) and len(places) >= MEMORY_FAILURES:
+        if (is_of_item or state.may_lack(attempt)) and len(places) >= MEMORY_FAILURES:
             _give_up(state, attempt, error, at)
         return
     if error.kind is ErrorKind.USER and state.wire < RETRYING_WIRE:
@@ -534,6 +556,9 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
     """A task has failed permanently: the job fails, or continues without the task's input."""
+    if state.items is not None and may_be_of_item(error):
+        _crash(state, state.items, attempt, state.attributed(attempt, error), at)
+        return
     if not state.may_lack(attempt):
         state.fatal_error = state.fatal_error or state.attributed(attempt, error)
         return
@@ -546,6 +571,15 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
     )
     _complete(state, attempt, at, NO_OUTPUTS if state.wire >= EXACT_WIRE else "", None, outputs=())
     _check_failed_inputs(state)
+
+
+def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at: float) -> None:
+    """A task's only item gets its error as the result."""
+    item, _ = state.item_range(attempt.task)
+    state.history.warn(at, (f"item {item} has no value: {error.message}",), attempt.node)
+    _complete(state, attempt, at, "", None, records_in=1)
+    too_many = items.crash(item, error, state.totals(0).records_in)
+    state.fatal_error = state.fatal_error or too_many
 
 
 def _check_failed_inputs(state: JobState) -> None:
@@ -582,9 +616,9 @@ def _inputs_lost(state: JobState, attempt: Attempt, lost: InputsLost, at: float)
     for number in producers:
         # A task that ran again since the attempt was assigned has new outputs.
         if 0 <= number < len(before) and before[number].finished_version <= attempt.version:
-            _lose(state, (attempt.stage - 1, number))
+            lose(state, (attempt.stage - 1, number))
     if producers or not state.reads_bundles(attempt.stage):  # thousands may miss the same node
-        _reopen(state, at)
+        reopen_lost(state, at)
 
 
 def _attempt_lost(state: JobState, event: AttemptLost) -> None:
@@ -617,8 +651,8 @@ def _outputs_lost(state: JobState, event: OutputsLost) -> None:
         return
     lost = [(event.stage, number) for number in event.tasks if state.has_task(event.stage, number)]
     for key in lost:
-        _lose(state, key)
-    _reopen(state, event.at, lost if state.serves_readers(event.stage) else ())
+        lose(state, key)
+    reopen_lost(state, event.at, lost if state.serves_readers(event.stage) else ())
 
 
 def _node_lost(state: JobState, event: NodeLost) -> None:
@@ -632,7 +666,7 @@ def _node_lost(state: JobState, event: NodeLost) -> None:
         for number, task in enumerate(opened.tasks):
             if task.holder == event.node and holds_segments(task):
                 state.change_task(stage, number, available=False)
-    _reopen(state, event.at)
+    reopen_lost(state, event.at)
 
 
 def _job_ended(state: JobState, event: JobEnded) -> None:
@@ -700,52 +734,6 @@ def _past(state: JobState, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAt
 
 def _add_ready(state: JobState, at: float) -> None:
     state.history.add_event(at, "", "READY: Job done in %.3f s", at - state.submitted_at)
-
-
-def _lose(state: JobState, key: TaskKey) -> None:
-    """The outputs of a task cannot be read. A void one has none, and must never run."""
-    state.change_task(*key, available=state.task(key).is_void)
-
-
-def _reopen(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
-    """Re-open, from the last stage to the first, each done task whose lost outputs are needed.
-
-    Outputs are needed by the tasks of the next stage that are not done. A task that is re-opened
-    needs its own inputs again, so the walk goes against the flow and each stage is settled before
-    its producers are looked at. Of the last opened stage everything is needed, and so are the
-    outputs that are `wanted` by readers outside the job.
-    """
-    for number, stage in reversed(list(enumerate(state.stages))):
-        needed: Sequence[int] = range(len(stage.tasks))
-        if state.reads_bundles(number + 1):  # which labels a task has is not known
-            following = state.stages[number + 1]
-            is_read = stage.lacks_sums or following.done < len(following.tasks)
-            needed = needed if is_read else ()
-        elif number + 1 < len(state.stages):
-            readers = state.stages[number + 1].tasks
-            needed = _needed_by(readers, state.grouping(number + 1), stage.tasks)
-        reopened = 0
-        for index in (*needed, *(task for of, task in wanted if of == number)):
-            if stage.tasks[index].done and not stage.tasks[index].available:
-                state.reopen(number, index)
-                reopened += 1
-        if reopened:
-            message = "WARNING: outputs lost, %d tasks of %s run again"
-            state.history.add_event(at, "", message, reopened, state.stage_name(number))
-
-
-def _needed_by(readers: Sequence[Task], grouping: Grouping, producers: Sequence[Task]) -> list[int]:
-    """Producers of which some reader that is not done reads anything, each once."""
-    waiting = [task for task in readers if not task.done]
-    if grouping not in READING_ALL:
-        return list(dict.fromkeys(number for task in waiting for number, _ in task.sources))
-    labels = dict.fromkeys(task.label for task in waiting)
-    every = bool(waiting) and grouping is Grouping.GROUP_ALL
-    return [
-        number
-        for number, producer in enumerate(producers)
-        if any(every or output.label in labels for output in producer.outputs)
-    ]
 
 
 def _retire(

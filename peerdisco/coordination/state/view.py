@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
 
 from msgspec.structs import replace
 
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
+    DoneBatch,
+    DoneBatches,
     JobStatus,
     JobSummary,
     ResultSource,
@@ -15,10 +18,11 @@ from peerdisco.coordination.state.messages import (
     StageStatus,
 )
 from peerdisco.coordination.state.state import JobState
-from peerdisco.messages import SideResults
+from peerdisco.messages import SideResults, TaskError
 from peerdisco.sampling import STAGE_NAMES
 
 RUNNING_SHOWN_MAX = 100
+BATCHES_SHOWN_MAX = 1000
 
 
 def job_status(
@@ -51,8 +55,17 @@ def job_status(
         sources=_sources(state),
         sampling=_sampling(state),
         ranges=state.ranges or "",
+        items=-1 if state.items is None else state.items.total,
     )
     return _active(status) if state.is_withheld else status
+
+
+def done_batches(
+    items: int, done: Sequence[DoneBatch], after: int, phase: JobPhase, error: TaskError | None
+) -> DoneBatches:
+    """The page of a job's done batches that follows the first `after`."""
+    end = after + BATCHES_SHOWN_MAX
+    return DoneBatches(items, tuple(done[after:end]), end < len(done), phase, error)
 
 
 def before_ready(status: JobStatus) -> JobStatus:

@@ -15,7 +15,7 @@ from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
-    Batch,
+    EventBatch,
     InputsResolved,
     JobEnded,
     JobPhase,
@@ -81,7 +81,7 @@ class Lead:
 
     def turn(self, alive=ALIVE, unfit=()):
         turn = self.core.turn(alive, self.now, 100.0 + self.now, Fitness(unfit))
-        for event in decode(encode(Batch(turn.events)), Batch).events:
+        for event in decode(encode(EventBatch(turn.events)), EventBatch).events:
             apply(self.state, event)
         return turn
 

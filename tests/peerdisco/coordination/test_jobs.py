@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob, coordinator
 from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.log_events import Assigned, Batch
+from peerdisco.coordination.state.log_events import Assigned, EventBatch
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,
@@ -290,7 +290,7 @@ async def test_attempts_are_numbered_once_although_a_commit_comes_after_its_time
     world.gates["map"].set()
     status = await world.ended("n1", "job@1")
     assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
-    events = [event for entry in group.log for event in decode(entry, Batch).events]
+    events = [event for entry in group.log for event in decode(entry, EventBatch).events]
     numbers = [event.attempt for event in events if isinstance(event, Assigned)]
     assert group.late == 0
     assert numbers == sorted(set(numbers))

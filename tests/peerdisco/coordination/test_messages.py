@@ -42,11 +42,11 @@ ASSIGNMENT = Assignment("j@1", "b3-p", 0, "map", 0, 1, 0, (READ,), 2, False)
 
 GOLDEN: list[tuple[object, str]] = [
     (
-        f.Batch((f.CoordinatorElected("n0", 2, 1.0),)),
+        f.EventBatch((f.CoordinatorElected("n0", 2, 1.0),)),
         "81818467656c6563746564626e3002fb3ff0000000000000",
     ),
     (
-        f.Batch((f.JobSubmitted(SPEC, "b3-p", 1.0),)),
+        f.EventBatch((f.JobSubmitted(SPEC, "b3-p", 1.0),)),
         (
             "818184697375626d69747465648b636a4031676d6540686572658182636d61706573706c69748181"
             "677461673a2f2f740264332e313104fb000000000000000060f4806462332d70fb3ff00000000000"
@@ -54,40 +54,40 @@ GOLDEN: list[tuple[object, str]] = [
         ),
     ),
     (
-        f.Batch((f.InputsResolved((READ,), ("n0",), 1.0),)),
+        f.EventBatch((f.InputsResolved((READ,), ("n0",), 1.0),)),
         "81818466696e7075747381868169626c6f623a62332d31000a20026081626e30fb3ff0000000000000",
     ),
-    (f.Batch((f.StageOpened(0, 1.0),)), "818183666f70656e656400fb3ff0000000000000"),
+    (f.EventBatch((f.StageOpened(0, 1.0),)), "818183666f70656e656400fb3ff0000000000000"),
     (
-        f.Batch((f.Assigned(0, 0, 1, "n0", 1.0),)),
+        f.EventBatch((f.Assigned(0, 0, 1, "n0", 1.0),)),
         "8181876861737369676e6564000001626e30fb3ff0000000000000f4",
     ),
     (
-        f.Batch((f.AttemptEnded(1, DONE, 1.0),)),
+        f.EventBatch((f.AttemptEnded(1, DONE, 1.0),)),
         (
             "81818465656e64656401866866696e69736865648184006e7365676d656e743a2f2f6e302f780a020302"
             "fb3fe000000000000080fb3ff0000000000000"
         ),
     ),
     (
-        f.Batch((f.AttemptEnded(1, Failed(ERROR), 1.0),)),
+        f.EventBatch((f.AttemptEnded(1, Failed(ERROR), 1.0),)),
         (
             "81818465656e6465640183666661696c656489647573657264626f6f6d657472616365677261773a"
             "2f2f7807626e3060206080fb3ff0000000000000"
         ),
     ),
     (
-        f.Batch((f.AttemptEnded(1, InputsLost((0, 2)), 1.0),)),
+        f.EventBatch((f.AttemptEnded(1, InputsLost((0, 2)), 1.0),)),
         "81818465656e64656401836b696e707574735f6c6f737482000280fb3ff0000000000000",
     ),
-    (f.Batch((f.AttemptLost(1, "why", 1.0),)), "818184646c6f73740163776879fb3ff0000000000000"),
+    (f.EventBatch((f.AttemptLost(1, "why", 1.0),)), "818184646c6f73740163776879fb3ff0000000000000"),
     (
-        f.Batch((f.OutputsLost(0, (1, 2), 1.0),)),
+        f.EventBatch((f.OutputsLost(0, (1, 2), 1.0),)),
         "8181846c6f7574707574735f6c6f737400820102fb3ff0000000000000",
     ),
-    (f.Batch((f.NodeLost("n0", 1.0),)), "818183696e6f64655f6c6f7374626e30fb3ff0000000000000"),
+    (f.EventBatch((f.NodeLost("n0", 1.0),)), "818183696e6f64655f6c6f7374626e30fb3ff0000000000000"),
     (
-        f.Batch((f.JobEnded(f.JobPhase.READY, (("blob:b3-r",),), None, 1.0),)),
+        f.EventBatch((f.JobEnded(f.JobPhase.READY, (("blob:b3-r",),), None, 1.0),)),
         "818185696a6f625f656e646564657265616479818169626c6f623a62332d72f6fb3ff0000000000000",
     ),
     (
@@ -160,14 +160,14 @@ def test_an_answer_of_a_node_that_never_lets_reports_wait_acknowledges_them():
 def test_lost_inputs_in_the_log_of_an_earlier_version_are_lost_for_good():
     (event,) = decode(
         bytes.fromhex("81818465656e64656401826b696e707574735f6c6f7374820002fb3ff0000000000000"),
-        f.Batch,
+        f.EventBatch,
     ).events
     assert f.AttemptEnded(1, InputsLost((0, 2), unreached=()), 1.0) == event
 
 
 @given(st.binary(max_size=200))
 def test_junk_is_a_bad_message_and_nothing_else(junk):
-    for kind in (f.Batch, m.Heartbeat, m.JobRecord, m.Response):
+    for kind in (f.EventBatch, m.Heartbeat, m.JobRecord, m.Response):
         try:
             decode(junk, kind)
         except BadMessage:
@@ -176,4 +176,4 @@ def test_junk_is_a_bad_message_and_nothing_else(junk):
 
 def test_a_fact_of_an_unknown_kind_is_a_bad_message():
     with pytest.raises(BadMessage):
-        decode(bytes.fromhex("8181656f74686572"), f.Batch)
+        decode(bytes.fromhex("8181656f74686572"), f.EventBatch)

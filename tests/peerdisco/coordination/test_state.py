@@ -15,7 +15,7 @@ from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
-    Batch,
+    EventBatch,
     InputsResolved,
     JobEnded,
     JobPhase,
@@ -637,13 +637,13 @@ def test_the_history_is_bounded():
 
 def test_facts_survive_their_encoding():
     play = storm(7, 60)
-    batch = Batch(tuple(play.log))
-    assert decode(encode(batch), Batch) == batch
+    batch = EventBatch(tuple(play.log))
+    assert decode(encode(batch), EventBatch) == batch
 
 
 def test_facts_that_are_too_many_for_one_entry_travel_as_several():
     lost = [AttemptLost(number, "x" * 1000, 0.0) for number in range(10_000)]
     entries = commands(lost)
     assert max(map(len, entries)) <= ENTRY_BYTES_MAX
-    assert [event for entry in entries for event in decode(entry, Batch).events] == lost
+    assert [event for entry in entries for event in decode(entry, EventBatch).events] == lost
     assert len(commands(lost[:10])) == 1

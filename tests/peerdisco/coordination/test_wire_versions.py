@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.job_records import decode_record, owner_of
-from peerdisco.coordination.state.log_events import Batch, JobSubmitted
+from peerdisco.coordination.state.log_events import EventBatch, JobSubmitted
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,
@@ -30,7 +30,7 @@ def wires_of(world):
 
 def wires_in_logs(world):
     entries = [entry for group in world.groups.values() for entry in group.log]
-    events = [event for entry in entries for event in decode(entry, Batch).events]
+    events = [event for entry in entries for event in decode(entry, EventBatch).events]
     return {event.wire for event in events if isinstance(event, JobSubmitted)}
 
 

@@ -133,6 +133,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         warnings: Those that warn that its results may be wrong.
         sampling: The stages that find the ranges of keys for a total order, until they have.
         ranges: Then the URL of these.
+        items: How many a job over items has; 0 for other jobs.
+        items_done: How many of them have a result.
+        items_failed: How many of these results are errors.
     """
 
     version: int = 0
@@ -147,6 +150,58 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     sampling: tuple[StageView, ...] = ()
     ranges: str = ""
+    items: int = 0
+    items_done: int = 0
+    items_failed: int = 0
+
+
+class NewBlock(View, frozen=True, kw_only=True):
+    """Pickled items: in a blob with a `url`, or as `data`. `values` are blobs that they need."""
+
+    count: int
+    url: str = ""
+    data: bytes = b""
+    values: tuple[str, ...] = ()
+
+
+class NewItems(View, frozen=True, kw_only=True):
+    """The request of `POST /api/v1/jobs/{name}/items`.
+
+    Attributes:
+        first: The number of the first item, by which the job knows a repeated request.
+        close: Whether no more follow.
+    """
+
+    first: int
+    blocks: tuple[NewBlock, ...] = ()
+    close: bool = False
+
+
+class DoneBatch(View, frozen=True, kw_only=True):
+    """Items that are done, with the `url` of their results; or one whose worker was lost."""
+
+    first: int
+    count: int
+    url: str = ""
+    error: ErrorView | None = None
+
+
+class DoneBatches(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/batches`, in the order of their ends.
+
+    Attributes:
+        items: How many the job has.
+        next: Pass as `after` for those that follow.
+        error: Why the job failed, if it has.
+        is_last: Whether the job has ended, and none follow.
+    """
+
+    items: int
+    batches: tuple[DoneBatch, ...]
+    next: int
+    state: JobState
+    error: ErrorView | None = None
+    is_last: bool = False
 
 
 class JobPage(View, frozen=True, kw_only=True):

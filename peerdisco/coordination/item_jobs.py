@@ -1,0 +1,57 @@
+"""`ItemJobs`: adds items to an open job, and reads the results of any job over items."""
+
+from __future__ import annotations
+
+from peerdisco.coordination import calls
+from peerdisco.coordination.errors import JobOver, JobRefused
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.leader_client import LeaderClient
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.messages import AddItems, DoneBatches, DoneRequest
+from peerdisco.coordination.state.view import done_batches
+
+
+class ItemJobs:
+    """Methods raise what those of `Jobs` raise, and JobRefused for a job without items."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
+        self._config = config
+        self._jobs = jobs
+        self._leader_client = LeaderClient(ports, config)
+
+    async def add(self, request: AddItems) -> bool:
+        """Whether the job has these items now. If not, it will never take them."""
+        try:
+            route = self._jobs.route(request.job)
+            found = await self._leader_client.call(calls.ADD_ITEMS, request, route)
+        except JobOver:
+            found = await self._archived(DoneRequest(request.job))
+        end = request.first + sum(block.count for block in request.blocks)
+        return _checked(request.job, found).items >= end
+
+    async def done(self, request: DoneRequest) -> DoneBatches:
+        """Batches that are done, as soon as there are new ones, or at the timeout."""
+        config = self._config
+        try:
+            found = await self._leader_client.call(
+                calls.DONE_BATCHES,
+                request,
+                self._jobs.route(request.job),
+                timeout_s=request.timeout_s + config.status_timeout_s,
+                call_timeout_s=request.timeout_s + config.settle_s + config.call_timeout_s,
+            )
+        except JobOver:
+            found = await self._archived(request)
+        return _checked(request.job, found)
+
+    async def _archived(self, request: DoneRequest) -> DoneBatches:
+        job = await self._jobs.archived(request.job)
+        status = job.status
+        return done_batches(status.items, job.done, request.after, status.status, status.error)
+
+
+def _checked(job: str, found: DoneBatches) -> DoneBatches:
+    if found.items < 0:
+        raise JobRefused(f"job {job!r} has no items: it is not from `map` or an Executor")
+    return found

@@ -1,0 +1,89 @@
+"""`Items`: the replicated state of a job over items, such as that of `peerdisco.map`. Pure.
+
+Each task has a *batch*, a range of items, as its input. It is done with the first items of these,
+perhaps with none, and the others become new batches (`batches.py`). Since a task is done only once
+and its result is a blob, each item has exactly one result.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+
+import msgspec
+
+from peerdisco.coordination.state.messages import DoneBatch
+from peerdisco.messages import Batch, Block, ErrorKind, TaskError
+
+CRASHED_FEW = 20
+"""A job ends when so many items have crashed their workers, and fewer than that have not."""
+CRASHED_MAX = 1000
+"""It ends in any case with this many, since its log holds their errors."""
+TRACEBACK_CHARACTERS_MAX = 2000
+OPEN_TASKS_MAX = 20_000
+OPEN_BYTES_MAX = 8 << 20
+"""A job with so many tasks, or bytes of blocks in its log, takes no further items."""
+
+
+class Items(msgspec.Struct, array_like=True):
+    """All items of a job, and the results so far.
+
+    Attributes:
+        starts: The number of each block's first item.
+        total: How many items the job has.
+        logged_bytes: About how much of the log the blocks take.
+        done: In the order of their ends.
+        crashed: How many items have the error of their task as their result.
+    """
+
+    is_open: bool
+    blocks: list[Block] = []
+    starts: list[int] = []
+    total: int = 0
+    logged_bytes: int = 0
+    done: list[DoneBatch] = []
+    crashed: int = 0
+
+    def __copy__(self) -> Items:
+        lists = {name: list(getattr(self, name)) for name in ("blocks", "starts", "done")}
+        return msgspec.structs.replace(self, **lists)
+
+    def add(self, blocks: Sequence[Block]) -> None:
+        """Append items."""
+        for block in blocks:
+            self.blocks.append(block)
+            self.starts.append(self.total)
+            self.total += block.count
+            self.logged_bytes += len(block.data) + sum(map(len, block.urls))
+
+    def is_full(self, tasks: int) -> bool:
+        """Whether a job with so many tasks is too large for further items."""
+        return max(tasks, len(self.blocks)) >= OPEN_TASKS_MAX or self.logged_bytes >= OPEN_BYTES_MAX
+
+    def batch(self, first: int, count: int, slice_s: float) -> Batch:
+        """A range of items as a worker needs it."""
+        number = bisect_right(self.starts, first) - 1
+        return Batch(first, count, first - self.starts[number], slice_s, self.blocks[number])
+
+    def crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
+        """Make an error the result of an item; the job's own error if too many end like that."""
+        trace = error.traceback[-TRACEBACK_CHARACTERS_MAX:]
+        self.done.append(DoneBatch(item, 1, error=msgspec.structs.replace(error, traceback=trace)))
+        self.crashed += 1
+        are_most = self.crashed >= CRASHED_FEW and 2 * self.crashed > items_done
+        if not are_most and self.crashed < CRASHED_MAX:
+            return None
+        message = (
+            f"{self.crashed} of {items_done} items so far have lost their worker, so the others "
+            f"are not run. The last error: {error.message}"
+        )
+        return msgspec.structs.replace(error, message=message)
+
+    def results(self) -> tuple[tuple[str, ...], ...]:
+        """The URLs of the results, in the order of the items."""
+        return tuple((one.url,) for one in sorted(self.done, key=lambda one: one.first) if one.url)
+
+
+def may_be_of_item(error: TaskError) -> bool:
+    """Whether a single item may cause such a failure: by a crash, its time or its memory."""
+    return error.out_of_memory or (error.kind is ErrorKind.WORKER_LOST and not error.is_unloadable)

@@ -1,0 +1,55 @@
+"""Lost outputs, and which of their tasks run again. Pure; part of `transitions.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import READING_ALL, Task, TaskKey
+from peerdisco.messages import Grouping
+
+
+def lose(state: JobState, key: TaskKey) -> None:
+    """The outputs of a task cannot be read. A void one has none, and must never run."""
+    state.change_task(*key, available=state.task(key).is_void)
+
+
+def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> None:
+    """Re-open, from the last stage to the first, each done task whose lost outputs are needed.
+
+    Outputs are needed by the tasks of the next stage that are not done. A task that is re-opened
+    needs its own inputs again, so the walk goes against the flow and each stage is settled before
+    its producers are looked at. Of the last opened stage everything is needed, and so are the
+    outputs that are `wanted` by readers outside the job.
+    """
+    for number, stage in reversed(list(enumerate(state.stages))):
+        needed: Sequence[int] = range(len(stage.tasks))
+        if state.reads_bundles(number + 1):  # which labels a task has is not known
+            following = state.stages[number + 1]
+            is_read = stage.lacks_sums or following.done < len(following.tasks)
+            needed = needed if is_read else ()
+        elif number + 1 < len(state.stages):
+            readers = state.stages[number + 1].tasks
+            needed = _needed_by(readers, state.grouping(number + 1), stage.tasks)
+        reopened = 0
+        for index in (*needed, *(task for of, task in wanted if of == number)):
+            if stage.tasks[index].done and not stage.tasks[index].available:
+                state.reopen(number, index)
+                reopened += 1
+        if reopened:
+            message = "WARNING: outputs lost, %d tasks of %s run again"
+            state.history.add_event(at, "", message, reopened, state.stage_name(number))
+
+
+def _needed_by(readers: Sequence[Task], grouping: Grouping, producers: Sequence[Task]) -> list[int]:
+    """Producers of which some reader that is not done reads anything, each once."""
+    waiting = [task for task in readers if not task.done]
+    if grouping not in READING_ALL:
+        return list(dict.fromkeys(number for task in waiting for number, _ in task.sources))
+    labels = dict.fromkeys(task.label for task in waiting)
+    every = bool(waiting) and grouping is Grouping.GROUP_ALL
+    return [
+        number
+        for number, producer in enumerate(producers)
+        if any(every or output.label in labels for output in producer.outputs)
+    ]

@@ -1,0 +1,97 @@
+"""`JobBlobs`: blobs that many tasks of a job read, so that each travels to a node only once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.paths import shared_directory
+from peerdisco.execution.spool import Spool
+from peerdisco.machine import Disk
+from peerdisco_common.background import each
+from peerdisco_common.urls import blob_id
+from peerdisco_dht import Blobs
+
+
+@dataclass(slots=True)
+class _Copy:
+    """A blob of which this node has no replica. The lock lets one attempt fetch it for all."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    path: str = ""
+    size: int = 0
+    users: int = 0
+
+
+class JobBlobs:
+    """Keeps copies until their job is over, or until they are the least recently used too many."""
+
+    def __init__(self, disk: Disk, blobs: Blobs, config: ExecutionConfig) -> None:
+        self._disk = disk
+        self._blobs = blobs
+        self._config = config
+        self._copies: dict[tuple[str, str], _Copy] = {}
+        self._bytes = 0
+        self._fetches = 0
+
+    @asynccontextmanager
+    async def held(self, job: str, urls: Sequence[str]) -> AsyncIterator[dict[str, str]]:
+        """The path of each blob, valid within the block. Raises what blobs raise, and OSError."""
+        paths: dict[str, str] = {}
+        used: list[_Copy] = []
+
+        async def find(url: str) -> None:
+            if (job, url) not in self._copies and (
+                path := await self._blobs.local_path(blob_id(url))
+            ):
+                paths[url] = path
+                return
+            copy = self._copies[job, url] = self._copies.pop((job, url), _Copy())
+            copy.users += 1
+            used.append(copy)
+            async with copy.lock:
+                if not copy.path:
+                    await self._fetch(job, url, copy)
+            paths[url] = copy.path
+
+        try:
+            await each(urls, find, self._config.fetches_max)
+            await self._trim()
+            yield paths
+        finally:
+            for copy in used:
+                copy.users -= 1
+
+    def forget(self, job: str) -> None:
+        """The job is over; its directory is removed with the copies."""
+        for key in [key for key in self._copies if key[0] == job]:
+            self._bytes -= self._copies.pop(key).size
+
+    async def _fetch(self, job: str, url: str, copy: _Copy) -> None:
+        self._fetches += 1
+        spool = Spool(self._disk, shared_directory(job), self._config.spool_bytes_max)
+        name = str(self._fetches)
+        try:
+            async with self._blobs.get(blob_id(url)) as pieces, spool.creating(name) as file:
+                await file.write_all(pieces)
+        except Exception:
+            with suppress(OSError):
+                await self._disk.remove(f"{spool.directory}/{name}")
+            raise
+        copy.path, copy.size = file.path, file.size
+        if self._copies.get((job, url)) is copy:
+            self._bytes += copy.size
+
+    async def _trim(self) -> None:
+        while self._bytes > self._config.shared_bytes_max:
+            key = next((key for key, copy in self._copies.items() if not copy.users), None)
+            if key is None:
+                return
+            copy = self._copies.pop(key)
+            self._bytes -= copy.size
+            if copy.path:
+                with suppress(OSError):  # it goes with its job at the latest
+                    await self._disk.remove(copy.path)
