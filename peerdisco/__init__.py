@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.functions.commands import Command
+    from peerdisco.program.per_process import per_process
 
 __version__ = "0.1.0"
 
@@ -55,6 +56,7 @@ __all__ = [
     "Stage",
     "Command",
     "Columns",
+    "per_process",
     "as_completed",
     "result_iterator",
     "csv_reader",
@@ -80,6 +82,7 @@ _HOMES = {
     "Columns": "peerdisco.dataflow.columns.columns",
     "csv_reader": "peerdisco.dataflow.texts.csv_rows",
     "Command": "peerdisco.functions.commands",
+    "per_process": "peerdisco.program.per_process",
 }
 
 

@@ -76,6 +76,9 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 READY_MADE_MODULE = "peerdisco.functions"
 """Nodes of the first release do not have this module."""
 
+PER_PROCESS_MODULE = "peerdisco.program.per_process"
+"""Nodes have this module from wire version 3 on."""
+
 _TABLE_WRITERS = re.compile(rb"\x8c\x07Columns|\x8c\x12partitioned_output")
 """Pickled names that the stages of a pipeline can use from wire version 3 on."""
 
@@ -196,7 +199,8 @@ def build(
             warn(contents.about_generators())
     if _is_named(READY_MADE_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
-    if STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)):
+    writes_tables = STAGES in functions and any(map(_TABLE_WRITERS.search, pickles))
+    if writes_tables or _is_named(PER_PROCESS_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)

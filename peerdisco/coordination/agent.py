@@ -329,7 +329,8 @@ class Agent:
         """How long after the last response a heartbeat is due without any other reason."""
         if len(job.reports) > len(job.uncommitted):
             return self._config.gather_s
-        busy = job.running or job.reports
+        # Lasting processes wait for the end of their stage, of which only a response tells.
+        busy = job.running or job.reports or self._ports.execution.has_lasting(job.name)
         return self._config.keepalive_s if busy else self._config.idle_check_s
 
     def _collect_printed(self, job: _Job) -> bool:
@@ -410,6 +411,8 @@ class Agent:
             return
         for stage, last in response.released:
             self._ports.execution.release(job.name, stage, last)
+        if response.complete:
+            self._ports.execution.end_stages(job.name, response.complete)
         for number in response.unwanted:
             if number in job.running:
                 job.running[number].cancel()

@@ -14,6 +14,9 @@ class ExecutionConfig:
         workers_warm: Processes started ahead for each job that is likely to need them.
         worker_idle_s: An idle process is ended after this long.
         worker_tasks_max: How many short tasks of a job may share a process.
+        lasting_idle_s: A lasting process is ended after this long without a task, even if its
+            stage is not complete.
+        lasting_idle_max: How many idle lasting processes a node keeps for each slot.
         slot_wait_s: How long an attempt waits for a slot before it fails.
         start_timeout_s: How long a worker process may take to start.
         end_timeout_s: How long an ended worker may take to be reaped.
@@ -41,6 +44,8 @@ class ExecutionConfig:
     workers_warm: int = 1
     worker_idle_s: float = 10.0
     worker_tasks_max: int = 64
+    lasting_idle_s: float = 600.0
+    lasting_idle_max: int = 2
     slot_wait_s: float = 60.0
     start_timeout_s: float = 30.0
     end_timeout_s: float = 5.0

@@ -1,8 +1,11 @@
 """Processes for tasks: each runs one, or several short ones of the same job.
 
 An attempt takes an idle process of its job or starts one. A process is killed if it crashed, if its
-task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a job has lost or
-retired one, the next is started in advance: most small jobs need only one. Next: `runner.py`.
+task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a stage has lost or
+retired one, the next is started in advance: most small jobs need only one.
+
+A *lasting* process takes any number of tasks of one stage, of any length, and none is started in
+advance. It ends with its stage, or when its place is needed (`lasting.py`). Next: `runner.py`.
 """
 
 from __future__ import annotations
@@ -10,11 +13,12 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
 
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.lasting import Hold, in_the_way
 from peerdisco.machine import Output, Process, Processes
 from peerdisco.worker.messages import (
     Completed,
@@ -51,16 +55,22 @@ class NoSlot(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Worker:
-    """A process for tasks of the job with that pack."""
+    """A process for tasks of the job with that pack. `hold` is that of its latest task."""
 
     process: Process
     pack: str
+    hold: Hold
+    lasts: bool = False
     tasks: int = 0
     idle_since: float = 0.0
 
 
 class Pool:
-    """The task processes of this node."""
+    """The task processes of this node.
+
+    Attributes:
+        memory_bytes: What the node has for the tasks that reserve memory; 0 if that is unknown.
+    """
 
     def __init__(self, processes: Processes, config: ExecutionConfig) -> None:
         self._processes = processes
@@ -72,8 +82,11 @@ class Pool:
         self._ended: list[_Worker] = []
         self._tasks: Counter[str] = Counter()
         """How many tasks each job has had here, by its pack."""
-        self._paths: dict[str, str] = {}
-        """The packs of the jobs that have used up a process here."""
+        self._paths: dict[str, dict[int, str]] = {}
+        """The file of a job's pack, for each of its stages that has used up a process here."""
+        self._holds: list[Hold] = []
+        """Those of the tasks that have a process, or are starting one."""
+        self.memory_bytes = 0
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
 
@@ -98,7 +111,9 @@ class Pool:
                 async with asyncio.timeout(self._config.end_timeout_s):
                     await self._processes.close()
 
-    async def execute(self, request: RunTask, output: Output, respond: Respond) -> Completed:
+    async def execute(
+        self, request: RunTask, output: Output, respond: Respond, devices: tuple[int, ...] = ()
+    ) -> Completed:
         """Run a task; cancelling kills its process. `output` gets what it prints.
 
         Raises WorkerLost, NoSlot, and OSError when no process could be started.
@@ -109,7 +124,9 @@ class Pool:
         except TimeoutError:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
         try:
-            return await self._execute(request, output, respond)
+            task = request.assignment
+            hold = Hold(task.job, task.stage, task.resources, devices)
+            return await self._execute(request, hold, output, respond)
         finally:
             self._slots.release()
 
@@ -123,6 +140,16 @@ class Pool:
         """Whether an idle process has loaded this pack."""
         return any(worker.pack == pack for worker in self._idle)
 
+    def has_lasting(self, job: str) -> bool:
+        """Whether a lasting process waits for tasks of a job."""
+        return any(worker.hold.job == job for worker in self._idle_lasting())
+
+    def end_stages(self, job: str, stages: Collection[int]) -> None:
+        """These stages are complete: end their idle lasting processes. Idempotent."""
+        for worker in self._idle_lasting():
+            if worker.hold.job == job and worker.hold.stage in stages:
+                self._discard(worker)
+
     def forget(self, pack: str) -> None:
         """The job is over: end its idle processes and the one that they were forked from."""
         if self._tasks.pop(pack, None) is None:
@@ -132,34 +159,36 @@ class Pool:
             self._discard(worker)
         self._processes.forget(pack)
 
-    async def _execute(self, request: RunTask, output: Output, respond: Respond) -> Completed:
+    async def _execute(
+        self, request: RunTask, hold: Hold, output: Output, respond: Respond
+    ) -> Completed:
         pack, frame = request.assignment.pack, encode(request)
         timeout_s = request.assignment.timeout_s
         for failed in range(STARTS_MAX):
             worker = None
             if not failed:  # a new process reports its start, so that a crash in the task shows
-                worker = self._take_idle(pack) or await self._soon_idle(pack)
-            worker = worker or await self._start(pack, request.pack_path)
-            try:
+                worker = self._take_idle(pack, hold) or await self._soon_idle(pack, hold)
+            if worker is not None:
                 self._busy.append(worker)
-                worker.tasks += 1
-                self._note_task(pack)
+            self._holds.append(hold)
+            try:
+                if worker is None or not worker.lasts:
+                    await self._make_way(hold)
+                if worker is None:
+                    worker = await self._start(pack, request.pack_path, hold)
+                    self._busy.append(worker)
+                worker.tasks, worker.hold = worker.tasks + 1, hold
+                self._note_task(worker)
                 completed = await self._exchange_frames(worker, frame, output, respond, timeout_s)
             except BaseException:
-                self._discard(worker)
+                if worker is not None:
+                    self._discard(worker)
                 raise
+            finally:
+                self._holds.remove(hold)
             if worker not in self._busy:
                 raise WorkerLost("the node is shutting down")
-            has_more = worker.tasks < self._config.worker_tasks_max
-            if completed is not None and completed.again and has_more:
-                self._busy.remove(worker)
-                worker.idle_since = asyncio.get_running_loop().time()
-                self._idle.append(worker)
-                self._freed.set()
-            else:
-                if pack in self._tasks:  # else the job is over
-                    self._paths[pack] = request.pack_path
-                self._discard(worker)
+            self._release(worker, request, completed)
             if completed is not None:
                 return completed
         raise WorkerLost(
@@ -167,15 +196,42 @@ class Pool:
             "loading the job's functions and their imports"
         )
 
-    def _take_idle(self, pack: str) -> _Worker | None:
-        """The idle process of a job that was used last."""
-        for worker in reversed(self._idle):
-            if worker.pack == pack:
-                self._idle.remove(worker)
-                return worker
-        return None
+    def _release(self, worker: _Worker, request: RunTask, completed: Completed | None) -> None:
+        """Keep a process for further tasks, or end it."""
+        worker.lasts = worker.lasts or (completed is not None and completed.lasts)
+        is_over = worker.pack not in self._tasks
+        has_more = not is_over if worker.lasts else worker.tasks < self._config.worker_tasks_max
+        if completed is not None and completed.again and has_more:
+            self._busy.remove(worker)
+            worker.idle_since = asyncio.get_running_loop().time()
+            self._idle.append(worker)
+            self._freed.set()
+            idle = self._idle_lasting()
+            if len(idle) > self._config.lasting_idle_max * self._slots_max:
+                self._discard(idle[0])
+        else:
+            if not (is_over or worker.lasts or request.assignment.batch):
+                self._paths.setdefault(worker.pack, {})[worker.hold.stage] = request.pack_path
+            self._discard(worker)
+        if worker.lasts:  # earlier tasks of the stage may not have built anything
+            self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
 
-    async def _soon_idle(self, pack: str) -> _Worker | None:
+    def _idle_lasting(self) -> list[_Worker]:
+        """The one that has waited longest is the first."""
+        return [worker for worker in self._idle if worker.lasts]
+
+    def _take_idle(self, pack: str, hold: Hold) -> _Worker | None:
+        """The idle process for such a task that was used last; a lasting one if there is any."""
+        own = [worker for worker in reversed(self._idle) if worker.pack == pack]
+        fitting = [worker for worker in own if worker.lasts and worker.hold == hold] or [
+            worker for worker in own if not worker.lasts and worker.hold.devices == hold.devices
+        ]
+        if not fitting:
+            return None
+        self._idle.remove(fitting[0])
+        return fitting[0]
+
+    async def _soon_idle(self, pack: str, hold: Hold) -> _Worker | None:
         """A process that a job's first short tasks can share: most small jobs need no other."""
         worker = None
         with suppress(TimeoutError):
@@ -183,18 +239,29 @@ class Pool:
                 while worker is None and 0 < self._tasks[pack] <= self._config.slots:
                     self._freed.clear()
                     await self._freed.wait()
-                    worker = self._take_idle(pack)
+                    worker = self._take_idle(pack, hold)
         return worker
 
-    def _note_task(self, pack: str) -> None:
-        self._tasks[pack] += 1
-        if self._lacks_spare(pack):
+    async def _make_way(self, hold: Hold) -> None:
+        """End the idle lasting processes whose place the last of `_holds` needs."""
+        idle = self._idle_lasting()
+        holds = [worker.hold for worker in idle]
+        for place in in_the_way(hold, self._holds[:-1], holds, self.memory_bytes):
+            self._discard(idle[place])
+        if hold.is_exclusive:  # memory and GPUs are free only when a process is gone
+            for worker in [one for one in self._ended if one.hold.is_exclusive]:
+                await self._wait_for_end(worker)
+
+    def _note_task(self, worker: _Worker) -> None:
+        self._tasks[worker.pack] += 1
+        if self._lacks_spare(worker):
             self._changed.set()
 
-    def _lacks_spare(self, pack: str) -> bool:
-        """Whether a job is likely to need more processes soon than are idle."""
-        spare = sum(worker.pack == pack for worker in self._idle)
-        return pack in self._paths and spare < self._config.workers_warm
+    def _lacks_spare(self, busy: _Worker) -> bool:
+        """Whether the stage of a busy process is likely to need more soon than are idle."""
+        spare = sum(worker.pack == busy.pack and not worker.lasts for worker in self._idle)
+        has_used_up = busy.hold.stage in self._paths.get(busy.pack, ())
+        return has_used_up and spare < self._config.workers_warm
 
     async def _exchange_frames(
         self,
@@ -247,10 +314,10 @@ class Pool:
             return WorkerLost(f"the worker process exited with status {status}")
         return WorkerLost(f"the worker process was killed by {_signal_name(-status)}")
 
-    async def _start(self, pack: str, path: str) -> _Worker:
+    async def _start(self, pack: str, path: str, hold: Hold) -> _Worker:
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
-                return _Worker(await self._processes.start_worker(pack, path), pack)
+                return _Worker(await self._processes.start_worker(pack, path), pack, hold)
         except TimeoutError:
             raise OSError(
                 f"a worker process did not start within {self._config.start_timeout_s:.0f} s"
@@ -258,19 +325,20 @@ class Pool:
 
     async def _start_ahead(self) -> None:
         """Start a process for each job that is likely to have another task soon."""
-        for pack in dict.fromkeys(worker.pack for worker in self._busy):
-            if self._lacks_spare(pack):
+        for pack, busy in {worker.pack: worker for worker in self._busy}.items():
+            if self._lacks_spare(busy):
                 try:
-                    worker = await self._start(pack, self._paths[pack])
+                    worker = await self._start(pack, self._paths[pack][busy.hold.stage], busy.hold)
                 except OSError:
                     return  # the next attempt that needs a process reports it
                 worker.idle_since = asyncio.get_running_loop().time()
                 self._idle.append(worker)
 
     def _end_idle(self) -> None:
-        now = asyncio.get_running_loop().time()
+        now, config = asyncio.get_running_loop().time(), self._config
         for worker in list(self._idle):
-            if now - worker.idle_since >= self._config.worker_idle_s:
+            idle_s = config.lasting_idle_s if worker.lasts else config.worker_idle_s
+            if now - worker.idle_since >= idle_s:
                 self._discard(worker)
 
     def _discard(self, worker: _Worker) -> None:
@@ -284,10 +352,13 @@ class Pool:
     async def _reap(self) -> None:
         while self._ended:
             worker = self._ended[0]
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._config.end_timeout_s):
-                    await worker.process.wait()
+            await self._wait_for_end(worker)
             self._ended.remove(worker)  # only now: if this is cancelled, the next call reaps it
+
+    async def _wait_for_end(self, worker: _Worker) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._config.end_timeout_s):
+                await worker.process.wait()
 
 
 async def _untimed(waiting: Awaitable[bytes | None], limit: asyncio.Timeout) -> bytes | None:

@@ -278,6 +278,7 @@ class Runner:
         """Set what the node has beside slots, before it runs; see `NodeConfig`."""
         self._offered = Capacity(0, memory_bytes, len(gpus), labels)
         self._gpus = gpus
+        self._pool.memory_bytes = memory_bytes
 
     def resize(self, slots: int) -> None:
         """Change the number of slots."""
@@ -360,6 +361,14 @@ class Runner:
         found = [job_of(name) for name in await self._disk.list(SEGMENTS)]
         self._left.update(dict.fromkeys(found))
         return list(self._left)
+
+    def has_lasting(self, job: str) -> bool:
+        """Whether lasting processes wait for tasks of a job."""
+        return self._pool.has_lasting(job)
+
+    def end_stages(self, job: str, stages: Sequence[int]) -> None:
+        """These stages of a job are complete: their idle lasting processes end. Idempotent."""
+        self._pool.end_stages(job, stages)
 
     def release(self, job: str, stage: int, last: int) -> None:
         """Remove the outputs of a stage's attempts up to this number. Idempotent.
@@ -463,7 +472,7 @@ class Runner:
         )
         try:
             completed = await self._pool.execute(
-                request, running.printed, partial(self._respond, running, staging)
+                request, running.printed, partial(self._respond, running, staging), running.devices
             )
         except WorkerLost as lost:
             error = TaskError(

@@ -17,6 +17,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
+from peerdisco.program.per_process import Objects
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
@@ -33,13 +34,19 @@ PROFILED_MAX = 2000
 class TaskContext:
     """Runs the steps of a task with everything that its functions may use.
 
+    Args:
+        has_files: Whether an earlier task has left the required files in the working directory.
+
     Attributes:
         side_results: What the task stored with `put`, once it is done.
     """
 
-    def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
+    def __init__(
+        self, request: RunTask, functions: Functions, files: Files, *, has_files: bool = False
+    ) -> None:
         self._request = request
-        self._required_files = functions.options.required_files
+        self._required_files = {} if has_files else functions.options.required_files
+        self._objects = functions.objects
         self._files = files
         self._profile = cProfile.Profile() if functions.options.profile else None
         self._interval = functions.options.status_interval
@@ -69,6 +76,7 @@ class TaskContext:
         try:
             while True:
                 current.Task.enter(self._facts)  # in the simulator, other tasks ran meanwhile
+                Objects.current = self._objects
                 try:
                     self._step(steps)
                 except StopIteration as end:

@@ -37,9 +37,11 @@ class Definitions:
         self._defined: list[tuple[str, Any]] = []
         self._folders: Mapping[str, Path] = {}
         self.functions: list[FunctionType] = []
+        """Those of the last `load`; a lasting process loads without end."""
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
         """Unpickle; `modules` names the program's own ones beside `__main__`."""
+        self.functions = []
         loaded = _Unpickler(data, self, frozenset((MAIN, *modules))).load()
         for name, one in self._defined:
             if "<" not in one.__qualname__:

@@ -61,6 +61,7 @@ from peerdisco.dataflow.texts.streams import READ_BYTES, measured
 from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco.functions.commands import feeds_command
 from peerdisco.job_options import BYTES
+from peerdisco.program.per_process import built
 from peerdisco.splits import CHANGED, checksum, reading_at
 from peerdisco.util import call_reader
 from peerdisco.worker.gauge import Gauge
@@ -336,7 +337,7 @@ class Entries:
             reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
-            entries = iter(call_reader(reader, file, size, name, self._params))
+            entries = iter(call_reader(built(reader), file, size, name, self._params))
             if local.split and kind is ReaderKind.ROW_GROUPS:
                 self._split_rows = SplitRows(file, local.split)
                 entries = self._split_rows.through(entries)

@@ -18,6 +18,8 @@ from itertools import product, takewhile
 from types import TracebackType
 from typing import Any
 
+from peerdisco.program.per_process import PerProcess
+
 VALUE_CHARACTERS_MAX = 300
 ITEMS_MAX = 20
 """Of each list or dictionary in a record."""
@@ -47,7 +49,10 @@ def describe_record(
 
 def _code_of(function: Any) -> object:
     """The code of a callable, which may be decorated, bound, a partial or an object; or None."""
-    function = inspect.unwrap(function.func if isinstance(function, partial) else function)
+    function = function.func if isinstance(function, partial) else function
+    if isinstance(function, PerProcess):
+        function = function.method or function
+    function = inspect.unwrap(function)
     return getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
 
 

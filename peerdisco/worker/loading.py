@@ -1,8 +1,8 @@
 """Unpickles a job's functions: the only place in peerdisco where that happens.
 
 Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
-a function makes to its globals or classes would affect later tasks in this worker. Next:
-`tasks.py`, which calls the functions.
+a function makes to its globals or classes would affect later tasks in this worker; only a
+lasting process wants that (`lasting.py`). Next: `tasks.py`, which calls the functions.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
 from peerdisco.program.extras import EXTRAS, STAGES
+from peerdisco.program.per_process import Objects
 from peerdisco.written_output import COMMIT
 from peerdisco_common.bounded import BoundedDict
 
@@ -160,12 +161,14 @@ class Functions:
 
     Attributes:
         extras: Only kept alive: nothing else may refer to a subclass.
+        objects: What its `per_process` functions have built.
     """
 
     options: WorkerOptions
     payload: jobpack.Payload
     loader: Loader
     extras: object = None
+    objects: Objects = field(default_factory=Objects, compare=False)
 
     def params(self) -> Any:
         """A fresh copy of the job's parameters, or empty ones. Raises BadFunctions."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import builtins
 import copy
+import dataclasses
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import chdir, closing, contextmanager, nullcontext, suppress
@@ -23,10 +24,12 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
+from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
 from peerdisco.sampling import keys_per_task, sampled
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.entries import Entries
+from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
@@ -44,7 +47,7 @@ class LocalRunner:
     """Runs tasks of one job, one at a time.
 
     Args:
-        load: Returns the job's functions; it is called for each task.
+        load: Returns the job's functions; it is called for each task that would load them.
         folder: Gets all files, and must be absolute.
         fetch: Opens an input that is not on this machine, given the URLs of its replicas.
         warn: Gets each warning of a task.
@@ -74,6 +77,7 @@ class LocalRunner:
         self._sets_up_process = set_up_process
         self._files = LocalFiles(folder)
         self._attempts = 0
+        self._lasting: Lasting | None = None
         self._split_copies: dict[str, Path] = {}
         """All splits of a file read one copy."""
         self._sample_keys, self._ranges = 0, ""
@@ -116,19 +120,23 @@ class LocalRunner:
             replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
             for place, one in enumerate(inputs)
         )
-        work = self._folder / home / "work"
-        work.mkdir(parents=True)
+        if self._lasting is not None and not self._lasting.serves(spec.name, stage):
+            self._lasting = None
+        work_directory = self._lasting.work_directory if self._lasting else f"{home}/work"
+        work = self._folder / work_directory
+        work.mkdir(parents=True, exist_ok=True)
         request = RunTask(
             assignment,
             "",
             staged,
             f"{home}/out",
             MEMORY_BYTES_MAX,
-            f"{home}/work",
+            work_directory,
             HERE,
             ranges_path=self._ranges,
         )
-        with self._as_in_a_worker(work) if self._sets_up_process else nullcontext():
+        process = self._as_in_a_worker(work) if self._sets_up_process else nullcontext()
+        with process, Objects.restored():
             segments = self._run(request)
         return [
             Input(((self._folder / one.path).as_uri(),), one.label, one.size, number, one.records)
@@ -136,9 +144,10 @@ class LocalRunner:
         ]
 
     def _run(self, request: RunTask) -> list[Segment]:
-        functions = self._load()
+        kept = self._lasting
+        functions = kept.functions if kept else dataclasses.replace(self._load(), objects=Objects())
         task = task_for(request, functions, self._files, no_foreign_task)
-        context = TaskContext(request, functions, self._files)
+        context = TaskContext(request, functions, self._files, has_files=kept is not None)
         with closing(context.steps(task)) as steps:
             try:
                 while True:
@@ -150,6 +159,7 @@ class LocalRunner:
                 raise
             finally:
                 task.entries.close()
+        self._lasting = Lasting.after(request, functions)
         reordered = order_warnings(self._column_orders, task.column_orders)
         for warning in (*task.entries.warnings, *reordered):
             self._warn(warning)

@@ -19,6 +19,7 @@ from peerdisco.output_index import INDEX, digest_of, encode_index
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain
 from peerdisco.worker.input_streams import Ask, InputStreams
+from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
@@ -57,6 +58,9 @@ class Service:
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
         ask: Lets a task wait for its streams while it reads them. Else it waits before it begins.
+
+    Attributes:
+        lasting: What it keeps for the next task, if its process is a lasting one.
     """
 
     def __init__(
@@ -79,6 +83,7 @@ class Service:
         self._warnings = warnings
         self._foreign = foreign
         self._ask = ask
+        self.lasting: Lasting | None = None
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
         """Run the task of a request frame; yields the response frames, the last being Completed.
@@ -108,7 +113,12 @@ class Service:
         yield Progress(0, 0)
         files = InputStreams(self._files, self._ask)
         request = replace(request, inputs=files.add(request.streams, request.inputs))
-        attempt = _Attempt(request, self._functions, files, self._foreign)
+        kept = None
+        if self.lasting is not None:
+            assert self.lasting.serves(request.assignment.job, request.assignment.stage)
+            kept = self.lasting.functions
+            request = replace(request, work_directory=self.lasting.work_directory)
+        attempt = _Attempt(request, self._functions, files, self._foreign, kept)
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
         try:
@@ -132,7 +142,8 @@ class Service:
             raise
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
             damaged = files.damaged[0] if files.damaged else 0
-            yield Completed(attempt.failed(error, self._name, self._warnings), damaged=damaged)
+            failed = attempt.failed(error, self._name, self._warnings)
+            yield Completed(failed, damaged=damaged, lasts=attempt.lasting is not None)
             return
         finally:
             try:
@@ -142,7 +153,11 @@ class Service:
         cpu_s = self._cpu_clock() - cpu_start
         finished = attempt.finished(segments, digest, cpu_s, self._warnings)
         opaque = tuple(part.path for part in segments if part.opaque and not digest)
-        yield Completed(finished, again=not attempt.is_isolated, opaque=opaque)
+        self.lasting = attempt.lasting
+        lasts = self.lasting is not None
+        yield Completed(
+            finished, again=lasts or not attempt.is_isolated, opaque=opaque, lasts=lasts
+        )
 
 
 def _check_bundles(request: RunTask, files: InputStreams) -> None:
@@ -153,16 +168,24 @@ def _check_bundles(request: RunTask, files: InputStreams) -> None:
 
 
 class _Attempt:
-    """A task with its steps. The first one creates it, since loading runs user code."""
+    """A task with its steps. The first one creates it, since loading runs user code.
+
+    `kept` are the functions of an earlier task, in a lasting process.
+    """
 
     def __init__(
-        self, request: RunTask, functions: FunctionCache, files: Files, foreign: TaskKind
+        self,
+        request: RunTask,
+        functions: FunctionCache,
+        files: Files,
+        foreign: TaskKind,
+        kept: Functions | None,
     ) -> None:
         self._request = request
         self._foreign = foreign
         self._functions = functions
         self._files = files
-        self._loaded: Functions | None = None
+        self._loaded = kept
         self._task: Task | None = None
         self._context: TaskContext | None = None
         self._steps: Generator[None, None, list[Segment]] | None = None
@@ -171,9 +194,11 @@ class _Attempt:
         """Continue until the next pause; the segments when the task is done."""
         if self._steps is None:
             request = self._request
-            self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
+            has_files = self._loaded is not None
+            if self._loaded is None:
+                self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
             self._task = task_for(request, self._loaded, self._files, self._foreign)
-            self._context = TaskContext(request, self._loaded, self._files)
+            self._context = TaskContext(request, self._loaded, self._files, has_files=has_files)
             self._steps = self._context.steps(self._task)
         try:
             next(self._steps)
@@ -193,6 +218,11 @@ class _Attempt:
     def is_isolated(self) -> bool:
         """Whether no other task may run in this process."""
         return self._loaded is None or bool(self._loaded.options.isolated)
+
+    @property
+    def lasting(self) -> Lasting | None:
+        """What its process would keep of it."""
+        return Lasting.after(self._request, self._loaded) if self._loaded else None
 
     @property
     def task(self) -> Task:

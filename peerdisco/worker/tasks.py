@@ -34,6 +34,7 @@ from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.job_options import is_total
+from peerdisco.program.per_process import built
 from peerdisco.util import takes_out
 from peerdisco.worker.entries import Entries, EntryCounter
 from peerdisco.worker.key_kinds import KeyKinds
@@ -336,7 +337,7 @@ class Task:
             pairs = SummingCollector(self._segments(), labels, memory)
         elif combiner is not None:
             pairs = CombiningCollector(
-                self._segments(), labels, memory, combiner, params, relabels=self._is_total
+                self._segments(), labels, memory, built(combiner), params, relabels=self._is_total
             )
         else:
             pairs = RunCollector(
@@ -348,7 +349,8 @@ class Task:
         job, options = self._assignment, self._options
         if self._is_total:
             return self._ranges.of_pairs
-        labels = labeller(job.partitions, options.partition, self._params, job.wire)
+        partition = None if options.partition is None else built(options.partition)
+        labels = labeller(job.partitions, partition, self._params, job.wire)
         is_hashed = job.partitions > 1 and options.partition is None
         if is_hashed and isinstance(options.reduce, ReduceCommand):
             return lambda keys: labels(line_keys(keys))
@@ -405,7 +407,7 @@ class Task:
 def _required(stage: str, function: Function | None) -> Function:
     if not callable(function):
         raise BadFunctions(f"the job has a {stage} stage, but no {stage} function")
-    return function
+    return built(function)
 
 
 class Out:

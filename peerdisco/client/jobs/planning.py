@@ -33,6 +33,7 @@ from peerdisco.job_options import (
     sent_to,
 )
 from peerdisco.messages import Grouping, RunOptions, Stage
+from peerdisco.program.per_process import PerProcess
 from peerdisco.util import takes_out
 
 if TYPE_CHECKING:
@@ -324,6 +325,8 @@ def _check_signatures(mapper: Any, reducer: Any) -> None:
 
 def _is_plain(function: Any) -> bool:
     """Whether its signature is that of its code; other callables may accept more."""
+    if isinstance(function, PerProcess):
+        function = function.method
     function = getattr(function, "__func__", function)
     return isinstance(function, FunctionType) and not hasattr(function, "__signature__")
 

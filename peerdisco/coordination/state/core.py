@@ -713,7 +713,7 @@ class CoordinatorCore:
             (n, stage.released) for n, stage in enumerate(draft.stages) if stage.released
         )
         response = HeartbeatResponse(
-            tuple(pull.assignments), tuple(unwanted), is_over, keep, released
+            tuple(pull.assignments), tuple(unwanted), is_over, keep, released, draft.stages_over
         )
         return DueResponse(pull.node, pull.request.session, pull.request.number, response)
 

@@ -419,6 +419,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         over: The job has ended, and the node can delete it.
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
         released: Stages, each with the last of its attempts whose outputs the node can delete.
+        complete: Stages that have no more tasks, so that their lasting processes can end.
     """
 
     assignments: tuple[Assignment, ...] = ()
@@ -426,6 +427,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     over: bool = False
     keep: bool = False
     released: tuple[tuple[int, int], ...] = ()
+    complete: tuple[int, ...] = ()
 
 
 class JobSummary(Message, frozen=True, array_like=True):

@@ -187,6 +187,13 @@ class JobState:
         return self.stages[-1].complete if self.stages else not self.lacks_inputs
 
     @property
+    def stages_over(self) -> tuple[int, ...]:
+        """The stages that need no process any more, unless outputs are lost."""
+        if self.wire < EXACT_WIRE or (self.is_sampling and not self.ended):  # the maps follow
+            return ()
+        return tuple(n for n, stage in enumerate(self.stages) if self.ended or stage.is_done)
+
+    @property
     def grows(self) -> bool:
         """Whether the first stage begins before all inputs are listed, as each is a task."""
         is_split = self.grouping(0) is Grouping.SPLIT and not self.is_sampling

@@ -1,7 +1,8 @@
-"""A task process: it runs one task, or several short ones of the same job.
+"""A task process: it runs one task, several short ones of a job, or as a lasting one a stage's.
 
-It leads its own session, has the ordinary standard streams, and has a working directory for each
-task. The node ends it when it is no longer needed; everything that it started ends with it.
+It leads its own session, has the ordinary standard streams, and unless it lasts (`lasting.py`) has
+a working directory for each task. The node ends it when it is no longer needed; everything that it
+started ends with it.
 """
 
 from __future__ import annotations
@@ -182,11 +183,12 @@ class _TaskProcess:
             self._enter_directory(request)
             _limit_memory(request.assignment.memory_bytes)
             responses = self._service.run(request)
-            if not is_fresh:  # a process that has done a task is known to work
+            # A process that has just done a task is known to work; a lasting one may have waited.
+            if not is_fresh and self._service.lasting is None:
                 next(responses)
             response = next(responses, None)
             while response is not None:
-                if isinstance(response, Completed):
+                if isinstance(response, Completed) and not (response.lasts and response.again):
                     self._leave_directory()
                     is_short = clock.now() - began < SHORT_TASK_S
                     again = response.again and is_short and not _has_threads_or_children()
@@ -228,9 +230,9 @@ class _TaskProcess:
         return dict(read_records(BytesIO(found.records))).get(key)
 
     def _enter_directory(self, request: RunTask) -> None:
-        """Change to a working directory for this task alone."""
-        home = f"{self._root}/{request.work_directory}"
-        if self._home:
+        """Change to a working directory for this task alone, or to that of a lasting process."""
+        home = f"{self._root}/{(self._service.lasting or request).work_directory}"
+        if self._home and self._home != home:
             os.rename(self._home, home)
         else:
             make_private(Path(home).parent)

@@ -527,6 +527,12 @@ class FakeExecution:
     async def jobs(self):
         return list(dict.fromkeys(job for job, _ in self.segments))
 
+    def has_lasting(self, job):
+        return False
+
+    def end_stages(self, job, stages):
+        pass
+
     def release(self, job, stage, last):
         for one in self.ran:
             if (one.job, one.stage) == (job, stage) and one.attempt <= last:

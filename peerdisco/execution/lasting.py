@@ -1,0 +1,63 @@
+"""Which idle lasting processes have to make way for a task.
+
+A lasting process (`worker/lasting.py`) holds its memory and its GPUs also between two tasks, while
+the node reserves these only for running ones. It holds no slot, so jobs that take turns keep their
+processes as long as all fit. Part of `pool.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from peerdisco.messages import GPU, Resources
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """What the process of a task holds. A lasting one takes only tasks with an equal hold."""
+
+    job: str
+    stage: int
+    resources: Resources
+    devices: tuple[int, ...]
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether it has anything that no other process may have at the same time."""
+        return bool(self.devices or self.resources.memory_bytes)
+
+    def share_of(self, device: int) -> int:
+        """Its thousandths of a GPU."""
+        return min(self.resources.gpus, GPU) if device in self.devices else 0
+
+
+def in_the_way(
+    new: Hold, running: Sequence[Hold], idle: Sequence[Hold], memory_bytes: int
+) -> list[int]:
+    """The positions of the `idle` processes to end before one more starts; the first go first.
+
+    `memory_bytes` is what the node has, or 0 if that is unknown.
+    """
+    left = dict(enumerate(idle))
+    for place, one in enumerate(idle):
+        if (one.job, one.stage) == (new.job, new.stage) and one.devices != new.devices:
+            del left[place]  # or the stage would have more processes than tasks
+            break
+    for device in new.devices:
+        shares = {place: one.share_of(device) for place, one in left.items()}
+        _make_way(left, shares, GPU - sum(one.share_of(device) for one in (new, *running)))
+    if memory_bytes and new.resources.memory_bytes:
+        sizes = {place: one.resources.memory_bytes for place, one in left.items()}
+        taken = sum(one.resources.memory_bytes for one in (new, *running))
+        _make_way(left, sizes, memory_bytes - taken)
+    return [place for place in range(len(idle)) if place not in left]
+
+
+def _make_way(left: dict[int, Hold], amounts: dict[int, int], free: int) -> None:
+    """Remove processes until the amounts of the others fit."""
+    excess = sum(amounts.values()) - free
+    for place, amount in amounts.items():
+        if amount and excess > 0:
+            del left[place]
+            excess -= amount

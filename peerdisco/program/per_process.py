@@ -1,0 +1,185 @@
+"""`per_process`: a function that is built in the process that calls it, once for a job's stage.
+
+What a process has built are its `Objects`. A process that has any stays for the stage's next tasks:
+see `worker/lasting.py` for its side, and `execution/lasting.py` for the node's.
+"""
+
+from __future__ import annotations
+
+import _thread
+import hashlib
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial
+from types import FunctionType
+from typing import Any, ClassVar, ParamSpec
+
+from peerdisco.program.pickling import dumps
+from peerdisco_common.bounded import BoundedDict
+
+P = ParamSpec("P")
+Function = Callable[..., Any]
+_State = tuple[Function, tuple[Any, ...], Mapping[str, Any], bytes | None]
+
+OBJECTS_MAX = 64
+"""How many objects a process keeps: those that were used last. Each call may name another."""
+
+
+def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs) -> Function:
+    """Stands for a function: `kind(*arguments, **keywords)`, built once in each process.
+
+    `kind` is a class with `__call__`, or a function that returns something callable. The process
+    that has built the object takes the job's next tasks of the same stage, and ends with that
+    stage. It is killed then: neither `close` nor `__exit__` is called.
+
+    Raises TypeError if the object could not be built or called.
+    """
+    if not callable(kind):
+        raise TypeError(f"per_process takes a class and its arguments; got {kind!r:.100}")
+    function = PerProcess(kind, arguments, keywords)
+    call = function.method
+    if isinstance(kind, type) and call is None:
+        raise TypeError(
+            f"{function!r} cannot stand for a function: give {function.__name__} a method "
+            "__call__, which gets the function's arguments"
+        )
+    for one in (kind, call):
+        if inspect.iscoroutinefunction(one) or inspect.isasyncgenfunction(one):
+            raise TypeError(
+                f"{function!r} has an `async def`, which tasks do not await: make it a plain "
+                "function that calls asyncio.run"
+            )
+    try:
+        with suppress(ValueError):  # some C functions have no signature
+            inspect.signature(kind, follow_wrapped=False).bind(*arguments, **keywords)
+    except TypeError as error:
+        raise TypeError(
+            f"{function!r} cannot be built: {error}. Pass the class itself, and then the "
+            "arguments of its constructor"
+        ) from None
+    return function
+
+
+def built(function: Function) -> Function:
+    """The object that a `per_process` stands for, also in a `partial`; any other function as it is.
+
+    Call it before a loop, within a task's steps. Raises what the constructor raises.
+    """
+    if isinstance(function, PerProcess):
+        return function.instance()
+    if type(function) is partial and isinstance(function.func, PerProcess):
+        return partial(function.func.instance(), *function.args, **function.keywords)
+    return function
+
+
+class PerProcess:
+    """What `per_process` returns. Calling it builds the object if need be; unpickling does not."""
+
+    def __init__(
+        self, kind: Function, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
+    ) -> None:
+        self.__setstate__((kind, arguments, keywords, None))
+
+    def __getstate__(self) -> _State:
+        return self._kind, self._arguments, self._keywords, self._key()
+
+    def __setstate__(self, state: _State) -> None:
+        self._kind, self._arguments, self._keywords, self._digest = state
+        self.__name__: str = getattr(self._kind, "__name__", type(self._kind).__name__)
+        self._naming, self._is_naming = _thread.RLock(), False
+        self._outside_tasks = _Once()
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        return self.instance()(*arguments, **keywords)
+
+    def instance(self) -> Function:
+        """The object of the running task's process; outside of tasks, one of its own."""
+        objects = Objects.current
+        once = self._outside_tasks if objects is None else objects.place(self._key())
+        return once.get(self._build)
+
+    @property
+    def method(self) -> Any:
+        """The `__call__` that its class defines; None if there is none, or `kind` is no class."""
+        bases = self._kind.__mro__ if isinstance(self._kind, type) else ()
+        return next((vars(one)["__call__"] for one in bases if "__call__" in vars(one)), None)
+
+    @property
+    def __signature__(self) -> inspect.Signature:
+        """That of the object, as far as it is known without building it."""
+        is_plain = isinstance(self.method, FunctionType)
+        return inspect.signature(self.method.__get__(self) if is_plain else self.__call__)
+
+    def __repr__(self) -> str:
+        return f"per_process({self.__name__})"
+
+    def _key(self) -> bytes:
+        """Equal for equal constructors and arguments, so that all copies find the same object."""
+        if self._digest is None:
+            with self._naming:
+                if self._is_naming:  # its class refers to it
+                    return b""
+                self._is_naming = True
+                try:
+                    recipe = dumps((self._kind, self._arguments, self._keywords))
+                finally:
+                    self._is_naming = False
+                self._digest = self._digest or hashlib.sha256(recipe).digest()
+        return self._digest
+
+    def _build(self) -> Function:
+        made: Function = self._kind(*self._arguments, **self._keywords)
+        if not callable(made):
+            raise TypeError(
+                f"{self!r} has built a {type(made).__name__}, which cannot be called: wrap it in "
+                "a class with a method __call__"
+            )
+        return made
+
+
+class Objects:
+    """What one process has built for one stage of one job."""
+
+    current: ClassVar[Objects | None] = None
+    """Those of the task that runs in this process now."""
+
+    def __init__(self) -> None:
+        self._places: BoundedDict[bytes, _Once] = BoundedDict(OBJECTS_MAX)
+        self._lock = _thread.allocate_lock()
+
+    def __bool__(self) -> bool:
+        """Whether a task has asked for any."""
+        return bool(self._places)
+
+    def place(self, key: bytes) -> _Once:
+        """Where the object with that key is, or will be."""
+        with self._lock:
+            if (once := self._places.use(key)) is None:
+                once = self._places[key] = _Once()
+            return once
+
+    @classmethod
+    @contextmanager
+    def restored(cls) -> Iterator[None]:
+        """For a task in a process that then goes on with something else."""
+        before = cls.current
+        try:
+            yield
+        finally:
+            cls.current = before
+
+
+class _Once:
+    """An object that is built once, although a function's threads may want it at the same time."""
+
+    def __init__(self) -> None:
+        self._made: Function | None = None
+        self._lock = _thread.RLock()
+
+    def get(self, build: Callable[[], Function]) -> Function:
+        if self._made is None:
+            with self._lock:
+                if self._made is None:
+                    self._made = build()
+        return self._made

@@ -1,0 +1,35 @@
+"""A *lasting* process keeps its loaded functions for the job's next tasks of the same stage.
+
+A process becomes one with a task that has a batch, or that has built a `per_process` object. Its
+globals, threads, children and working directory stay, since the objects may need any of them. Next:
+`execution/lasting.py`, where the node decides for how long.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from peerdisco.worker.loading import Functions
+from peerdisco.worker.messages import RunTask
+
+
+@dataclass(frozen=True, slots=True)
+class Lasting:
+    """What a lasting process keeps between its tasks."""
+
+    job: str
+    stage: int
+    functions: Functions
+    work_directory: str
+
+    @classmethod
+    def after(cls, request: RunTask, functions: Functions) -> Lasting | None:
+        """What stays of a task; None if its process is not a lasting one."""
+        task = request.assignment
+        if functions.options.isolated or not (task.batch is not None or functions.objects):
+            return None
+        return cls(task.job, task.stage, functions, request.work_directory)
+
+    def serves(self, job: str, stage: int) -> bool:
+        """Whether the tasks of that stage get what it has kept."""
+        return (job, stage) == (self.job, self.stage)
