@@ -7,8 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.lasting import Hold
 from peerdisco.execution.pool import STARTS_MAX, NoSlot, Pool, WorkerLost
-from peerdisco.messages import Assignment, Finished
+from peerdisco.messages import Assignment, Finished, Resources
 from peerdisco.worker.messages import (
     InputKind,
     InputsArrived,
@@ -141,7 +142,8 @@ async def test_idle_processes_that_have_ended_are_not_taken_for_a_job_that_canno
     pool = Pool(node.processes, ExecutionConfig(slots=STARTS_MAX))
     request = request_of(node, world)
     for process in range(STARTS_MAX):
-        pool._idle.append(await pool._start(request.assignment.pack, request.pack_path))
+        hold = Hold("job", 0, Resources(), ())
+        pool._idle.append(await pool._start(request.assignment.pack, request.pack_path, hold))
         node.processes.started[process].kill()
     await run(pool, request)
 
