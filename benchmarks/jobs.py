@@ -25,22 +25,18 @@ network:
 from __future__ import annotations
 
 import json
-import statistics
 import tempfile
-from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import ExitStack, closing
-from math import isclose
 from pathlib import Path
 from typing import Any
 
 from common_parts import peers
+from common_parts.comparison import OURS, Runs, compare, ratio
 from common_parts.options import comparison_parser
 from common_parts.reference import print_machine, reference_s
-from common_parts.system import WORK_S_MAX, System, SystemFailed
+from common_parts.system import WORK_S_MAX
 from jobs_parts import columns, data, worker_memory
 
-OURS, LOOP = "peerdisco", "loop"
+LOOP = "loop"
 PEERS = ("ray", "dask", "spark")
 WORKS = {
     "wordcount": "wordcount",
@@ -53,71 +49,15 @@ WORKS = {
 }
 """The workloads, and the loop's name for each."""
 MEMORY, COLUMNS = "memory", "columns"
-Costs = dict[str, dict[str, list[float]]]
-"""CPU seconds of each run, by workload and system."""
 
 
-def compare(
-    folder: Path, works: Sequence[str], others: Sequence[str], rounds: int, limit_s: float
-) -> Costs:
-    """Run every workload on all systems in turn.
-
-    Raises SystemFailed, unless it is a peer that fails: that one does not get that workload again.
-    """
-    costs: Costs = defaultdict(lambda: defaultdict(list))
-    failed: set[tuple[str, str]] = set()
-    with ExitStack() as stack:
-        systems = [
-            stack.enter_context(closing(System("jobs_parts", name, folder, limit_s)))
-            for name in (LOOP, OURS, *others)
-        ]
-        for work in [*works] * rounds:
-            expected: list[float] = []
-            for system in systems:
-                name = system.name
-                if (work, name) in failed:
-                    continue
-                try:
-                    answer = _checked(system, work, expected)
-                except SystemFailed as error:
-                    if name in (LOOP, OURS):
-                        raise
-                    failed.add((work, name))
-                    print(f"{work:20}without {error}", flush=True)
-                    continue
-                expected = expected or answer["summary"]
-                costs[work][name].append(answer["cpu_s"])
-                figures = f"{answer['cpu_s']:7.2f} CPU s{answer['seconds']:8.2f} s"
-                print(f"{work:20}{name:12}{figures}", flush=True)
-    return costs
-
-
-def _checked(system: System, work: str, expected: Sequence[float]) -> dict[str, Any]:
-    """A system's response. Raises SystemFailed, also if the result is not the expected one."""
-    answer = system.do(work if work in system.works() else WORKS[work])
-    if expected and not equal(expected, answer["summary"]):
-        raise SystemFailed(f"{system.name}: its result of {work} is not that of the loop")
-    return answer
-
-
-def equal(one: Sequence[float], other: Sequence[float]) -> bool:
-    """Whether two summaries agree; sums of fractions depend on their order."""
-    return len(one) == len(other) and all(
-        a == b or (isinstance(a, float) and isclose(a, b)) for a, b in zip(one, other, strict=True)
-    )
-
-
-def ratios(costs: Costs) -> dict[str, float | None]:
+def ratios(runs: Runs) -> dict[str, float | None]:
     """Our cost of each workload over that of the loop and of the best peer."""
-    figures: dict[str, float | None] = {}
-    for work in WORKS:
-        median = {name: statistics.median(some) for name, some in costs.get(work, {}).items()}
-        ours, loop = median.pop(OURS, None), median.pop(LOOP, None)
-        figures[f"{work}_x_loop"] = ours and loop and round(ours / loop, 2)
-        figures[f"{work}_x_peer"] = ours and (
-            round(ours / min(median.values()), 2) if median else None
-        )
-    return figures
+    return {
+        f"{work}_x_{word}": ratio(runs, work, others)
+        for work in WORKS
+        for word, others in ((LOOP, [LOOP]), ("peer", PEERS))
+    }
 
 
 def main() -> None:
@@ -133,9 +73,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = (options.inputs or Path(directory)) / f"inputs-{options.size:g}"
         data.make_once(folder, data.make, options.size)
-        works = [work for work in WORKS if work in chosen]
-        costs = compare(folder, works, others, options.rounds, options.limit) if works else {}
-        figures = ratios(costs) | figures
+        works = {work: WORKS[work] for work in WORKS if work in chosen}
+        names = (LOOP, OURS, *others)
+        runs = compare("jobs_parts", folder, works, names, options.rounds, options.limit)
+        figures = ratios(runs) | figures
         if MEMORY in chosen:
             peak = round(worker_memory.measure(folder))
             print(f"memory of a worker: {peak} MB", flush=True)

@@ -25,6 +25,11 @@ PATIENCE_S = 280
             "--only get,tls,append,tags --megabytes 4 --repeat 1 --seconds 0.5 --tags 100",
             ("put_mb_s", "get_mb_s", "get_tls_mb_s", "append_hot_per_s", "append_many_per_s"),
         ),
+        (
+            "functions",
+            "--only tiny,submit,sweep --peers= --size 0.02 --rounds 1",
+            ("sweep_x_local",),
+        ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",
@@ -83,10 +88,11 @@ def test_a_peer_that_hangs_ends_or_errs_loses_only_that_figure(tmp_path, monkeyp
     jobs = import_module("jobs")
     monkeypatch.setattr(jobs.peers, "python", lambda: tmp_path / "peer")
     monkeypatch.setattr(sys, "executable", tmp_path / "sound")
-    works = ["wordcount", "groupby", "sort", "join"]
-    costs = jobs.compare(tmp_path / "inputs", works, ["dask"], 2, 3.0)
-    assert [None, None, None, [1, 1]] == [costs[work].get("dask") for work in works]
-    assert [[2, 2]] * 4 == [costs[work]["peerdisco"] for work in works]
+    works = {work: work for work in ("wordcount", "groupby", "sort", "join")}
+    names = ("loop", "peerdisco", "dask")
+    runs = jobs.compare("jobs_parts", tmp_path / "inputs", works, names, 2, 3.0)
+    assert [None, None, None, 2] == [jobs.ratio(runs, work, ["dask"]) for work in works]
+    assert [2] * 4 == [len(runs[work]["peerdisco"]) for work in works]
     assert 1 == capsys.readouterr().out.count("dask: no answer within 3 s")
     with suppress(FileNotFoundError):
         assert ") Z " in Path(f"/proc/{(tmp_path / 'child').read_text()}/stat").read_text()

@@ -13,7 +13,13 @@ from pathlib import Path
 REPOSITORY = Path(__file__).parents[2]
 FOLDER = REPOSITORY / ".venv" / "peers"
 GROUP = "bench"
-PACKAGES = {"ray": "ray", "dask": "distributed", "spark": "pyspark", "polars": "polars"}
+PACKAGES = {
+    "ray": "ray",
+    "dask": "distributed",
+    "spark": "pyspark",
+    "polars": "polars",
+    "joblib": "joblib",
+}
 """The modules of the systems."""
 
 
@@ -24,7 +30,10 @@ def python() -> Path:
     """
     program = FOLDER / "bin" / "python"
     if not program.exists():
-        print(f"installing Ray, Dask and Spark in {FOLDER}: a few minutes, only once", flush=True)
+        print(
+            f"installing Ray, Dask, Spark and others in {FOLDER}: a few minutes, only once",
+            flush=True,
+        )
         venv.create(FOLDER, with_pip=True)
         with (REPOSITORY / "pyproject.toml").open("rb") as file:
             requirements = tomllib.load(file)["dependency-groups"][GROUP]

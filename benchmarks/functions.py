@@ -1,0 +1,61 @@
+"""`peerdisco.map` and the Executor beside Ray, Dask, joblib and a local process pool.
+
+    make bench NAME=functions                              all of it, about six minutes
+    make bench NAME=functions ARGS="--size 0.1 --rounds 1"     a quick look
+
+    tiny      100,000 calls of a function that does nothing, as each system's guide recommends
+    submit    5,000 single `submit` calls, then all results
+    sweep     2,000 calls that compute for 20 ms
+    shared    200 calls that share an array of 100 MB
+
+peerdisco has three daemons with a slot each, the pool and joblib three processes, Ray and Dask two.
+They take turns, and their results must be equal.
+
+The last line is one JSON object of medians; null where nothing was measured. `..._x_peer` is the
+CPU time of all our processes, until they are quiet again, over that of the better of Ray and Dask.
+`sweep_x_local` is our wall time over that of the pool. See `jobs.py` for how the peers are
+installed, and how to keep Ray off the network.
+"""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from pathlib import Path
+
+from common_parts import peers
+from common_parts.comparison import OURS, compare, ratio
+from common_parts.options import comparison_parser
+from common_parts.reference import print_machine, reference_s
+from common_parts.system import WORK_S_MAX
+from functions_parts.calls import SIZE_FILE
+
+LOCAL = "local"
+CLUSTERS = ("ray", "dask")
+WORKS = ("tiny", "submit", "sweep", "shared")
+
+
+def main() -> None:
+    """Measure and print the results."""
+    parser = comparison_parser(__doc__, WORKS, (*CLUSTERS, "joblib"), WORK_S_MAX)
+    parser.add_argument("--rounds", type=int, default=3)
+    options = parser.parse_args()
+    before = print_machine()
+    names = (LOCAL, OURS, *peers.available(options.peers))
+    works = dict.fromkeys(options.only, "")
+    with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
+        folder = Path(directory)
+        (folder / SIZE_FILE).write_text(str(options.size))
+        runs = compare("functions_parts", folder, works, names, options.rounds, options.limit)
+    figures = {
+        "tiny_x_peer": ratio(runs, "tiny", CLUSTERS),
+        "submit_x_peer": ratio(runs, "submit", CLUSTERS),
+        "sweep_x_local": ratio(runs, "sweep", [LOCAL], "seconds"),
+        "shared_x_peer": ratio(runs, "shared", CLUSTERS),
+        "reference_s": [before, reference_s()],
+    }
+    print(json.dumps(figures))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,28 @@
+"""joblib with its own local processes. It has no `submit`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+from common_parts.session import Work
+from functions_parts.calls import SLOTS, Items, compute, nothing, sum_part, summary
+from joblib import Parallel, delayed
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """The workloads of this system, for `common_parts.session`."""
+    items, run = Items(data), Parallel(SLOTS)
+    run(map(delayed(compute), range(SLOTS)))  # starts its processes
+
+    def shared() -> list[int]:
+        array = items.array()
+        return summary(run(delayed(sum_part)(array, part) for part in items.shared))
+
+    yield {
+        "tiny": lambda: summary(run(map(delayed(nothing), items.tiny))),
+        "sweep": lambda: summary(run(map(delayed(compute), items.sweep))),
+        "shared": shared,
+    }
