@@ -233,9 +233,9 @@ class JobState:
     def has_backups(self, stage: int) -> bool:
         """Whether slow attempts of a stage get speculative copies."""
         assert self.spec is not None
-        del stage
-        wanted = self.spec.options.backups
-        return self.spec.blocks is None if wanted is None else wanted
+        if (wanted := self.spec.options.backups) is not None:
+            return wanted
+        return self.items is None and not resources_of(self.spec, stage).gpus
 
     def may_lack(self, attempt: Attempt) -> bool:
         """Whether the job may succeed without this task's input."""

@@ -35,6 +35,7 @@ from peerdisco.messages import (
     InputsLost,
     JobSpec,
     Output,
+    RunOptions,
     Stage,
     TaskError,
 )
@@ -166,6 +167,27 @@ def test_a_node_that_was_never_needed_is_offered_the_backup_of_a_slow_attempt():
     lead.turn(["n0"])
     lead.now += CONFIG.scheduler.backup_blind_s
     assert "n1" in lead.turn().offers
+
+
+@pytest.mark.parametrize(
+    ("options", "copies"),
+    [
+        (RunOptions(), 2),
+        (RunOptions(backups=False), 0),
+        (RunOptions(gpus=500), 0),
+        (RunOptions(gpus=500, backups=True), 2),
+    ],
+)
+def test_slow_attempts_get_copies_only_with_backups(options, copies):
+    lead = Lead(started=False)
+    lead.core.start(replace(SPEC, options=options), "b3-pack", 100.0)
+    lead.core.resolved([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
+    lead.ask("n0", 2)
+    lead.turn()
+    lead.now += 100 * CONFIG.scheduler.backup_blind_s
+    lead.ask("n0", 0, running=(1, 2))
+    lead.ask("n1", 2)
+    assert len(attempts(lead.turn())["n1"]) == copies
 
 
 def test_the_offer_of_a_backup_is_repeated_when_it_is_lost():
