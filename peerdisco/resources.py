@@ -7,16 +7,37 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
-from peerdisco.messages import GPU, JobSpec, Resources, Stage
+from peerdisco.messages import GPU, Capacity, JobSpec, Resources, Stage
 
 RESOURCES_WIRE = 3
+GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
 CPUS_MAX = 1024
 GPUS_MAX = 128
 LABELS_BYTES_MAX = 200
 """Of a node's labels, with commas between: they are gossiped in one value with its other facts."""
 
 _LABEL = re.compile(r"[\w./-]+(=[\w./:+-]+)?", re.ASCII)
+
+
+class Taken(NamedTuple):
+    """What the running tasks of a node have; `gpus` are the thousandths of each device."""
+
+    slots: int
+    memory_bytes: int
+    gpus: tuple[int, ...]
+
+
+def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacity) -> Taken:
+    """The sum of these tasks' resources; each comes with the numbers of its devices."""
+    slots, memory_bytes, gpus = 0, 0, [0] * capacity.gpus
+    for asked, devices in tasks:
+        slots += asked.slots
+        memory_bytes += min(asked.memory_bytes, capacity.memory_bytes)  # a larger one runs alone
+        for device in devices:
+            gpus[device] += min(asked.gpus, GPU)
+    return Taken(slots, memory_bytes, tuple(gpus))
 
 
 def resources_of(spec: JobSpec, stage: int) -> Resources:

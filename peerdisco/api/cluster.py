@@ -18,6 +18,7 @@ from peerdisco.jobpack import PYTHON
 from peerdisco.joining.clocks import differing
 from peerdisco.joining.identity import Identity
 from peerdisco.layout_group import LIVING
+from peerdisco.messages import GPU
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of
 from peerdisco.status.load import Loads
@@ -218,4 +219,9 @@ class ClusterApi:
             rebuild_s=load.rebuild_s,
             paused="" if pause is None else pause.reason,
             ended=load.ended,
+            memory_bytes=facts.memory_bytes,
+            memory_taken_bytes=load.memory_taken_bytes,
+            gpus=facts.gpus,
+            gpus_taken=tuple(share / GPU for share in load.gpus_taken),
+            labels=facts.labels,
         )

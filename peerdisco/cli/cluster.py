@@ -34,23 +34,36 @@ def status(cluster: Cluster, output: Output) -> None:
 @client_command
 def list_nodes(cluster: Cluster, output: Output) -> None:
     """List the nodes of the cluster."""
-    from peerdisco_webui.present import size
+    from peerdisco_webui.present import gpus, memory, size
 
     members = cluster.members()
     rows = [
-        (
-            member.name,
-            member.state.value + (", paused" if member.paused else ""),
-            f"{member.slots_busy}/{member.slots}",
-            size(member.free_bytes) + ("" if member.space == "ok" else f", {member.space}"),
-            member.address,
-            member.http,
-            member.id,
-        )
+        {
+            "Node": member.name,
+            "State": member.state.value + (", paused" if member.paused else ""),
+            "Slots busy": f"{member.slots_busy}/{member.slots}",
+            "Free": size(member.free_bytes) + ("" if member.space == "ok" else f", {member.space}"),
+            "Peers": member.address,
+            "HTTP": member.http,
+            "Id": member.id,
+            "Memory": memory(member),
+            "GPUs": gpus(member),
+            "Labels": ",".join(member.labels),
+        }
         for member in members
     ]
-    headers = ("Node", "State", "Slots busy", "Free", "Peers", "HTTP", "Id")
-    output.table(headers, rows, members)
+    headers = list(rows[0])  # scripts count columns, so new ones come last
+    if output.fancy:
+        shown = {
+            "GPUs": any(one.gpus for one in members),
+            "Labels": any(one.labels for one in members),
+        }
+        headers = [
+            *headers[:3],
+            *(one for one in headers[7:] if shown.get(one, True)),
+            *headers[3:7],
+        ]
+    output.table(headers, [[row[name] for name in headers] for row in rows], members)
 
 
 @click.group(invoke_without_command=True, params=list_nodes.params)
@@ -70,7 +83,7 @@ def nodes(ctx: click.Context, /, **options: Any) -> None:
 def pause(node: str, reason: str, cluster: Cluster, output: Output) -> None:
     """Give a node no new tasks, also after a restart. Those that it runs continue."""
     view = cluster.pause_node(node, reason)
-    output.value(view, f"{view.name} gets no new tasks; {view.slots_busy} still run")
+    output.value(view, f"{view.name} gets no new tasks; slots still busy: {view.slots_busy}")
 
 
 @nodes.command()

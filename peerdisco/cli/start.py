@@ -106,6 +106,21 @@ REPLACED = {
     help="Number of tasks that run at once [by cores and memory].",
 )
 @click.option(
+    "--memory",
+    metavar="SIZE",
+    help="Memory that tasks may reserve, such as 16G [the machine's or the container's].",
+)
+@click.option(
+    "--gpus",
+    metavar="COUNT",
+    help="Number of GPUs for tasks [those of CUDA_VISIBLE_DEVICES, else all that are found].",
+)
+@click.option(
+    "--labels",
+    metavar="NAME[=VALUE],...",
+    help="Labels of this node that jobs can ask for, such as ssd,gpu=a100.",
+)
+@click.option(
     "--policy",
     type=click.Choice(["priority", "fair", "first-come"]),
     default="priority",

@@ -28,6 +28,7 @@ from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
+from peerdisco.daemon.capacity import embedded_options, with_capacity
 from peerdisco.daemon.settings import parse_settings, setting_lookup
 from peerdisco.daemon.startup import (
     check_names,
@@ -36,9 +37,7 @@ from peerdisco.daemon.startup import (
     data_directory,
     machine_names,
     node_name,
-    record_memory,
     set_up_logging,
-    task_slots,
 )
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.free_ports import free_ports
@@ -98,6 +97,7 @@ class Options:
         advertise: `HOST[:PORT]` where other nodes reach this one.
         http: `HOST[:PORT]` of the client port.
         slots: Tasks at a time.
+        memory: A size; see `capacity.py`, also for `gpus` and `labels`.
         policy: Which job gets free slots.
         stores: Whether the node offers its disk to DDFS.
         zone: The node's failure domain.
@@ -124,6 +124,9 @@ class Options:
     disco_clients: str = "local"
     worker_user: str = ""
     log_level: str = "info"
+    memory: str | None = None
+    gpus: str | None = None
+    labels: str | None = None
 
 
 def run(options: Options) -> int:
@@ -271,13 +274,12 @@ def _configure(
     check_names(options.name, options.zone, options.http)
     peer_port, http_port = choose_ports(root, listen, http)
     listen_host = listen[0] if listen else None
-    slots, task_memory_bytes = task_slots(options.slots)
     try:
         advertise = advertised_address(options.advertise, listen_host, peer_port, others)
     except BadToken as error:
         raise ConfigurationError(f"--advertise: {error}") from None
     advertised = (parse_address(options.advertise, peer_port)[0],) if options.advertise else ()
-    return NodeConfig(
+    config = NodeConfig(
         name=node_name(root, options.name),
         advertise=advertise,
         listen_host=listen_host,
@@ -285,16 +287,16 @@ def _configure(
         names=(*advertised, *machine_names()),
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
-        slots=slots,
         policy=options.policy,
         stores=options.stores,
         zone=options.zone,
         seeds=token.addresses if token else (),
         local=is_loopback(advertise[0]),
-        task_memory_bytes=task_memory_bytes,
-        record_memory_bytes=record_memory(),
         udp=UdpLibrary(options.udp),
         disco_clients=_disco_clients(options, http),
+    )
+    return with_capacity(
+        config, options.slots, memory=options.memory, gpus=options.gpus, labels=options.labels
     )
 
 
@@ -449,18 +451,15 @@ class Embedded:
     async def _main(self, machine: Machine) -> None:
         peer_port, http_port = free_ports(LOOPBACK, 2)
         self.http_address = (LOOPBACK, http_port)
-        slots, task_memory_bytes = task_slots()
         config = NodeConfig(
             name="embedded",
             advertise=(LOOPBACK, peer_port),
             listen_host=LOOPBACK,
             peer_port=peer_port,
             http_port=http_port,
-            slots=slots,
             local=True,
-            task_memory_bytes=task_memory_bytes,
-            record_memory_bytes=record_memory(),
         )
+        config = with_capacity(config, None, **embedded_options())
         self._loop, self._running = asyncio.get_running_loop(), _this_task()
         with contextlib.suppress(asyncio.CancelledError):
             await _run_node(machine, config, lambda _: self._ready.set())

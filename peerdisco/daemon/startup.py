@@ -24,10 +24,9 @@ from typing import Any, TextIO
 from aiohttp.http_exceptions import HttpProcessingError
 
 from peerdisco.addresses import Address, format_address
-from peerdisco.config import LOOPBACK, TASK_MEMORY_BYTES
+from peerdisco.config import LOOPBACK
 from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.allowance import allowed_cores, allowed_memory
 from peerdisco.host.disk import sync_descriptor, sync_directory
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
 from peerdisco.terminal import escape_line, escape_text
@@ -41,9 +40,6 @@ NEW = ".new"
 """The suffix of a temporary file that will replace another."""
 
 RATE_LIMIT_S = 60.0
-
-SLOT_BYTES_MIN = 128 << 20
-"""There is a slot for each core, as long as each slot gets this much memory."""
 
 NAMES_BYTES_MAX = 400
 """The names and a few numbers have to fit into one metadata value of gossip."""
@@ -273,26 +269,6 @@ def _saved_ports(root: Path) -> tuple[int, int]:
         return int(saved["peer"]), int(saved["http"])
     except (OSError, ValueError, KeyError, TypeError):
         return DEFAULT_PEER_PORT, DEFAULT_HTTP_PORT
-
-
-def task_slots(slots: int | None = None) -> tuple[int, int]:
-    """The number of slots, unless given, and the memory for the records of each task."""
-    cores, memory = allowed_cores(), allowed_memory()
-    slots = slots or max(1, min(cores, memory // SLOT_BYTES_MIN))
-    record_bytes = min(TASK_MEMORY_BYTES, record_memory() // slots)
-    logger.info(
-        "task_slots slots=%d record_mib_each=%d cores=%d memory_mib=%d",
-        slots,
-        record_bytes >> 20,
-        cores,
-        memory >> 20,
-    )
-    return slots, record_bytes
-
-
-def record_memory() -> int:
-    """Half of the memory is for records; the rest for the node, and for what else tasks need."""
-    return allowed_memory() // 2
 
 
 class LineFormatter(logging.Formatter):

@@ -51,6 +51,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.peers import Peers
+from peerdisco.resources import Taken, taken_by
 from peerdisco.worker.messages import (
     Extent,
     ExtentWanted,
@@ -338,6 +339,11 @@ class Runner:
     def running(self) -> list[Running]:
         """The attempts that run now, oldest first."""
         return list(self._running.values())
+
+    def taken(self) -> Taken:
+        """What these attempts have of the node."""
+        tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
+        return taken_by(tasks, self.capacity)
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Lines that running attempts of a job have printed since the last call, by number."""

@@ -19,6 +19,7 @@ VARIABLE = "PEERDISCO_CONFIG"
 """Names one file that is read instead of the usual ones; empty for none."""
 PEER = "peer"
 SET = "set"
+LABELS = "labels"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,5 +74,7 @@ def _entries(
             yield from _entries(f"{name}.", value, file)
         elif isinstance(value, str | int | float | bool):
             yield name, value
+        elif name == LABELS and isinstance(value, list):
+            yield name, ",".join(map(str, value))
         else:
             raise ConfigurationError(f"{file}: {name} must be a string, a number, true or false")

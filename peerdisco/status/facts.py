@@ -74,7 +74,9 @@ class NodeLoad(Message, frozen=True, array_like=True):
         groups: Some of those groups, if they can lose fewer nodes than the files can.
         safe_s: How long all that pending work takes; -1 while it is unknown.
         ended: How many attempts have succeeded, failed transiently and failed permanently there
-            since its start; only in a `NodeUse`.
+            since its start; only in a `NodeUse`, like the following fields.
+        memory_taken_bytes: What its running attempts have reserved.
+        gpus_taken: The thousandths of each device that they have.
     """
 
     slots_busy: int = 0
@@ -88,6 +90,8 @@ class NodeLoad(Message, frozen=True, array_like=True):
     groups: tuple[str, ...] = ()
     safe_s: int = 0
     ended: tuple[int, int, int] = (0, 0, 0)
+    memory_taken_bytes: int = 0
+    gpus_taken: tuple[int, ...] = ()
 
 
 class NodeUse(Message, frozen=True, array_like=True):
@@ -101,6 +105,8 @@ class NodeUse(Message, frozen=True, array_like=True):
     rebuild_bytes: int = 0
     rebuild_s: int = 0
     ended: tuple[int, int, int] = (0, 0, 0)
+    memory_taken_bytes: int = 0
+    gpus_taken: tuple[int, ...] = ()
 
 
 class NodeClock(Message, frozen=True, array_like=True):

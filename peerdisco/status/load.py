@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import asdict, replace
 
 from peerdisco.addresses import Address
+from peerdisco.resources import Taken
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Condition, Layout, Storage
@@ -33,6 +34,7 @@ SECONDS_STEP = 5
 GROUPS_MAX = 3
 GROUPS_CHARACTERS_MAX = 100
 """Total length of the group names after the first: a gossip value has half a kilobyte at most."""
+NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken")
 
 Weakest = tuple[int, Sequence[str]]
 """How many more voters the weakest groups of a node can lose, -1 when they have lost their
@@ -46,8 +48,8 @@ class Runner(Protocol):
     def ended(self) -> tuple[int, int, int]:
         """How many attempts have ended so far, as in `NodeUse`."""
 
-    def running(self) -> Sequence[object]:
-        """The running attempts."""
+    def taken(self) -> Taken:
+        """What the running attempts have of the node."""
 
 
 class Datagrams(Protocol):
@@ -98,8 +100,9 @@ class Loads:
         reported, announced = None, b""
         health = self._storage.health
         while True:
+            taken = self._runner.taken()
             load = load_now(
-                len(self._runner.running()),
+                taken.slots,
                 (await health.space()).free,
                 health.condition(),
                 self._storage.layout,
@@ -115,6 +118,8 @@ class Loads:
                 load.rebuild_bytes,
                 load.rebuild_s,
                 self._runner.ended,
+                taken.memory_bytes,
+                taken.gpus,
             )
             self._reports[self._me] = Report(use, announced)
             health.news.clear()
@@ -129,7 +134,7 @@ class Loads:
         if report is None:
             return load
         if report.announced != announced:
-            return replace(load, ended=report.use.ended)
+            return replace(load, **{name: getattr(report.use, name) for name in NOT_GOSSIPED})
         return replace(load, **asdict(report.use))
 
     async def refresh(self) -> None:

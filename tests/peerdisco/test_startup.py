@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 from aiohttp.http_exceptions import BadHttpMessage
 
-from peerdisco.daemon import startup
 from peerdisco.daemon.daemon import Options, _configure
 from peerdisco.daemon.startup import (
     _is_not_a_second_close,
@@ -23,7 +22,6 @@ from peerdisco.daemon.startup import (
     claimed,
     data_directory,
     node_name,
-    task_slots,
 )
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.free_ports import free_ports
@@ -203,27 +201,6 @@ def test_a_user_without_a_home_must_name_a_data_directory(monkeypatch):
     assert Path("/data") == data_directory("/data")
     monkeypatch.setenv("XDG_STATE_HOME", "/state")
     assert Path("/state/peerdisco") == data_directory(None)
-
-
-@pytest.mark.parametrize(
-    ("told", "cores", "memory_mib", "slots", "record_mib"),
-    [
-        (None, 4, 16_384, 4, 256),
-        (None, 4, 1024, 4, 128),
-        (None, 64, 1024, 8, 64),
-        (None, 1, 64, 1, 32),
-        (8, 2, 1024, 8, 64),
-    ],
-    ids=["plenty", "less memory", "many cores, little memory", "tiny", "told"],
-)
-def test_the_number_of_slots_respects_the_limits_of_the_container(
-    monkeypatch, caplog, told, cores, memory_mib, slots, record_mib
-):
-    caplog.set_level("INFO")
-    monkeypatch.setattr(startup, "allowed_cores", lambda: cores)
-    monkeypatch.setattr(startup, "allowed_memory", lambda: memory_mib << 20)
-    assert (slots, record_mib << 20) == task_slots(told)
-    assert f"slots={slots} record_mib_each={record_mib} cores={cores}" in caplog.text
 
 
 async def test_an_international_name_is_converted_for_certificates(tmp_path, monkeypatch):

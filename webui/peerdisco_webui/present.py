@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from peerdisco_common.plural import plural
 from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
-from peerdisco_webui.rest.messages import MemberState
+from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState
 
 UNKNOWN = "\N{EN DASH}"
@@ -51,6 +51,22 @@ def size(count: int) -> str:
         value, unit = value / 1000, unit + 1
     digits = 0 if value >= 99.95 else 1
     return f"{value:.{digits}f} {_SIZE_UNITS[unit]}"
+
+
+def memory(member: MemberView) -> str:
+    """A node's reserved and total memory, in the unit of a job's `memory`: `2/15.6G`."""
+    if not member.memory_bytes:
+        return UNKNOWN
+    unit, name = (1 << 30, "G") if member.memory_bytes >= 1 << 30 else (1 << 20, "M")
+    taken = round(member.memory_taken_bytes / unit, 1)
+    if member.memory_taken_bytes:
+        taken = max(taken, 0.1)
+    return f"{taken:g}/{round(member.memory_bytes / unit, 1):g}{name}"
+
+
+def gpus(member: MemberView) -> str:
+    """A node's taken and total GPUs: `1.25/2`."""
+    return f"{round(sum(member.gpus_taken), 3):g}/{member.gpus}" if member.gpus else UNKNOWN
 
 
 def span(seconds: float) -> str:
@@ -191,4 +207,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "place": place,
     "slowness": slowness,
     "many": many,
+    "memory": memory,
+    "gpus": gpus,
 }

@@ -15,6 +15,7 @@ from typing import Annotated
 
 import msgspec
 
+from peerdisco.resources import GPUS_MAX
 from peerdisco_dht.layout.layout import CAPACITY_MAX
 from peerdisco_sim.version import code_version
 
@@ -71,11 +72,16 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
         zone: Its failure domain, as configured by its operator; if empty, the node is its own zone.
         capacity: Its share of the data, relative to others.
         stores: Whether it keeps data at all.
+        memory_bytes: What tasks may reserve; 0 if it is unknown.
+        gpus: How many devices it has.
     """
 
     zone: str = ""
     capacity: Annotated[int, msgspec.Meta(ge=1, le=CAPACITY_MAX)] = 1
     stores: bool = True
+    memory_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    gpus: Annotated[int, msgspec.Meta(ge=0, le=GPUS_MAX)] = 0
+    labels: tuple[str, ...] = ()
 
 
 class Schedule(

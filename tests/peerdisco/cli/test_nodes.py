@@ -25,7 +25,7 @@ def test_any_node_pauses_and_resumes_another(run_there, whole_node):
     other = next(name for name in before if name != whole_node.node.config.name)
     assert {""} == set(before.values())
     done = run_there("nodes", "pause", other, "--reason", "new disk")
-    assert (0, f"{other} gets no new tasks; 0 still run\n") == (done.exit_code, done.output)
+    assert (0, f"{other} gets no new tasks; slots still busy: 0\n") == (done.exit_code, done.output)
     assert {**before, other: "new disk"} == pauses(run_there)
     assert f"{other} (new disk)" in run_there("status").output
     assert "alive, paused" in run_there("nodes").output
@@ -40,7 +40,7 @@ def test_a_pause_tells_what_the_node_runs_now(run_there, whole_node, monkeypatch
     for node, answer in list(loads._reports.items()):  # as when somebody looked, long ago
         loads._reports[node] = answer._replace(use=NodeUse(slots_busy=7))
     monkeypatch.setattr(loads, "_polled_at", -math.inf)
-    assert run_there("nodes", "pause", other).output.endswith("; 0 still run\n")
+    assert run_there("nodes", "pause", other).output.endswith("; slots still busy: 0\n")
     run_there("nodes", "resume", other)
 
 

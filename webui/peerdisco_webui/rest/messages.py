@@ -43,7 +43,7 @@ class MemberView(View, frozen=True, kw_only=True):
         address: Where its peers reach it, `host:port`.
         state: As the responding node sees it.
         http: Where clients reach its REST API, `host:port`; empty when unknown.
-        slots: How many tasks it may run at once.
+        slots: How many tasks it may run at once; one with `cpus` takes so many.
         free_bytes: Free space under its data directory.
         total_bytes: Size of that file system.
         storage: Whether the layout assigns data to it.
@@ -54,6 +54,9 @@ class MemberView(View, frozen=True, kw_only=True):
         paused: Why it gets no new tasks; empty when it does.
         ended: How many attempts have succeeded, failed transiently and failed permanently there
             since its start.
+        memory_bytes: What tasks may reserve there; 0 if it is unknown.
+        gpus: How many devices it has.
+        gpus_taken: The share of each device that tasks have, from 0 to 1; empty if unknown.
     """
 
     id: str
@@ -73,6 +76,11 @@ class MemberView(View, frozen=True, kw_only=True):
     rebuild_s: int = 0
     paused: str = ""
     ended: tuple[int, int, int] = (0, 0, 0)
+    memory_bytes: int = 0
+    memory_taken_bytes: int = 0
+    gpus: int = 0
+    gpus_taken: tuple[float, ...] = ()
+    labels: tuple[str, ...] = ()
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
