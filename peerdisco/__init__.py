@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         connect,
         result_iterator,
     )
+    from peerdisco.client.items.executor import Executor
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.functions.commands import Command
@@ -57,6 +58,7 @@ __all__ = [
     "Command",
     "Columns",
     "per_process",
+    "Executor",
     "as_completed",
     "result_iterator",
     "csv_reader",
@@ -79,6 +81,7 @@ __all__ = [
 ]
 
 _HOMES = {
+    "Executor": "peerdisco.client.items.executor",
     "Columns": "peerdisco.dataflow.columns.columns",
     "csv_reader": "peerdisco.dataflow.texts.csv_rows",
     "Command": "peerdisco.functions.commands",

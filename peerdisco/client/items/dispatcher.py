@@ -1,0 +1,445 @@
+"""The threads behind an Executor: one sends calls to an open job, and one for each job reads.
+
+Calls wait here until the window has room (`window.py`), so that they can be cancelled. A job whose
+results are all read is purged when it takes no more calls, and threads end with their work. Nothing
+here refers to the Executor, which may be garbage collected while its calls run.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Hashable, Iterable
+from concurrent.futures import BrokenExecutor, InvalidStateError
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import JobError, PeerdiscoError
+from peerdisco.client.items.item_job import Closed, Failure, ItemJob
+from peerdisco.client.items.window import Window, kind_of
+from peerdisco.client.transport.forking import ModuleLock, at_exit, renew_in_children
+from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches
+
+logger = logging.getLogger("concurrent.futures")  # where Python's executors report, too
+
+GATHER_S = 0.005
+"""Minimum time between two requests that send calls. A call after a pause is sent at once."""
+POLL_S = 10.0
+IDLE_S = 25.0
+"""How long a job without calls is kept, with its initialized processes. Soon after, it would close
+itself."""
+SLOTS_AGE_MAX_S = 5.0
+"""While calls wait, the cluster is asked for its slots this often."""
+CLEAN_UP_TIMEOUT_S = 5.0
+"""How long a shutdown waits for jobs to be purged, which an outage may hold up."""
+EXITING = "cannot schedule new futures after interpreter shutdown"
+
+
+class Promise(Protocol):
+    """The side of a `Future` that an executor uses."""
+
+    def cancel(self) -> bool: ...
+
+    def set_running_or_notify_cancel(self) -> bool: ...
+
+    def set_result(self, result: Any, /) -> None: ...
+
+    def set_exception(self, exception: BaseException, /) -> None: ...
+
+
+Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
+_Waiting = tuple[Promise, Hashable, Call]
+"""With the kind of its function."""
+
+
+@dataclass(eq=False)
+class _Job:
+    """A job, and the calls whose results it owes.
+
+    Attributes:
+        items: None until calls are sent.
+        owed: The promise and the kind of each call, by its number.
+        adding: The calls that are on their way, and have no numbers yet.
+        count: The number after that of its last call.
+    """
+
+    items: ItemJob | None = None
+    owed: dict[int, tuple[Promise, Hashable]] = field(default_factory=dict)
+    adding: list[_Waiting] = field(default_factory=list)
+    count: int = 0
+
+
+class Dispatcher:
+    """Runs calls in jobs that `new_job` makes, and keeps their promises.
+
+    Attributes:
+        broken: Why it takes no more calls; empty while it works.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        new_job: Callable[[], ItemJob],
+        workers: Callable[[], int],
+        *,
+        max_workers: int | None,
+        has_initializer: bool,
+    ) -> None:
+        self.broken = ""
+        self._cluster, self._new_job, self._count_workers = cluster, new_job, workers
+        self._max_workers, self._has_initializer = max_workers, has_initializer
+        self._is_closed = False
+        self.renew()
+        renew_in_children(self)
+
+    def renew(self) -> None:
+        """Forget all calls: in a forked child, they and their jobs are the parent's."""
+        self._changed = threading.Condition()
+        """Reentrant, since the garbage collector may call `close` in any thread at any time."""
+        self._queue: deque[_Waiting] = deque()
+        self._refused: deque[_Waiting] = deque()
+        """Calls that count as running, but found their job closed. They go first."""
+        self._jobs: list[_Job] = []
+        self._open: _Job | None = None
+        self._threads: list[threading.Thread] = []
+        self._sender: threading.Thread | None = None
+        self._window = Window()
+        self._counted_at = -math.inf
+
+    def put(self, promise: Promise, call: Call) -> None:
+        """Queue a call. Raises BrokenExecutor, and RuntimeError after `close`."""
+        kind = kind_of(call[0])
+        with self._changed:
+            self.check()
+            if self._open is None or self._sender is None:
+                self._begin()
+            self._queue.append((promise, kind, call))
+            if len(self._queue) == 1:
+                self._changed.notify_all()
+
+    def check(self) -> None:
+        """Raises what `put` would."""
+        if self.broken:
+            raise BrokenExecutor(self.broken)
+        if _running.is_exiting:
+            raise RuntimeError(EXITING)
+        if self._is_closed:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+
+    def close(self, *, cancel: bool = False) -> None:
+        """Take no more calls; with `cancel`, cancel those that were not sent."""
+        with self._changed:
+            self._is_closed = True
+            cancelled = _emptied(self._queue) if cancel else []
+            self._changed.notify_all()
+        for promise, _, _ in cancelled:
+            promise.cancel()
+            promise.set_running_or_notify_cancel()
+
+    def join(self) -> None:
+        """After `close`, wait for all calls and threads. Ctrl-C stops the calls."""
+        if threading.current_thread() in self._threads:
+            return  # in a callback, which would wait for itself
+        try:
+            with self._changed:
+                self._changed.wait_for(lambda: not (self._has_waiting() or self._jobs))
+            self._join_threads()
+        except KeyboardInterrupt:
+            self.interrupt()
+            raise
+
+    def interrupt(self) -> None:
+        """Cancel the calls that wait, and stop those that were sent."""
+        self.close(cancel=True)
+        self._break("the executor was interrupted, and has stopped its calls", None)
+        self._join_threads()
+
+    def _join_threads(self) -> None:
+        deadline = time.monotonic() + CLEAN_UP_TIMEOUT_S
+        for thread in tuple(self._threads):
+            if thread is not threading.current_thread():
+                thread.join(max(0.0, deadline - time.monotonic()))
+
+    def _begin(self) -> None:
+        """Start the threads, in the caller's: early Python 3.12 starts none once a program exits.
+
+        A thread that was not noted, because of Ctrl-C, ends at once.
+        """
+        if self._sender is None:
+            _running.add(self, ends_with_us=self._cluster.ends_with_us)
+            self._sender = self._start("send", self._send_all)
+        if self._open is None:
+            job = _Job()
+            self._start("read", lambda: self._serve(job))
+            self._jobs.append(job)
+            self._open = job
+
+    def _start(self, name: str, work: Callable[[], None]) -> threading.Thread:
+        def guarded() -> None:
+            try:
+                work()
+            except BaseException as error:  # else callers would wait for ever
+                self._break(f"the executor has stopped because of {error!r}", error)
+
+        thread = threading.Thread(target=guarded, name=f"peerdisco-executor-{name}", daemon=True)
+        thread.start()
+        self._threads = [*filter(threading.Thread.is_alive, self._threads), thread]
+        return thread
+
+    def _break(self, reason: str, cause: BaseException | None) -> None:
+        """Fail all calls, and all later ones."""
+        with self._changed:
+            self.broken = self.broken or reason
+            waiting = [promise for promise, _, _ in _emptied(self._queue)]
+            promises = [promise for promise in waiting if promise.set_running_or_notify_cancel()]
+            promises += [promise for promise, _, _ in _emptied(self._refused)]
+            jobs, self._jobs, self._open = self._jobs, [], None
+            for job in jobs:
+                promises += [promise for promise, _, _ in job.adding]
+                promises += [promise for promise, _ in job.owed.values()]
+            busy = [job for job in jobs if job.owed]
+            self._changed.notify_all()
+        error = BrokenExecutor(self.broken)
+        error.__cause__ = cause
+        _fail(promises, error)
+        for job in busy:  # their threads may be in a long poll, which this ends
+            _purge(job)
+
+    def _has_waiting(self) -> bool:
+        return bool(self._queue or self._refused)
+
+    # The thread that sends.
+
+    def _send_all(self) -> None:
+        while True:
+            with self._changed:
+                if self._sender is not threading.current_thread():
+                    return
+                self._changed.wait_for(lambda: self._has_waiting() or not self._jobs)
+                if not self._has_waiting():
+                    self._sender = None
+                    _running.discard(self)
+                    return
+                self._begin()
+                job = self._open
+                assert job is not None
+                job.adding = self._take()
+                age_s = time.monotonic() - self._counted_at
+                if not job.adding and self._has_waiting() and age_s < SLOTS_AGE_MAX_S:
+                    self._changed.wait(SLOTS_AGE_MAX_S - age_s)
+                    continue
+                self._changed.notify_all()  # if all were cancelled, a shutdown may be complete
+            if job.adding:
+                due = time.monotonic() + GATHER_S
+                self._send(job)
+                time.sleep(max(0.0, due - time.monotonic()))  # noqa: TID251 - a client, not a node
+            elif self._has_waiting():
+                with suppress(PeerdiscoError):  # sending reports it
+                    self._window.workers = self._count_workers()
+                self._counted_at = time.monotonic()
+
+    def _take(self) -> list[_Waiting]:
+        """The calls to send now, which cannot be cancelled any more."""
+        sent = sum(len(job.owed) for job in self._jobs)
+        room = math.inf
+        if self._max_workers and any(job.owed for job in self._jobs if job is not self._open):
+            room = self._max_workers - sent  # each job has a limit of its own
+        if self._refused:
+            return [self._refused.popleft() for _ in range(int(min(room, len(self._refused))))]
+        taken: list[_Waiting] = []
+        queue, window = self._queue, self._window
+        if not window.needs_refill(queue[0][1], sent, time.monotonic()):
+            return taken
+        while queue and len(taken) < room and sent + len(taken) < window.size(queue[0][1]):
+            waiting = queue.popleft()
+            if waiting[0].set_running_or_notify_cancel():
+                taken.append(waiting)
+        return taken
+
+    def _send(self, job: _Job) -> None:
+        calls = job.adding
+        numbers: list[int | Exception] = []
+        try:
+            job.items = job.items or self._new_job()
+            numbers = job.items.add([call for _, _, call in calls])
+        except Exception as error:
+            is_refused = isinstance(error, Closed) and job.count > 0
+            with self._changed:
+                self._retire(job)  # the numbers of further calls would be uncertain
+                if is_refused and not self.broken:
+                    self._refused.extendleft(reversed(calls))
+            if not is_refused:
+                _fail((promise for promise, _, _ in calls), error)
+        accepted = {}
+        for (promise, kind, _), number in zip(calls, numbers, strict=False):
+            if isinstance(number, int):
+                accepted[number] = (promise, kind)
+            else:
+                _fail([promise], number)
+        with self._changed:
+            job.owed.update(accepted)
+            job.count, job.adding = max(accepted, default=job.count - 1) + 1, []
+            self._changed.notify_all()
+
+    def _retire(self, job: _Job) -> None:
+        """Let the next calls begin a new job."""
+        if self._open is job:
+            self._open = None
+
+    # The thread of a job.
+
+    def _serve(self, job: _Job) -> None:
+        try:
+            while self._wait_until_owed(job):
+                self._read(job)
+        finally:
+            _purge(job)
+
+    def _wait_until_owed(self, job: _Job) -> bool:
+        """False if the job has nothing more to do."""
+        with self._changed:
+            deadline = time.monotonic() + IDLE_S
+            while self.broken or not job.owed:
+                left_s = deadline - time.monotonic()
+                if job.adding or (job is self._open and self._has_waiting()):
+                    self._changed.wait()
+                elif job is self._open and not self._is_closed and left_s > 0:
+                    self._changed.wait(left_s)
+                else:
+                    self._retire(job)
+                    self._jobs = [other for other in self._jobs if other is not job]
+                    self._changed.notify_all()
+                    return False
+            return True
+
+    def _read(self, job: _Job) -> None:
+        """Deliver the results that come next."""
+        assert job.items is not None
+        try:
+            done = job.items.poll(POLL_S)
+        except PeerdiscoError as error:
+            self._fail_rest(job, error)
+            return
+        for batch in done.batches:
+            self._deliver(job, batch)
+        if done.is_last:
+            self._end(job, done)
+
+    def _deliver(self, job: _Job, batch: DoneBatch) -> None:
+        assert job.items is not None
+        numbers = range(batch.first, batch.first + batch.count)
+        with self._changed:
+            # Results can overtake the response to the request that sent their calls.
+            self._changed.wait_for(lambda: numbers[-1] < job.count or not job.adding)
+            owed = [job.owed.get(number) for number in numbers]
+        try:
+            values = job.items.read(batch)
+        except Exception as error:
+            values = [Failure(error)] * batch.count
+        # Before the results: whoever waits for them may at once submit calls of another length.
+        with self._changed:
+            self._window.record((one[1] for one in owed if one), time.monotonic())
+            if not self._has_waiting():
+                self._window.reset()
+        values.reverse()
+        for one in owed:
+            if one:
+                _keep(one[0], values[-1])
+            values.pop()  # only its future keeps it alive
+        with self._changed:
+            for number in numbers:
+                job.owed.pop(number, None)
+            self._changed.notify_all()
+
+    def _end(self, job: _Job, done: DoneBatches) -> None:
+        assert job.items is not None
+        cause = done.error
+        error = JobError(job.items.job.name, cause.message if cause else "it was killed", cause)
+        if cause and cause.kind == "user" and self._has_initializer and not self.broken:
+            logger.critical("Exception in initializer:", exc_info=error)
+            self._break(f"the executor's initializer failed: {cause.message}", error)
+        else:
+            self._fail_rest(job, error)
+
+    def _fail_rest(self, job: _Job, error: Exception) -> None:
+        with self._changed:
+            self._retire(job)
+            self._changed.wait_for(lambda: not job.adding)
+        _fail([promise for promise, _ in job.owed.values()], error)
+        with self._changed:
+            job.owed.clear()
+            self._changed.notify_all()
+
+
+def _emptied(queue: deque[_Waiting]) -> list[_Waiting]:
+    return [queue.popleft() for _ in range(len(queue))]
+
+
+def _keep(promise: Promise, value: Any) -> None:
+    try:
+        if isinstance(value, Failure):
+            promise.set_exception(value.exception)
+        else:
+            promise.set_result(value)
+    except InvalidStateError:  # the executor broke meanwhile
+        pass
+
+
+def _fail(promises: Iterable[Promise], error: BaseException) -> None:
+    for promise in promises:
+        with suppress(InvalidStateError):
+            promise.set_exception(error)
+
+
+def _purge(job: _Job) -> None:
+    if job.items is not None:
+        with suppress(PeerdiscoError):  # it was never submitted, or stays until it is purged
+            job.items.job.purge()
+
+
+class _Running:
+    """The dispatchers that have threads. As with Python's executors, the exit waits for them."""
+
+    def __init__(self) -> None:
+        self._lock = ModuleLock()
+        self.renew()
+        renew_in_children(self)
+
+    def renew(self) -> None:
+        self.is_exiting = False
+        self._dispatchers: dict[Dispatcher, None] = {}
+        self._hooks: set[bool] = set()
+
+    def add(self, dispatcher: Dispatcher, *, ends_with_us: bool) -> None:
+        with self._lock:
+            # Once more after an embedded node has started, since the last hook runs first.
+            if ends_with_us not in self._hooks:
+                try:
+                    at_exit(self._finish)
+                except RuntimeError:
+                    raise RuntimeError(EXITING) from None
+                self._hooks.add(ends_with_us)
+            self._dispatchers[dispatcher] = None
+
+    def discard(self, dispatcher: Dispatcher) -> None:
+        self._dispatchers.pop(dispatcher, None)
+
+    def _finish(self) -> None:
+        self.is_exiting = True
+        last = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+        is_interrupted = isinstance(last, KeyboardInterrupt)
+        for dispatcher in list(self._dispatchers):
+            dispatcher.close()
+            try:
+                dispatcher.interrupt() if is_interrupted else dispatcher.join()
+            except KeyboardInterrupt:
+                is_interrupted = True
+
+
+_running = _Running()

@@ -1,0 +1,223 @@
+"""`Executor`: the interface of `concurrent.futures`, on a cluster.
+
+This file has what callers see. Next: `dispatcher.py`, which sends the calls and reads the results.
+"""
+
+from __future__ import annotations
+
+import operator
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from concurrent import futures
+from functools import partial
+from itertools import islice
+from queue import Empty, SimpleQueue
+from types import TracebackType
+from typing import Any, Literal, ParamSpec, TypeVar
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.items.dispatcher import Dispatcher
+from peerdisco.client.items.item_job import ItemJob
+from peerdisco.client.resolve import Peer, connect
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+JOB_PREFIX = "executor"
+
+
+class Executor(futures.Executor):
+    """A `concurrent.futures.Executor` whose calls run on a cluster.
+
+    Calls that come close together share a job, which is purged when their results are read. A call
+    counts as running once it is sent to the cluster; until then it can be cancelled.
+
+    Args:
+        max_workers: Maximum number of calls that run at a time. Default: one in each slot.
+        initializer: Called with `initargs` in each process, before its first call. If it raises,
+            all futures and later calls of `submit` raise `BrokenExecutor`.
+        peer: `host:port` of any node, or a client string; see `connect`.
+        options: Options of its jobs, as in `map`.
+    """
+
+    def __init__(
+        self,
+        max_workers: int | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+        *,
+        peer: Peer = None,
+        **options: Any,
+    ) -> None:
+        if max_workers is not None:
+            if operator.index(max_workers) <= 0:
+                raise ValueError("max_workers must be greater than 0")
+            if options.get("max_cores") is not None:
+                raise TypeError("max_workers and max_cores are the same limit: pass only one")
+            options["max_cores"] = operator.index(max_workers)
+        if initializer is not None and not callable(initializer):
+            raise TypeError("initializer must be a callable")
+        self._limit: int | None = options.get("max_cores")
+        self._cluster = cluster = connect(peer)
+        self._cpus: int = options.get("cpus") or 1
+        new_job = partial(
+            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options
+        )
+        new_job()  # refuses bad options now; a job is submitted only with its first calls
+        self._dispatcher = Dispatcher(
+            cluster,
+            new_job,
+            partial(_workers, cluster, self._limit, self._cpus),
+            max_workers=self._limit,
+            has_initializer=initializer is not None,
+        )
+        weakref.finalize(self, self._dispatcher.close).atexit = False
+
+    @property
+    def _max_workers(self) -> int:
+        """How many calls to keep going. Dask and others read this name of Python's executors."""
+        return self._limit or _workers(self._cluster, None, self._cpus)
+
+    @property
+    def _broken(self) -> str:
+        return self._dispatcher.broken
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> futures.Future[T]:
+        """The future of `fn(*args, **kwargs)`. Arguments are pickled later: do not change them.
+
+        Raises RuntimeError after `shutdown`, and BrokenExecutor if the initializer has failed.
+        """
+        future: futures.Future[T] = futures.Future()
+        self._dispatcher.put(future, (fn, args, kwargs))
+        return future
+
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
+    ) -> Iterator[T]:
+        """Like the builtin `map`. If the iterator raises or is closed, waiting calls are cancelled.
+
+        Args:
+            fn: Gets one item of each iterable.
+            *iterables: The shortest one ends the map.
+            timeout: Seconds from now after which the iterator raises TimeoutError if it must wait.
+            chunksize: Has no effect, since calls are batched by their measured duration.
+            buffersize: Maximum number of calls that are ahead of the iterator. Default: all items
+                are taken at once.
+        """
+        if chunksize < 1:
+            raise ValueError("chunksize must be >= 1.")
+        if buffersize is not None and not isinstance(buffersize, int):
+            raise TypeError("buffersize must be an integer or None")
+        if buffersize is not None and buffersize < 1:
+            raise ValueError("buffersize must be None or > 0")
+        self._dispatcher.check()
+        results = _Results(fn, zip(*iterables, strict=False), timeout)
+        results.submit(self, buffersize)
+        return results.in_order(self if buffersize else None)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002, RUF100 - as in Python
+        """Take no more calls.
+
+        Args:
+            wait: Return when all calls have ended. Ctrl-C meanwhile stops them.
+            cancel_futures: Cancel the calls that are not sent yet.
+        """
+        self._dispatcher.close(cancel=cancel_futures)
+        if wait:
+            self._dispatcher.join()
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> Literal[False]:
+        """Wait for all calls; after Ctrl-C, stop them, as the terminal does with local workers."""
+        if isinstance(error, KeyboardInterrupt):
+            self._dispatcher.interrupt()
+        else:
+            self.shutdown()
+        return False
+
+
+def _workers(cluster: Cluster, limit: int | None, cpus: int) -> int:
+    """How many calls can run at a time."""
+    fitting = max(1, cluster.slots() // cpus)
+    return min(fitting, limit or fitting)
+
+
+class _Results:
+    """The calls of one `map`. They have no futures, which cost more than a short call does."""
+
+    def __init__(
+        self, function: Callable[..., Any], items: Iterator[tuple[Any, ...]], timeout: float | None
+    ) -> None:
+        self.is_cancelled = False
+        self.ended: SimpleQueue[tuple[int, Any, BaseException | None]] = SimpleQueue()
+        self._function, self._items, self._count = function, items, 0
+        self._deadline = None if timeout is None else time.monotonic() + timeout
+
+    def submit(self, executor: Executor, limit: int | None) -> None:
+        """Submit the next items."""
+        put = executor._dispatcher.put  # noqa: SLF001 - this is a part of the executor
+        no_keywords: dict[str, Any] = {}
+        try:
+            for arguments in islice(self._items, limit):
+                put(_Item(self, self._count), (self._function, arguments, no_keywords))
+                self._count += 1
+        except BaseException:
+            self.is_cancelled = True
+            raise
+
+    def in_order(self, executor: Executor | None) -> Iterator[Any]:
+        """The results; with an executor, a further item is submitted for each."""
+        early: dict[int, tuple[Any, BaseException | None]] = {}
+        index = 0
+        try:
+            while index < self._count:
+                if executor is not None:
+                    self.submit(executor, 1)
+                while index not in early:
+                    self._receive(early)
+                if (error := early[index][1]) is not None:
+                    raise error
+                yield early.pop(index)[0]
+                index += 1
+        finally:
+            self.is_cancelled = True
+
+    def _receive(self, early: dict[int, tuple[Any, BaseException | None]]) -> None:
+        left_s = None if self._deadline is None else max(0.0, self._deadline - time.monotonic())
+        try:
+            index, value, error = self.ended.get(timeout=left_s)
+        except Empty:
+            raise TimeoutError("the timeout of map has expired before its next result") from None
+        early[index] = (value, error)
+
+
+class _Item:
+    """What the dispatcher takes for the future of an item."""
+
+    __slots__ = ("_index", "_results")
+
+    def __init__(self, results: _Results, index: int) -> None:
+        self._results, self._index = results, index
+
+    def cancel(self) -> bool:
+        self.set_exception(futures.CancelledError())
+        return True
+
+    def set_running_or_notify_cancel(self) -> bool:
+        return not self._results.is_cancelled
+
+    def set_result(self, result: Any, /) -> None:
+        self._results.ended.put((self._index, result, None))
+
+    def set_exception(self, exception: BaseException, /) -> None:
+        self._results.ended.put((self._index, None, exception))
