@@ -53,6 +53,8 @@ AUTO_WIRE = 3
 """From this version on, coordinators size the reduces by the data."""
 ITEMS_WIRE = 3
 """From this version on, a job may have items in place of inputs."""
+BLOCK_ITEMS_MAX = 1 << 32
+"""So the numbers of a job's items fit into 64 bits, and into JSON."""
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
@@ -295,12 +297,14 @@ def check_blocks(blocks: Sequence[Block]) -> None:
     if len(blocks) > INPUTS_MAX:
         raise BadPack(f"a job's items can have at most {INPUTS_MAX} blocks: use several jobs")
     for block in blocks:
-        is_too_long = len(block.data) > BLOCK_LOGGED_BYTES_MAX
-        if block.count < 1 or is_too_long or not all(map(_BLOB_URL.fullmatch, block.urls)):
+        if not 0 < block.count <= BLOCK_ITEMS_MAX:
+            raise BadPack(f"a block must have 1 to {BLOCK_ITEMS_MAX} items")
+        if bool(block.url) == bool(block.data) or len(block.data) > BLOCK_LOGGED_BYTES_MAX:
             raise BadPack(
-                f"a block needs items, at most {BLOCK_LOGGED_BYTES_MAX} bytes of data, and URLs "
-                "of blobs"
+                f"a block needs either a URL or at most {BLOCK_LOGGED_BYTES_MAX} bytes of data"
             )
+        if not all(map(_BLOB_URL.fullmatch, block.urls)):
+            raise BadPack("the URLs of a block must be those of blobs")
 
 
 def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:

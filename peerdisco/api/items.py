@@ -16,6 +16,8 @@ from peerdisco_webui.http.wire import json_response, query_int, query_seconds, r
 from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, NewItems
 
+NUMBER_MAX = 1 << 53
+
 
 class ItemsApi:
     """The items of all jobs that have some."""
@@ -34,6 +36,8 @@ class ItemsApi:
         """Add items to an open job, or close it. With status 409 it will never take them."""
         name, new = request.match_info["name"], await read_json(request, NewItems)
         blocks = tuple(Block(one.count, one.url, one.data, one.values) for one in new.blocks)
+        if not 0 <= new.first <= NUMBER_MAX:
+            raise errors.BadRequest(f"first must be a number from 0 to {NUMBER_MAX}")
         try:
             jobpack.check_blocks(blocks)
         except jobpack.BadPack as error:
@@ -46,7 +50,7 @@ class ItemsApi:
 
     async def _done(self, request: web.Request) -> web.Response:
         """The batches that are done, without the first `after`; `wait_s` waits for one."""
-        after = query_int(request, "after", 0, most=1 << 53)
+        after = query_int(request, "after", 0, most=NUMBER_MAX)
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         with translated_jobs():
             found = await self._jobs.done(DoneRequest(request.match_info["name"], after, wait_s))

@@ -50,7 +50,7 @@ from peerdisco.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.coordination.state.tasks import Stage
-from peerdisco.coordination.state.view import done_batches, job_status
+from peerdisco.coordination.state.view import done_batches, job_status, without_items
 from peerdisco.coordination.summing import Summing
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import BundleContents, Finished, MoreInputs, TaskError
@@ -254,7 +254,7 @@ class Coordinator:
             state = self._replica.state
             if state.items is None:
                 return state.spec is not None or state.ended
-            return state.ended or len(state.items.done) > request.after
+            return self._has_visibly_ended() or len(state.items.done) > request.after
 
         await self._ready()
         timeout_s = min(request.timeout_s, self._config.status_wait_max_s)
@@ -267,8 +267,12 @@ class Coordinator:
         state = self._replica.state
         if state.spec is None and not state.ended:
             raise Deposed("it has not received the job yet")
-        total, done = (state.items.total, state.items.done) if state.items else (-1, [])
-        return done_batches(total, done, after, state.phase, state.error)
+        if self._finalizer.is_unknown:
+            raise Deposed(self._finalizer.stall_reason)
+        if state.items is None:
+            return without_items(state.spec, state.phase, state.error)
+        phase = state.phase if self._has_visibly_ended() else JobPhase.ACTIVE
+        return done_batches(state.items.total, state.items.done, after, phase, state.error)
 
     async def status(self, request: StatusRequest) -> JobStatus:
         """The committed status, once it is newer than the request's, or after its timeout.

@@ -185,7 +185,8 @@ class Finalizer:
         self._on_saved()
 
     async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
-        await self._archive.write(record)
+        items = self._replica.state.items
+        await self._archive.write(record, items.urls() if items else ())
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
             await self._archive.delete(self._job)  # it was purged meanwhile

@@ -8,8 +8,9 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AddItems, DoneBatches, DoneRequest
-from peerdisco.coordination.state.view import done_batches
+from peerdisco.coordination.state.view import done_batches, without_items
 
 
 class ItemJobs:
@@ -28,7 +29,12 @@ class ItemJobs:
         except JobOver:
             found = await self._archived(DoneRequest(request.job))
         end = request.first + sum(block.count for block in request.blocks)
-        return _checked(request.job, found).items >= end
+        is_taken = _checked(request.job, found).items >= end
+        if not is_taken and found.items != request.first and found.phase is JobPhase.ACTIVE:
+            raise JobRefused(
+                f"the next item of job {request.job!r} is number {found.items}, not {request.first}"
+            )
+        return is_taken
 
     async def done(self, request: DoneRequest) -> DoneBatches:
         """Batches that are done, as soon as there are new ones, or at the timeout."""
@@ -48,6 +54,8 @@ class ItemJobs:
     async def _archived(self, request: DoneRequest) -> DoneBatches:
         job = await self._jobs.archived(request.job)
         status = job.status
+        if status.items < 0:
+            return without_items(job.spec, status.status, status.error)
         return done_batches(status.items, job.done, request.after, status.status, status.error)
 
 

@@ -18,7 +18,12 @@ from peerdisco_dht import Blobs
 
 @dataclass(slots=True)
 class _Copy:
-    """A blob of which this node has no replica. The lock lets one attempt fetch it for all."""
+    """A blob of which this node has no replica. The lock lets one attempt fetch it for all.
+
+    Attributes:
+        path: Of its file, or of what a cancelled fetch has left.
+        size: 0 until it is complete.
+    """
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     path: str = ""
@@ -44,16 +49,16 @@ class JobBlobs:
         used: list[_Copy] = []
 
         async def find(url: str) -> None:
-            if (job, url) not in self._copies and (
-                path := await self._blobs.local_path(blob_id(url))
-            ):
+            is_here = (job, url) in self._copies and self._copies[job, url].size
+            if not is_here and (path := await self._blobs.local_path(blob_id(url))):
                 paths[url] = path
                 return
             copy = self._copies[job, url] = self._copies.pop((job, url), _Copy())
             copy.users += 1
             used.append(copy)
             async with copy.lock:
-                if not copy.path:
+                # A job that was forgotten may come back while its directory is being removed.
+                if not copy.size or await self._disk.size(copy.path) != copy.size:
                     await self._fetch(job, url, copy)
             paths[url] = copy.path
 
@@ -71,19 +76,24 @@ class JobBlobs:
             self._bytes -= self._copies.pop(key).size
 
     async def _fetch(self, job: str, url: str, copy: _Copy) -> None:
+        self._resize((job, url), copy, 0)
+        await self._remove(copy)
         self._fetches += 1
         spool = Spool(self._disk, shared_directory(job), self._config.spool_bytes_max)
         name = str(self._fetches)
+        copy.path = f"{spool.directory}/{name}"
         try:
             async with self._blobs.get(blob_id(url)) as pieces, spool.creating(name) as file:
                 await file.write_all(pieces)
         except Exception:
-            with suppress(OSError):
-                await self._disk.remove(f"{spool.directory}/{name}")
+            await self._remove(copy)
             raise
-        copy.path, copy.size = file.path, file.size
-        if self._copies.get((job, url)) is copy:
-            self._bytes += copy.size
+        self._resize((job, url), copy, file.size)
+
+    def _resize(self, key: tuple[str, str], copy: _Copy, size: int) -> None:
+        if self._copies.get(key) is copy:  # else its job is over
+            self._bytes += size - copy.size
+        copy.size = size
 
     async def _trim(self) -> None:
         while self._bytes > self._config.shared_bytes_max:
@@ -92,6 +102,9 @@ class JobBlobs:
                 return
             copy = self._copies.pop(key)
             self._bytes -= copy.size
-            if copy.path:
-                with suppress(OSError):  # it goes with its job at the latest
-                    await self._disk.remove(copy.path)
+            await self._remove(copy)
+
+    async def _remove(self, copy: _Copy) -> None:
+        if copy.path:
+            with suppress(OSError):  # it goes with its job at the latest
+                await self._disk.remove(copy.path)

@@ -18,7 +18,7 @@ from peerdisco.coordination.state.messages import (
     StageStatus,
 )
 from peerdisco.coordination.state.state import JobState
-from peerdisco.messages import SideResults, TaskError
+from peerdisco.messages import JobSpec, SideResults, TaskError
 from peerdisco.sampling import STAGE_NAMES
 
 RUNNING_SHOWN_MAX = 100
@@ -66,6 +66,11 @@ def done_batches(
     """The page of a job's done batches that follows the first `after`."""
     end = after + BATCHES_SHOWN_MAX
     return DoneBatches(items, tuple(done[after:end]), end < len(done), phase, error)
+
+
+def without_items(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
+    """The page of any other job. One that was abandoned or has lost its log may have had items."""
+    return DoneBatches(0 if spec is None else -1, (), False, phase, error)
 
 
 def before_ready(status: JobStatus) -> JobStatus:

@@ -1,0 +1,133 @@
+"""The blobs of a job's items travel to a node once, and take a bounded part of its disk."""
+
+import asyncio
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+
+from peerdisco.execution import ExecutionConfig
+from peerdisco.execution.job_blobs import JobBlobs
+from peerdisco.host.disk import HostDisk
+from peerdisco_common.urls import blob_id, blob_url
+from tests.peerdisco.execution.conftest import MemoryBlobs
+
+A, B, C, D = (letter * 1000 for letter in (b"a", b"b", b"c", b"d"))
+
+
+class Node:
+    """A node with room for two of these blobs, whose fetches can stall or break after a piece."""
+
+    def __init__(self, root):
+        self.root, self.disk, self.blobs = root, HostDisk(root), MemoryBlobs(root)
+        self.copies = JobBlobs(self.disk, self, ExecutionConfig(shared_bytes_max=2500))
+        self.local_path = self.blobs.local_path
+        self.stalled = asyncio.Event()
+        self.stalls = self.breaks = False
+
+    @asynccontextmanager
+    async def get(self, blob):
+        async def faulty(pieces):
+            async for piece in pieces:
+                yield piece
+                if self.breaks:
+                    raise ConnectionResetError("cut")
+                if self.stalls:
+                    self.stalls = False
+                    self.stalled.set()
+                    await asyncio.Event().wait()
+
+        async with self.blobs.get(blob) as pieces:
+            yield faulty(pieces)
+
+    def held(self, *contents, job="job"):
+        return self.copies.held(job, [blob_url(self.blobs.add(data)) for data in contents])
+
+    async def read(self, *contents, job="job"):
+        async with self.held(*contents, job=job) as paths:
+            found = {url: (self.root / path).read_bytes() for url, path in paths.items()}
+        assert {blob_url(self.blobs.add(data)): data for data in contents} == found
+
+    def files(self):
+        return sorted(path.read_bytes() for path in self.root.rglob("*") if path.is_file())
+
+
+@pytest.fixture
+async def node(tmp_path):
+    node = Node(tmp_path)
+    yield node
+    node.disk.close()
+
+
+async def test_concurrent_and_later_attempts_share_one_fetch(node):
+    await asyncio.gather(*(node.read(A, B) for _ in range(5)))
+    await node.read(B, A)
+    assert (2, [A, B]) == (node.blobs.gets, node.files())
+
+
+async def test_a_replica_is_read_where_it_is(node):
+    (node.root / "replica").write_bytes(A)
+    node.blobs.paths[node.blobs.add(A)] = "replica"
+    await node.read(A)
+    assert (0, [A]) == (node.blobs.gets, node.files())
+
+
+async def test_the_least_recently_used_copy_makes_room(node):
+    for data in (A, B, A, C):
+        await node.read(data)
+    assert [A, C] == node.files()
+    await node.read(B)
+    assert (4, [B, C]) == (node.blobs.gets, node.files())
+
+
+async def test_copies_in_use_stay_beyond_the_limit(node):
+    async with node.held(A, B, C):
+        await node.read(D)
+        assert [A, B, C, D] == node.files()
+    await node.read(D)
+    assert [C, D] == node.files()
+
+
+async def test_a_failed_fetch_leaves_nothing_and_is_repeated(node):
+    node.breaks = True
+    with pytest.raises(ConnectionResetError):
+        await node.read(A)
+    assert [] == node.files()
+    node.breaks = False
+    await node.read(A)
+
+
+async def test_a_missing_blob_is_an_error_until_the_node_has_a_replica(node):
+    url = blob_url("b3-" + "0" * 64)
+    with pytest.raises(LookupError):
+        await node.copies.held("job", [url]).__aenter__()
+    node.blobs.paths[blob_id(url)] = "replica"
+    async with node.copies.held("job", [url]) as paths:
+        assert {url: "replica"} == paths
+
+
+async def test_another_attempt_fetches_what_a_cancelled_one_had_begun(node):
+    node.stalls = True
+    first, second = (asyncio.ensure_future(node.read(A)) for _ in range(2))
+    await node.stalled.wait()
+    first.cancel()
+    await second
+    assert [A] == node.files()
+
+
+async def test_the_copies_of_a_job_that_is_over_take_no_room(node):
+    await node.read(A, B, job="old")
+    node.copies.forget("old")
+    shutil.rmtree(node.root / "spool" / "old")
+    await node.read(C)
+    await node.read(D)
+    assert [C, D] == node.files()
+
+
+async def test_a_copy_whose_file_is_gone_is_fetched_again(node):
+    await node.read(A, B)
+    for path in [path for path in node.root.rglob("*") if path.is_file()]:
+        path.unlink()
+    await node.read(A)
+    await node.read(B)
+    assert [A, B] == node.files()
