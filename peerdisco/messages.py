@@ -378,6 +378,7 @@ class Assignment(Message, frozen=True, array_like=True):
         bundled: What it reads instead of `inputs`, if the stage before is large.
         outputs_listed_max: More outputs are reported as one, with their `count`; 0 for no limit.
         batch: What it reads instead of `inputs`, in a job over items.
+        queued_s_max: If it cannot begin within this time, its node returns it; 0 for no limit.
     """
 
     job: str
@@ -402,6 +403,7 @@ class Assignment(Message, frozen=True, array_like=True):
     outputs_listed_max: int = 0
     resources: Resources = Resources()
     batch: Batch | None = None
+    queued_s_max: float = 0.0
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -554,6 +556,8 @@ RECOMPUTING = InputsLost((), (-1,))
 """An input is an output of another job, which recomputes it."""
 YIELDED = InputsLost((), (-2,))
 """The attempt waited for inputs, and something else needed its slot."""
+RETURNED = InputsLost((), (-3,))
+"""The attempt never began, since its node was busy for too long."""
 
 Outcome = Finished | Failed | InputsLost
 """How an attempt ended."""

@@ -29,12 +29,20 @@ class Taken(NamedTuple):
     gpus: tuple[int, ...]
 
 
+def reserved(need: Resources, capacity: Capacity) -> Resources:
+    """What a node sets aside for a task: everything, if it asks for more memory than there is."""
+    if need.memory_bytes <= capacity.memory_bytes:
+        return need
+    slots = max(need.slots, capacity.slots) if capacity.memory_bytes else need.slots
+    return Resources(slots, capacity.memory_bytes, need.gpus, need.labels)
+
+
 def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacity) -> Taken:
     """The sum of these tasks' resources; each comes with the numbers of its devices."""
     slots, memory_bytes, gpus = 0, 0, [0] * capacity.gpus
     for asked, devices in tasks:
-        slots += asked.slots
-        memory_bytes += min(asked.memory_bytes, capacity.memory_bytes)  # a larger one runs alone
+        has = reserved(asked, capacity)
+        slots, memory_bytes = slots + has.slots, memory_bytes + has.memory_bytes
         for device in devices:
             gpus[device] += min(asked.gpus, GPU)
     return Taken(slots, memory_bytes, tuple(gpus))

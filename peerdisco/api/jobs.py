@@ -16,12 +16,14 @@ from peerdisco.coordination import (
     JobStatus,
     JobSummary,
     JobUnreachable,
+    NoNodeFits,
     NoSuchJob,
     StageStatus,
 )
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered
+from peerdisco.coordination.state.placement import LACKING
 from peerdisco.messages import KEYS_APART, TaskError
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.http.conditions import bytes_response
@@ -57,6 +59,7 @@ WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 
 _DOUBT = f"WARNING: {KEYS_APART}"
+_WAITING = f"WARNING: {LACKING}"
 STATES = {
     JobPhase.ACTIVE: JobState.ACTIVE,
     JobPhase.READY: JobState.READY,
@@ -269,13 +272,19 @@ class JobsApi:
             error=error_view(job.error) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
             forecasts=forecasts_in(job.events),
-            warnings=tuple(one.message for one in job.events if one.message.startswith(_DOUBT)),
+            warnings=_warnings(job),
             sampling=tuple(map(_stage, job.sampling)),
             ranges=job.ranges,
             items=max(0, job.items),
             items_done=job.records if job.items > 0 else 0,
             items_failed=job.records - job.stages[0].records_out if job.items > 0 else 0,
         )
+
+
+def _warnings(job: JobStatus) -> tuple[str, ...]:
+    """The warnings that clients always show."""
+    shown = (_DOUBT, _WAITING) if job.status is JobPhase.ACTIVE else _DOUBT
+    return tuple(one.message for one in job.events if one.message.startswith(shown))
 
 
 def _left_out(after: int, number: int, at: float) -> EventView:
@@ -327,6 +336,8 @@ def translated_jobs() -> Iterator[None]:
         raise errors.NotFound(str(error)) from error
     except JobLost as error:
         raise errors.Conflict(str(error)) from error
+    except NoNodeFits as error:
+        raise errors.Unsatisfiable(str(error)) from error
     except JobRefused as error:
         raise errors.BadRequest(str(error)) from error
     except JobUnreachable as error:

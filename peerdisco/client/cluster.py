@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 from urllib.parse import quote
 
-from peerdisco.client.errors import BadInput, NotFound, Unavailable
+from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
@@ -72,6 +72,8 @@ from peerdisco_webui.rest.upkeep import (
     UsageView,
 )
 
+NO_NODE_FITS = 422
+"""The status with which a job is refused for the resources that it asks for."""
 SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
 """For requests that make the nodes count their data."""
@@ -161,10 +163,18 @@ class Cluster:
         return self.session.call("POST", f"{_raft_path(name)}/recover", Recovery, value=body)
 
     def submit(self, pack: bytes) -> str:
-        """Submit a job pack and return the job's name. A retry never creates a second job."""
-        response = self.session.call(
-            "POST", "/api/v1/jobs", Submitted, body=pack, timeout_s=SUBMIT_TIMEOUT_S
-        )
+        """Submit a job pack and return the job's name. A retry never creates a second job.
+
+        Raises BadJob if no node has the resources that it asks for.
+        """
+        try:
+            response = self.session.call(
+                "POST", "/api/v1/jobs", Submitted, body=pack, timeout_s=SUBMIT_TIMEOUT_S
+            )
+        except Refused as error:
+            if error.status == NO_NODE_FITS:
+                raise BadJob(str(error)) from None
+            raise
         return response.name
 
     def jobs(self, *, prefix: str = "", after: str = "", limit: int = 100) -> JobPage:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 from peerdisco import written_output
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
+    BadJob,
     JobError,
     NoCluster,
     NotFound,
@@ -223,7 +224,7 @@ class Job(Future):
             self.cluster.submit(pack)
         except BaseException as error:
             refused = isinstance(error, Refused) and error.status in REFUSALS
-            if pushed and (refused or not is_sent):
+            if pushed and (refused or isinstance(error, BadJob) or not is_sent):
                 # There is no job whose purge would delete these files.
                 with suppress(PeerdiscoError):
                     self.cluster.delete_tag(input_tag(name), now=True)

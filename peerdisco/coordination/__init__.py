@@ -1,6 +1,6 @@
 """A job's replicated state, its scheduler, and the coordinator that drives both."""
 
-from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoNodeFits, NoSuchJob
 from peerdisco.coordination.job_records import owner_of
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.service import Coordination
@@ -33,6 +33,7 @@ __all__ = [
     "Event",
     "NoSuchJob",
     "JobRefused",
+    "NoNodeFits",
     "JobUnreachable",
     "owner_of",
 ]

@@ -8,6 +8,7 @@ heartbeats find the new leader.
 Slots are bound late: a slot belongs to no job until an assignment for it arrives, and the policy
 decides which job may ask for it (`slots.py`). While a job's attempts are short, a slot takes
 several at a time and runs them one after the other, so that they share a heartbeat and a commit.
+Those that wait too long go back. A heartbeat asks for tasks of one need (`state/placement.py`).
 The agent does not know what an attempt does (`execution`).
 """
 
@@ -37,14 +38,17 @@ from peerdisco.coordination.state.messages import (
     RecordState,
     Report,
 )
+from peerdisco.coordination.state.placement import ONE_SLOT
 from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
 from peerdisco.messages import (
+    RETURNED,
     Assignment,
     ErrorKind,
     Failed,
     Finished,
     MoreInputs,
     Outcome,
+    Resources,
     TaskError,
 )
 from peerdisco_common.background import Spawn, background
@@ -70,11 +74,17 @@ class _Ended(NamedTuple):
 
 
 @dataclass(slots=True, kw_only=True)
-class _Job(Claim):
+class _Job:
     """A job as this node knows it.
 
     Attributes:
         heard_at: Time of the last response.
+        claims: One for each need that its tasks have had.
+        claim: The one that has asked last.
+        running: Tasks of its attempts on this node.
+        lost: Whether the last heartbeat found no coordinator.
+        is_paused: Whether it waits for a moment after a failure.
+        is_declined: Whether its tasks are for nodes of another release.
         reports: Outcomes that no coordinator has acknowledged.
         uncommitted: Those of them that the coordinator has received and will acknowledge later.
         wire: The job's wire version, from its offers.
@@ -88,8 +98,15 @@ class _Job(Claim):
         heartbeats: The task that sends them.
     """
 
+    name: str
     route: Route
     heard_at: float
+    claims: dict[Resources, Claim]
+    claim: Claim
+    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
+    lost: bool = False
+    is_paused: bool = False
+    is_declined: bool = False
     reports: dict[int, _Ended] = field(default_factory=dict)
     uncommitted: dict[int, None] = field(default_factory=dict)
     wire: int = 1
@@ -106,7 +123,23 @@ class _Job(Claim):
     def has_due_reports(self) -> bool:
         """Whether reports are due; those of short attempts wait for others while more run here."""
         unreported = len(self.reports) - len(self.uncommitted)
-        return unreported > 0 and (not self.running or 2 * unreported >= self.width)
+        return unreported > 0 and (not self.running or 2 * unreported >= self.claim.width)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether its coordinator may have more tasks for this node."""
+        return any(claim.has_work for claim in self.claims.values())
+
+    def expect(self, needs: tuple[Resources, ...]) -> None:
+        """Its coordinator has tasks with just these needs for this node."""
+        for need in needs:
+            if need not in self.claims:
+                like = self.claim
+                self.claims[need] = Claim(
+                    name=like.name, submitted=like.submitted, priority=like.priority, need=need
+                )
+        for need, claim in self.claims.items():
+            claim.has_work = need in needs
 
 
 class Agent:
@@ -120,8 +153,8 @@ class Agent:
         self._job_records = JobRecords(ports.registers, config.wire)
         self._session = _session(ports.rng)
         self._number = 0
-        self._slot_queue = SlotQueue(ports.execution.slots, config.policy)
-        self._shares = Shares(ports.execution.slots, config.policy)
+        self._slot_queue = SlotQueue(ports.execution.capacity, config.policy)
+        self._shares = Shares(ports.execution.capacity, config.policy)
         self._jobs: dict[str, _Job] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
@@ -156,7 +189,7 @@ class Agent:
                     return found
             except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
                 await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
-            if self._shares.has_others(job):
+            if self._shares.has_others(name):
                 self._pause_job(
                     job, self._config.inputs_wait_s
                 )  # else its next task takes the slot
@@ -176,12 +209,17 @@ class Agent:
         if job is not None:
             for task in list(job.running.values()):
                 task.cancel()
-            if job.heartbeats is not None:
-                job.heartbeats.cancel()
-            self._shares.remove(job)
+            self._withdraw(job)
             self._wake_next(job)
         if self._spawn is not None:
             self._spawn(self._delete(name))
+
+    def _withdraw(self, job: _Job) -> None:
+        """End the heartbeats and the claims of a job that is no longer known."""
+        if job.heartbeats is not None:
+            job.heartbeats.cancel()
+        for claim in job.claims.values():
+            self._shares.remove(claim)
 
     async def _delete(self, name: str) -> None:
         """Delete a job's files on this node; after a failure, the sweep tries again."""
@@ -206,12 +244,9 @@ class Agent:
                 return
             now = asyncio.get_running_loop().time()
             route = Route(offer.leader, offer.voters)
+            claim = Claim(name=offer.job, submitted=offer.submitted, priority=offer.priority)
             job = self._jobs[offer.job] = _Job(
-                name=offer.job,
-                submitted=offer.submitted,
-                priority=offer.priority,
-                route=route,
-                heard_at=now,
+                name=offer.job, route=route, heard_at=now, claims={ONE_SLOT: claim}, claim=claim
             )
             job.heartbeats = self._spawn(self._send_heartbeats(job))
         elif job.route.leader != offer.leader:
@@ -222,18 +257,16 @@ class Agent:
         job.wire = max(job.wire, offer.wire)  # an offer from before a restart may arrive late
         # The coordinator of an older release would give tasks to any node that asks.
         job.is_declined = job.wire != self._config.wire
-        job.has_work, job.is_due, job.lost = True, True, False
+        job.claim.has_work, job.is_due, job.lost = True, True, False
         job.wake.set()
         self._wake_next(job)
 
     def _evict_idle_job(self) -> bool:
         """Drop an idle job, such as one that only keeps outputs: it is offered again with work."""
         for job in self._jobs.values():
-            if not (job.running or job.reports or job.asking or job.has_work):
+            if not (job.running or job.reports or job.claim.asking or job.has_work):
                 del self._jobs[job.name]
-                if job.heartbeats is not None:
-                    job.heartbeats.cancel()
-                self._shares.remove(job)
+                self._withdraw(job)
                 return True
         return False
 
@@ -261,22 +294,34 @@ class Agent:
 
     def _wake_next(self, changed: _Job) -> None:
         """A job's claim has changed: wake the jobs whose turn it is to ask for slots."""
-        if self._jobs.get(changed.name) is changed:
-            self._shares.update(changed)
+        self._update(changed)
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
 
+    def _update(self, job: _Job) -> None:
+        if self._jobs.get(job.name) is job:
+            for claim in job.claims.values():
+                claim.may_ask = not (job.lost or job.is_paused or job.is_declined)
+                self._shares.update(claim)
+
     def adapt(self) -> None:
         """This node was resumed or paused, or has another number of slots."""
-        self._slot_queue.resize(self._ports.execution.slots)
-        self._shares.resize(self._ports.execution.slots, self._jobs.values())
+        capacity = self._ports.execution.capacity
+        self._slot_queue.resize(capacity)
+        claims = (claim for job in self._jobs.values() for claim in job.claims.values())
+        self._shares.resize(capacity, claims)
         for job in self._jobs.values():
             job.wake.set()
 
     def _share(self, job: _Job) -> int:
-        """How many attempts a job may ask for now."""
-        slots = 0 if self._ports.pauses.own else self._shares.free_for(job)
-        return (job.slots + slots) * job.width - len(job.running) if slots else 0
+        """How many attempts a job may ask for now, for the claim that becomes `job.claim`."""
+        if self._ports.pauses.own:
+            return 0
+        for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
+            if tasks := self._shares.free_for(claim):
+                job.claim = claim
+                return (claim.tasks + tasks) * claim.width - len(claim.running)
+        return 0
 
     # Heartbeats.
 
@@ -285,7 +330,7 @@ class Agent:
         loop = asyncio.get_running_loop()
         while True:
             slots = await self._next_heartbeat(job)
-            job.asking, job.is_due = slots, False
+            job.claim.asking, job.is_due = slots, False
             if slots:
                 self._wake_next(job)
             assert self._spawn is not None
@@ -294,9 +339,8 @@ class Agent:
                 await asyncio.wait([call])
             finally:
                 call.cancel()
-                job.asking, job.call = 0, None
-                if self._jobs.get(job.name) is job:
-                    self._shares.update(job)
+                job.claim.asking, job.call = 0, None
+                self._update(job)
             if loop.time() - job.heard_at > self._config.give_up_s:
                 self._forget(job.name)
                 return
@@ -331,6 +375,8 @@ class Agent:
             return self._config.gather_s
         # Lasting processes wait for the end of their stage, of which only a response tells.
         busy = job.running or job.reports or self._ports.execution.has_lasting(job.name)
+        # Nothing must stay held for a task that another node has got meanwhile.
+        busy = busy or any(map(self._shares.is_holding, job.claims.values()))
         return self._config.keepalive_s if busy else self._config.idle_check_s
 
     def _collect_printed(self, job: _Job) -> bool:
@@ -374,8 +420,9 @@ class Agent:
                 reports,
                 wire,
                 printed,
-                job.width,
+                job.claim.width,
                 self._ports.room_bytes(),
+                job.claim.need,
             )
 
         try:
@@ -385,7 +432,7 @@ class Agent:
             return
         except (JobUnreachable, JobRefused, BadMessage) as error:
             logger.info("event=coordinator_unreachable job=%s error=%s", job.name, error)
-            job.lost, job.asking = True, 0
+            job.lost, job.claim.asking = True, 0
             self._wake_next(job)
             await asyncio.sleep(self._config.pause_max_s)
             job.is_due = True
@@ -416,48 +463,58 @@ class Agent:
         for number in response.unwanted:
             if number in job.running:
                 job.running[number].cancel()
-        if slots:
-            job.has_work = len(response.assignments) == slots or job.is_due
-        job.asking = 0
+        claim = job.claim
+        if response.needs is not None:
+            job.expect(response.needs)
+        elif slots:
+            claim.has_work = len(response.assignments) == slots or job.is_due
+        claim.asking = 0
         assert self._spawn is not None
         for assignment in response.assignments:
             if assignment.stage > job.stage:  # whose tasks may take long
-                job.stage, job.width = assignment.stage, 1
+                job.stage, claim.width = assignment.stage, 1
             if assignment.attempt not in job.running:
-                job.running[assignment.attempt] = self._spawn(self._run(job, assignment))
+                claim.running[assignment.attempt] = ()
+                job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
         self._wake_next(job)
 
-    async def _run(self, job: _Job, assignment: Assignment) -> None:
+    async def _run(self, job: _Job, claim: Claim, assignment: Assignment) -> None:
         """Run one attempt. Its report replaces it in the same step of the event loop."""
         number = assignment.attempt
         outcome: Outcome | None = None
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            async with self._slot_queue.slot(job):
+            async with self._slot_queue.slot(claim, assignment.queued_s_max) as devices:
                 began = loop.time()
-                outcome = await self._outputs.run(assignment)
-                self._set_width(job, outcome, loop.time() - began)
+                if devices is None:
+                    outcome = RETURNED
+                else:
+                    claim.running[number] = devices
+                    outcome = await self._outputs.run(assignment, devices)
+                self._set_width(claim, assignment, outcome, loop.time() - began)
         except Exception as error:
             # A bug in execution must fail an attempt, not the node.
             logger.exception("event=attempt_crashed job=%s attempt=%d", job.name, number)
             outcome = Failed(TaskError(ErrorKind.NODE, f"{type(error).__name__}: {error}"))
         finally:
             job.running.pop(number, None)
+            claim.running.pop(number, None)
             if outcome is not None:
                 job.reports[number] = _Ended(outcome, began, loop.time())
                 self._back_off(job, outcome)
             job.wake.set()
             self._wake_next(job)
 
-    def _set_width(self, job: _Job, outcome: Outcome, took_s: float) -> None:
+    def _set_width(self, claim: Claim, last: Assignment, outcome: Outcome, took_s: float) -> None:
         """Set how many attempts of the job a slot takes, by the duration of the last one.
 
-        A slow attempt delays those queued behind it; idle nodes get backups of these.
+        A slow attempt delays those queued behind it, until they go back or get backups. Batches are
+        cut to the right length already, and devices are counted for each attempt.
         """
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
-        is_good = isinstance(outcome, Finished)
-        job.width = max(1, min(2 * job.width, int(fitting))) if is_good else 1
+        may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
+        claim.width = max(1, min(2 * claim.width, int(fitting))) if may_queue else 1
 
     def _back_off(self, job: _Job, outcome: Outcome) -> None:
         """After a failure of this node, request no work of the job for a while, with backoff.
@@ -479,6 +536,7 @@ class Agent:
         if not job.is_paused:
             assert self._spawn is not None
             job.is_paused = True
+            self._update(job)
             self._spawn(self._resume_after(job, pause_s))
 
     async def _resume_after(self, job: _Job, pause_s: float) -> None:

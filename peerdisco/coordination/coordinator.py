@@ -513,13 +513,17 @@ class Coordinator:
 
     def _judge_fitness(self, core: CoordinatorCore, alive: Sequence[str]) -> Fitness:
         members = self._ports.members
+        assert core.spec is not None
         return judge_fitness(
             alive,
             members.wires(),
             job_wire=core.wire,
             own_wire=self._config.wire,
-            other_python=members.unfit(core.python) if core.python else (),
+            other_python=members.unfit(core.spec.python) if core.spec.python else (),
             paused=members.paused(),
+            spec=core.spec,
+            capacities=members.capacities,
+            name_of=members.name_of,
         )
 
     async def _wait(self, until: float | None) -> None:

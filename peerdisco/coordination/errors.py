@@ -17,6 +17,10 @@ class JobRefused(PeerdiscoError):
     """The job pack or the request cannot be accepted; nothing was changed."""
 
 
+class NoNodeFits(JobRefused):
+    """No node of the cluster has what the tasks of a stage ask for."""
+
+
 class JobUnreachable(TimedOut):
     """No coordinator or storage responded in time. The request may still take effect."""
 

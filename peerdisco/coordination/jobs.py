@@ -21,7 +21,14 @@ import msgspec
 
 from peerdisco.coordination import calls
 from peerdisco.coordination.archive import Archive, newest_first
-from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.errors import (
+    JobLost,
+    JobOver,
+    JobRefused,
+    JobUnreachable,
+    NoNodeFits,
+    NoSuchJob,
+)
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
@@ -43,6 +50,7 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
+from peerdisco.coordination.state.placement import needs_of, refusal
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.coordination.state.wire_versions import (
     SMALL_JOBS_WIRE,
@@ -109,7 +117,7 @@ class Jobs:
     async def submit(self, pack: bytes) -> JobHandle:
         """Accept a job. Once this returns, the job survives any failure of one node.
 
-        Raises JobRefused when the pack is invalid, or another job has the name.
+        Raises JobRefused when the pack is invalid, no node fits, or another job has the name.
         """
         try:
             spec = await self._ports.read_spec(pack)
@@ -119,6 +127,9 @@ class Jobs:
         assert self._spawn is not None
         try:
             async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
+                # A repeated submission is the same job, whatever has become of its nodes.
+                if (lack := self._lack(spec)) and not await self._job_records.read(spec.name):
+                    raise NoNodeFits(lack)
                 # A job record without a group could never be removed, so the group is formed in any
                 # case.
                 form = partial(self._formed, spec, hashlib.sha256(pack).digest())
@@ -140,6 +151,15 @@ class Jobs:
             why = str(error) or f"timed out after {self._config.submit_timeout_s:.0f} s"
             raise JobUnreachable(f"job {spec.name!r} may not have been accepted: {why}") from None
         return JobHandle(spec.name, route.leader, route.voters)
+
+    def _lack(self, spec: JobSpec) -> str:
+        """Why no node can run a stage, not even one that is down or paused; else empty."""
+        if not needs_of(spec):
+            return ""
+        members = self._ports.members
+        wires = members.wires()
+        nodes = [one for one in members.known() if one not in wires or wires[one][1] >= spec.wire]
+        return refusal(spec, nodes, members.capacities(), members.name_of)
 
     async def _with_pack(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
         """The job for its coordinator: with its pack, or with the id of the blob that has it."""

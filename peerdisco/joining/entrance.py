@@ -199,8 +199,8 @@ class ClusterMembers:
         return unfit if len(unfit) < len(alive) else []
 
     def capacities(self) -> dict[str, Capacity]:
-        """What each living node has for tasks, as far as it has announced that."""
-        members = map(self._membership.member, self._membership.alive())
+        """What each node has announced for tasks, unless it is down for longer than AWAY_S."""
+        members = map(self._membership.member, self._membership.known(absent_s=AWAY_S))
         facts = {member.id: member.metadata.get(FACTS_KEY) for member in members if member}
         return {node: facts_of(value).for_tasks for node, value in facts.items() if value}
 

@@ -83,6 +83,9 @@ class CoordinationConfig:
             committed together with its end. The response to its submission waits that long at most.
             Keep it below `raft.first_entry_delay`, or an empty entry takes a sync before it.
         slot_work_s: How long several short attempts that share a slot may take together.
+        queued_s_max: After how long an attempt that its node could not begin goes back to the
+            coordinator, if it gets no backups or asks for resources.
+        queued_backed_s_max: The same for all other attempts.
         inputs_wait_s: How long an attempt that has read all its inputs waits for more, before it is
             checked whether others need its slot.
         settle_s: How long a call to a voter waits for an election to end, or for a majority to
@@ -140,6 +143,8 @@ class CoordinationConfig:
     gather_s: float = 0.25
     run_ahead_s: float = 0.1
     slot_work_s: float = 0.25
+    queued_s_max: float = 1.0
+    queued_backed_s_max: float = 10.0
     inputs_wait_s: float = 2.0
     settle_s: float = 1.0
     pause_min_s: float = 0.05

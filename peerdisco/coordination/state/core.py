@@ -46,6 +46,7 @@ from peerdisco.coordination.state.log_events import (
     LinesPrinted,
     LogEvent,
     NodeLost,
+    NodesLacking,
     NodesPaused,
     OutputsLost,
     OutputsSummed,
@@ -56,6 +57,7 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, Report
 from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.output_stage import delays_kill
+from peerdisco.coordination.state.placement import Placement
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
@@ -67,8 +69,9 @@ from peerdisco.coordination.state.tasks import (
     has_output,
 )
 from peerdisco.coordination.state.transitions import apply
-from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PRINTING_WIRE
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PLACING_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
+    RETURNED,
     YIELDED,
     Assignment,
     BundleContents,
@@ -79,6 +82,7 @@ from peerdisco.messages import (
     InputsLost,
     JobSpec,
     Outcome,
+    Resources,
     Sums,
     TaskError,
 )
@@ -130,6 +134,7 @@ class _Request:
     request: Heartbeat
     assignments: list[Assignment] = field(default_factory=list)
     inputs: int = 0
+    needs: tuple[Resources, ...] | None = None
 
 
 class CoordinatorCore:
@@ -148,6 +153,7 @@ class CoordinatorCore:
         self._draft = draft
         self._locate = locate
         self._peers: dict[str, Peer] = {}
+        self._placement = Placement()
         self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
         self._batcher = CommitBatcher(draft, config)
@@ -177,7 +183,7 @@ class CoordinatorCore:
 
     def _begin_to_schedule(self) -> None:
         """Start without any knowledge of the job's tasks."""
-        self._scheduler = Scheduler(self._config.scheduler, self._locate)
+        self._scheduler = Scheduler(self._config.scheduler, self._locate, self._placement)
         self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
         self._faults = NodeFaults()
         self._failed_sums = 0
@@ -214,9 +220,9 @@ class CoordinatorCore:
         return self._draft.wire
 
     @property
-    def python(self) -> str:
-        """The `major.minor` of Python that the job needs; empty until it was received."""
-        return self._draft.spec.python if self._draft.spec is not None else ""
+    def spec(self) -> JobSpec | None:
+        """The job's specification; None until it was received."""
+        return self._draft.spec
 
     @property
     def logged_pack(self) -> bytes:
@@ -357,7 +363,7 @@ class CoordinatorCore:
     ) -> Turn:
         """Decide everything that can be decided now."""
         able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
-        self._wall, self._able = wall, able
+        self._wall, self._able, self._placement.stages = wall, able, fitness.stages
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
         self._remove_dead(alive, fitness, now)
         for pull in pulls:
@@ -367,6 +373,8 @@ class CoordinatorCore:
         self._advance(now)
         to_delete = self._check_disks(now)
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
+        if fitness.stages and not self._draft.ended:
+            self._report_needs(pulls, now)
         offers, again_at = self._offers.choose(alive, able, now)
         offers += tuple(node for node in to_delete if node not in offers)
         events = self._batcher.take_due(now)
@@ -379,8 +387,19 @@ class CoordinatorCore:
         responses = tuple(map(self._respond, pulls))
         return Turn(events, responses, offers, again_at, faulty, self._batcher.is_first)
 
+    def _report_needs(self, pulls: Sequence[_Request], now: float) -> None:
+        """Tell nodes what the next tasks need, and the user if no node has that."""
+        for pull in pulls:
+            is_refused = len(pull.assignments) < pull.request.slots
+            refused = pull.request.need if is_refused else None
+            pull.needs = self._offers.next_needs(pull.node, refused, self._able, now)
+        opened = self._draft.stages
+        for text in self._placement.new_lacks(lambda n: n < len(opened) and opened[n].complete):
+            self._record(NodesLacking(text, self._wall))
+
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
         """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
+        able = self._placement.nodes(self._faults.stage, able)
         error = self._faults.verdict(able, now, self._config.all_failing_s)
         if error is None or fitness.has_paused or fitness.has_absent or fitness.may_restart:
             return
@@ -504,7 +523,7 @@ class CoordinatorCore:
                 if _may_fail_all(outcome) and not fitness.has_absent:
                     self._scheduler.failed(draft, (attempt.stage, attempt.task), now)
             if attempt is not None:
-                self._faults.note(pull.node, outcome, now)
+                self._faults.note(pull.node, outcome, now, attempt.stage)
                 self._disks.ended(attempt.stage, outcome)
             if batch is not None and self._cutter is not None and draft.task((0, batch)).done:
                 self._cutter.done(batch, outcome, self._able)
@@ -549,9 +568,10 @@ class CoordinatorCore:
         if not isinstance(outcome, Failed):
             return
         draft, error, reason = self._draft, outcome.error, None
+        able = self._placement.nodes(attempt.stage, self._able)
         if error.out_of_memory:
-            reason = draft.out_of_memory(attempt, error, len(self._able))
-        elif is_unloadable_everywhere(draft.task((attempt.stage, attempt.task)), error, self._able):
+            reason = draft.out_of_memory(attempt, error, len(able))
+        elif is_unloadable_everywhere(draft.task((attempt.stage, attempt.task)), error, able):
             reason = draft.attributed(attempt, error)
         if reason is not None:
             self.end(JobPhase.DEAD, reason, self._wall)
@@ -574,7 +594,7 @@ class CoordinatorCore:
         """
         if not isinstance(outcome, InputsLost) or not outcome.unreached or not attempt.stage:
             return outcome
-        if outcome == YIELDED:
+        if outcome in (YIELDED, RETURNED):
             return outcome
         before = self._draft.stages[attempt.stage - 1].tasks
         task = self._draft.task((attempt.stage, attempt.task))
@@ -639,7 +659,9 @@ class CoordinatorCore:
         while asking and not self._draft.ended:
             served = []
             for pull in asking:
-                choice = self._scheduler.choose(self._draft, pull.node, alive=alive, now=now)
+                choice = self._scheduler.choose(
+                    self._draft, pull.node, alive=alive, now=now, need=pull.request.need
+                )
                 if choice.task is None or self._has_enough(pull, choice.task[0]):
                     missing = pull.request.slots - len(pull.assignments)
                     self._peers[pull.node].unserved = missing
@@ -698,7 +720,14 @@ class CoordinatorCore:
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
             batch=None if self._cutter is None else self._cutter.batch(task),
             resources=resources,
+            queued_s_max=self._queued_s_max(stage),
         )
+
+    def _queued_s_max(self, stage: int) -> float:
+        if self._draft.wire < PLACING_WIRE:
+            return 0.0
+        is_backed = self._draft.has_backups(stage) and not self._placement.stages
+        return self._config.queued_backed_s_max if is_backed else self._config.queued_s_max
 
     def _respond(self, pull: _Request) -> DueResponse:
         draft = self._draft
@@ -713,7 +742,13 @@ class CoordinatorCore:
             (n, stage.released) for n, stage in enumerate(draft.stages) if stage.released
         )
         response = HeartbeatResponse(
-            tuple(pull.assignments), tuple(unwanted), is_over, keep, released, draft.stages_over
+            tuple(pull.assignments),
+            tuple(unwanted),
+            is_over,
+            keep,
+            released,
+            draft.stages_over,
+            pull.needs,
         )
         return DueResponse(pull.node, pull.request.session, pull.request.number, response)
 

@@ -13,7 +13,7 @@ import msgspec
 
 from peerdisco.coordination.state.tasks import Task
 from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
-from peerdisco.messages import ErrorKind, Failed, JobSpec, Outcome, TaskError
+from peerdisco.messages import RETURNED, ErrorKind, Failed, JobSpec, Outcome, TaskError
 
 RETRIES = 5
 """How often a task is retried, unless the job or the configuration has another limit."""
@@ -31,15 +31,22 @@ class NodeFaults:
 
     A task's own limit would end a large job only after hours: its tasks take turns, and a node that
     fails them asks for few. Only the coordinator knows this; its successor begins anew.
+
+    Attributes:
+        stage: That of the last attempt.
     """
 
     def __init__(self) -> None:
         self._by_node = Counter[str]()
         self._first_at = self._last_at = 0.0
         self._last: TaskError | None = None
+        self.stage = 0
 
-    def note(self, node: str, outcome: Outcome, now: float) -> None:
+    def note(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
         """An attempt has ended."""
+        if outcome == RETURNED:
+            return
+        self.stage = stage
         if not isinstance(outcome, Failed) or not is_fault_of_node(outcome.error):
             self._by_node.clear()
             self._last = None

@@ -7,7 +7,7 @@ state, so that another version comes to the same state. Events that are committe
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`OutputsSummed`, `ForecastMade`, `RangesFixed` and `ItemsAdded`: 3).
+`OutputsSummed`, `ForecastMade`, `NodesLacking`, `RangesFixed` and `ItemsAdded`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -221,6 +221,13 @@ class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
     at: float
 
 
+class NodesLacking(Message, frozen=True, array_like=True, tag="nodes_lacking"):
+    """No node that may run the job has what a stage needs; the text is for its user."""
+
+    text: str
+    at: float
+
+
 class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
     """No node of the job's release is left: all tasks run again, on the release with this version.
 
@@ -268,6 +275,7 @@ LogEvent = (
     | OutputsSummed
     | NodeLost
     | NodesPaused
+    | NodesLacking
     | JobRestarted
     | ResultsWithheld
     | JobEnded

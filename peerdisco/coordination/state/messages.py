@@ -9,7 +9,15 @@ from __future__ import annotations
 import enum
 
 from peerdisco.coordination.state.log_events import JobPhase, Printed
-from peerdisco.messages import Assignment, Block, JobSpec, Outcome, SideResults, TaskError
+from peerdisco.messages import (
+    Assignment,
+    Block,
+    JobSpec,
+    Outcome,
+    Resources,
+    SideResults,
+    TaskError,
+)
 from peerdisco_common.codec import Message
 
 
@@ -397,6 +405,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         printed: Lines that attempts printed and that are not acknowledged yet.
         width: How many short assignments it takes for each free slot.
         room_bytes: How much more it can store until its disk is low; -1 if unknown.
+        need: What it has for each assignment, if the job asks for resources.
     """
 
     session: str
@@ -408,6 +417,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     printed: tuple[Printed, ...] = ()
     width: int = 1
     room_bytes: int = -1
+    need: Resources = Resources()
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True):
@@ -420,6 +430,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
         released: Stages, each with the last of its attempts whose outputs the node can delete.
         complete: Stages that have no more tasks, so that their lasting processes can end.
+        needs: Of the further tasks that the node could have now; None if the job asks for nothing.
     """
 
     assignments: tuple[Assignment, ...] = ()
@@ -428,6 +439,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     keep: bool = False
     released: tuple[tuple[int, int], ...] = ()
     complete: tuple[int, ...] = ()
+    needs: tuple[Resources, ...] | None = None
 
 
 class JobSummary(Message, frozen=True, array_like=True):

@@ -12,6 +12,7 @@ from zlib import crc32
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.scheduler import Scheduler
 from peerdisco.coordination.state.state import JobState
+from peerdisco.messages import Resources
 
 SPARE_OFFERS = 1
 """Offers beyond the tasks that wait, in case a node is busy or unreachable."""
@@ -84,12 +85,29 @@ class Offers:
         """
         if now >= self._reclaimed_until:
             self._reclaimed, self._reclaimed_until = 0, now + self._config.inputs_wait_s
-        needed = sum(len(idle) - len(idle.pausing) for idle in self._draft.idle[:stage])
+        admits, before = self._scheduler.placement.admits, enumerate(self._draft.idle[:stage])
+        needed = sum(len(idle) - len(idle.pausing) for n, idle in before if admits(n, node))
         if not needed:
             needed = self._scheduler.backup(self._draft, node, alive, now).task is not None
         is_one = self._reclaimed < needed
         self._reclaimed += is_one
         return is_one
+
+    def next_needs(
+        self, node: str, refused: Resources | None, able: Collection[str], now: float
+    ) -> tuple[Resources, ...]:
+        """The needs of the tasks that a node could have now, but for one that it was just refused.
+
+        It asks for these when it can. Without any, it is offered the next.
+        """
+        needs = tuple(
+            need
+            for need in self._scheduler.placement.needs(node)
+            if need != refused
+            and self._scheduler.choose(self._draft, node, alive=able, now=now, need=need).task
+        )
+        self._peers[node].unserved = 0 if needs else 1
+        return needs
 
     def _to_unserved(
         self, alive: Collection[str], now: float, offers: dict[str, None], again: list[float]
@@ -145,7 +163,7 @@ class Offers:
             peer = self._peers.get(node) or Peer()
             if node in holders:
                 due = max(peer.heard_at + self._config.silence_s, peer.offered_at + interval)
-            elif work and peer.unserved == 0 and node in able:
+            elif work and peer.unserved == 0 and node in able and self._fits_work(node):
                 knows = peer.heard_at > peer.offered_at > float("-inf")
                 wait_s = interval * (KNOWN_OFFER_INTERVALS if knows else 1)
                 due = max(peer.heard_at, peer.offered_at) + wait_s
@@ -161,6 +179,11 @@ class Offers:
         if len(useful) > offers_left:
             useful = self._best_first(useful, able, now)[:offers_left] if offers_left > 0 else []
         offers.update(dict.fromkeys(useful))
+
+    def _fits_work(self, node: str) -> bool:
+        """Whether a node fits a stage that has idle tasks."""
+        placement, stages = self._scheduler.placement, enumerate(self._draft.idle)
+        return not placement.stages or any(idle and placement.admits(n, node) for n, idle in stages)
 
     def _best_first(self, nodes: Sequence[str], alive: Collection[str], now: float) -> list[str]:
         """Nodes without a recent offer first, then those that hold inputs, then this node.

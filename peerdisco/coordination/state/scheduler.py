@@ -9,6 +9,9 @@ Nothing is planned ahead: a node with a free slot gets the best task of that mom
    second copy only when all nodes run one and these take extremely long;
 4. a task of a concurrent stage that will wait for tasks before it.
 
+Of a job that asks for resources a node gets only tasks of the stages that it fits, and only the
+nodes that fit a stage count as other nodes for its tasks (`placement.py`).
+
 A task that failed on a node goes to another one, if one is free before a deadline. Failures are
 retried with growing pauses: short ones after those of a node, long ones after those of the user's
 code, which may wait for a server. So are tasks whose inputs are unreachable, from the second time
@@ -37,9 +40,10 @@ from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import islice
 
+from peerdisco.coordination.state.placement import Placement
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, Idle, Task, TaskKey
-from peerdisco.messages import ErrorKind, Grouping, Input
+from peerdisco.messages import ErrorKind, Grouping, Input, Resources
 
 ELSEWHERE_FACTOR = 8
 MACHINES = (ErrorKind.NODE, ErrorKind.WORKER_LOST)
@@ -164,7 +168,13 @@ class _Median:
 class Scheduler:
     """Chooses tasks of one job. `locate` names the nodes that hold an input, without any I/O."""
 
-    def __init__(self, config: SchedulerConfig, locate: Callable[[Input], Sequence[str]]) -> None:
+    def __init__(
+        self,
+        config: SchedulerConfig,
+        locate: Callable[[Input], Sequence[str]],
+        placement: Placement | None = None,
+    ) -> None:
+        self.placement = placement or Placement()
         self._config = config
         self._locate = locate
         self._untried: dict[int, _Untried] = {}
@@ -217,23 +227,35 @@ class Scheduler:
         """Whether tasks of a stage have succeeded since this leader was elected."""
         return stage in self._durations
 
-    def choose(self, state: JobState, node: str, *, alive: Collection[str], now: float) -> Choice:
-        """The next task for a node with a free slot. Changes only the times of waiting tasks."""
+    def choose(
+        self,
+        state: JobState,
+        node: str,
+        *,
+        alive: Collection[str],
+        now: float,
+        need: Resources | None = None,
+    ) -> Choice:
+        """The next task for a node with a free slot, or with `need`.
+
+        Changes only the times of waiting tasks.
+        """
         if state.is_at_limit:
             return Choice()
-        if self._probe is not None and self._is_due(state, self._probe, node, alive, now):
-            return Choice(self._probe)
-        if state.items is not None and (retry := self._due_batch(state, node, alive, now)):
-            return Choice(retry)
+        admits = self.placement.admits
+        if (first := self._due_first(state, node, alive, now)) and admits(first[0], node, need):
+            return Choice(first)
         again: list[float] = []
         nothing_ready = True
         for stage in state.by_urgency():
+            if not admits(stage, node, need):
+                continue
             idle = state.idle[stage]
             self._end_pauses(stage, idle, now)
             if state.gains_inputs(stage):
                 if not state.may_begin_early(stage):
                     continue
-                backup = self.backup(state, node, alive, now)
+                backup = self.backup(state, node, alive, now, need)
                 if backup.task is not None:
                     return backup
             waiting = iter(() if state.waits_for_all(stage) else idle)
@@ -268,14 +290,16 @@ class Scheduler:
             if pausing := self._pausing.get(stage):
                 again.append(pausing[0][0])
         if nothing_ready and not state.ended:
-            return self.backup(state, node, alive, now)
+            return self.backup(state, node, alive, now, need)
         return Choice(again_at=min(again, default=None))
 
-    def _due_batch(
+    def _due_first(
         self, state: JobState, node: str, alive: Collection[str], now: float
     ) -> TaskKey | None:
-        """A batch to retry. These go first: new ones keep coming, and results are read in order."""
-        if not state.idle:
+        """The probe, or a batch to retry: new ones keep coming, and results are read in order."""
+        if self._probe is not None and self._is_due(state, self._probe, node, alive, now):
+            return self._probe
+        if state.items is None or not state.idle:
             return None
         self._end_pauses(0, state.idle[0], now)
         keys = ((0, number) for number in islice(state.idle[0].again, self._config.scan_max))
@@ -316,7 +340,7 @@ class Scheduler:
     ) -> int | None:
         """Index more tasks, up to a limit, until one suits this node."""
         untried, index = state.idle[stage].untried, self._untried[stage]
-        tasks = len(state.stages[stage].tasks)
+        tasks, alive = len(state.stages[stage].tasks), self.placement.nodes(stage, alive)
         for number in range(index.seen, min(index.seen + self._config.scan_max, tasks)):
             index.seen = number + 1
             if number not in untried:
@@ -378,7 +402,7 @@ class Scheduler:
         self, state: JobState, key: TaskKey, wait: _Wait, node: str, alive: Collection[str]
     ) -> float:
         """From when on this node may have the task."""
-        task, due = state.task(key), wait.until
+        task, due, alive = state.task(key), wait.until, self.placement.nodes(key[0], alive)
         if node not in wait.local and any(other in wait.local for other in alive):
             due = max(due, wait.since + self._config.locality_delay_s)
         if node in task.failed_on and any(other not in task.failed_on for other in alive):
@@ -416,7 +440,14 @@ class Scheduler:
                 del idle.pausing[number]
                 idle.again[number] = None
 
-    def backup(self, state: JobState, node: str, alive: Collection[str], now: float) -> Choice:
+    def backup(
+        self,
+        state: JobState,
+        node: str,
+        alive: Collection[str],
+        now: float,
+        need: Resources | None = None,
+    ) -> Choice:
         """Another copy of the task whose newest attempt is most overdue, if one is.
 
         Where the task failed, it runs again only when it runs or failed on all other nodes too.
@@ -434,7 +465,10 @@ class Scheduler:
             if began + min_age > now or (oldest is not None and began + min_age >= oldest_due):
                 again.append(began + min_age)  # none that follows is due earlier
                 break
-            due = self._backup_due(state, number, attempt, node, alive)
+            if not self.placement.admits(attempt.stage, node, need):
+                continue
+            fitting = self.placement.nodes(attempt.stage, alive)
+            due = self._backup_due(state, number, attempt, node, fitting)
             if now < due < math.inf:
                 again.append(due)
             elif due <= now and (oldest is None or due < oldest_due):

@@ -16,6 +16,7 @@ from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
 from peerdisco.messages import (
+    RETURNED,
     YIELDED,
     ErrorKind,
     Failed,
@@ -322,6 +323,8 @@ def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
     """How an attempt with this outcome ended, and why."""
     if outcome == YIELDED:
         return AttemptState.STOPPED, "it waited for inputs, and others needed its slot"
+    if outcome == RETURNED:
+        return AttemptState.STOPPED, "it never began, since its node was busy"
     match outcome:
         case Finished():
             return AttemptState.DONE, ""

@@ -37,6 +37,7 @@ from peerdisco.coordination.state.log_events import (
     LinesPrinted,
     LogEvent,
     NodeLost,
+    NodesLacking,
     NodesPaused,
     OutputsLost,
     OutputsReleased,
@@ -63,6 +64,7 @@ from peerdisco.coordination.state.tasks import (
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE
 from peerdisco.messages import (
     RECOMPUTING,
+    RETURNED,
     YIELDED,
     ErrorKind,
     Failed,
@@ -139,6 +141,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             _node_lost(state, event)
         case NodesPaused():
             state.history.add_event(event.at, "", ALL_PAUSED)
+        case NodesLacking():
+            state.history.warn(event.at, (event.text,), "")
         case JobRestarted():
             _restarted(state, event)
         case JobEnded():
@@ -341,7 +345,8 @@ def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
         case Failed(error):
             _failed(state, attempt, error, event.at)
         case InputsLost():
-            _inputs_lost(state, attempt, event.outcome, event.at)
+            if event.outcome != RETURNED:  # which costs its task nothing
+                _inputs_lost(state, attempt, event.outcome, event.at)
         case _:
             assert_never(event.outcome)
 

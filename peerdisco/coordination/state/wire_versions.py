@@ -41,6 +41,9 @@ EXACT_WIRE = 3
 SPLITTING_WIRE = 3
 """From this version on, a task may read a part of a file."""
 
+PLACING_WIRE = 3
+"""From this version on, nodes reserve resources, and return attempts that they cannot begin."""
+
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""
 

@@ -33,6 +33,7 @@ from peerdisco.messages import (
     YIELDED,
     Assignment,
     Bundle,
+    Capacity,
     ErrorKind,
     Failed,
     Finished,
@@ -460,6 +461,9 @@ class FakeMembers:
     def unfit(self, python):
         return [node for node in self.alive() if self.world.pythons.get(node, python) != python]
 
+    def capacities(self):
+        return {name: node.execution.capacity for name, node in self.world.nodes.items()}
+
     def paused(self):
         return [name for name in self.alive() if self.world.nodes[name].pauses.own]
 
@@ -501,6 +505,10 @@ class FakeExecution:
         """So many times the disk deletes nothing."""
         self.lines: dict[str, dict[int, tuple[str, ...]]] = {}
         """What attempts of a job have printed and nobody has asked for yet."""
+
+    @property
+    def capacity(self):
+        return Capacity(self.slots, **self.world.equipment.get(self.me, {}))
 
     @property
     def shuffle(self):
@@ -638,6 +646,8 @@ class World:
         """Of nodes whose workers run another one than the jobs need."""
         self.zones: dict[str, str | None] = {}
         """Of nodes that share one; None for those that store no data."""
+        self.equipment: dict[str, dict[str, Any]] = {}
+        """The memory, GPUs and labels of nodes that have any."""
         self.died_at: dict[str, float] = {}
         self.removed: list[str] = []
         self.are_strangers = False

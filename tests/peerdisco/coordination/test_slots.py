@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from peerdisco.coordination.slots import Claim, Shares
 from peerdisco.coordination.state.config import Policy
+from peerdisco.messages import Capacity
 
 
 def claims(shares, count):
@@ -17,14 +18,14 @@ def claims(shares, count):
 
 
 def test_free_slots_are_divided_among_the_jobs_and_the_first_gets_the_rest():
-    shares = Shares(8, Policy.FAIR)
+    shares = Shares(Capacity(8), Policy.FAIR)
     made = claims(shares, 3)
     assert [shares.free_for(claim) for claim in made] == [3, 2, 2]
     assert shares.next() == made
 
 
 def test_the_job_with_the_fewest_attempts_is_next_when_slots_are_scarce():
-    shares = Shares(2, Policy.FAIR)
+    shares = Shares(Capacity(2), Policy.FAIR)
     made = claims(shares, 3)
     made[0].running[1] = None
     shares.update(made[0])
@@ -35,16 +36,16 @@ def test_the_job_with_the_fewest_attempts_is_next_when_slots_are_scarce():
 
 
 def test_first_come_gives_all_to_the_oldest_job_that_can_use_them():
-    shares = Shares(4, Policy.FIRST_COME)
+    shares = Shares(Capacity(4), Policy.FIRST_COME)
     made = claims(shares, 2)
     assert [shares.free_for(claim) for claim in made] == [4, 0]
-    made[0].lost = True
+    made[0].may_ask = False
     assert shares.free_for(made[0]) == 0
     assert shares.free_for(made[1]) == 4
 
 
 def test_jobs_of_the_highest_priority_share_and_the_others_get_what_they_leave():
-    shares = Shares(4, Policy.PRIORITY)
+    shares = Shares(Capacity(4), Policy.PRIORITY)
     made = claims(shares, 4)
     for claim in made[1:3]:
         claim.priority = 5
@@ -61,7 +62,7 @@ def test_jobs_of_the_highest_priority_share_and_the_others_get_what_they_leave()
 def test_the_order_stays_right_whatever_changes(seed, policy):
     """The next job is the one that a search through all of them would find."""
     rng = random.Random(seed)
-    shares = Shares(1000, policy)
+    shares = Shares(Capacity(1000), policy)
     made = claims(shares, 10)
     here = dict.fromkeys(range(10))
     for step in range(200):
@@ -77,7 +78,7 @@ def test_the_order_stays_right_whatever_changes(seed, policy):
             shares.update(claim)
             here[number] = None
         waiting = [made[n] for n in here if made[n].has_work and not made[n].asking]
-        taken = sum(made[n].slots for n in here)
+        taken = sum(made[n].tasks for n in here)
         if not waiting:
             assert shares.next() == []
             continue

@@ -108,6 +108,13 @@ class RangeNotSatisfiable(ApiError):
         self.size = size
 
 
+class Unsatisfiable(ApiError):
+    """The job is valid, but no node has the resources that it asks for."""
+
+    status = 422
+    title = "No node fits"
+
+
 class Unavailable(ApiError):
     """Too few nodes respond at the moment; whether the change happened is unknown."""
 

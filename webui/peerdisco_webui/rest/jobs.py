@@ -130,7 +130,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
             last counts.
         forecasts: Those of its events that warn of its size.
-        warnings: Those that warn that its results may be wrong.
+        warnings: Those that warn that its results may be wrong, or that it waits for a node.
         sampling: The stages that find the ranges of keys for a total order, until they have.
         ranges: Then the URL of these.
         items: How many a job over items has; 0 for other jobs.

@@ -1,0 +1,86 @@
+"""`Headroom`: what is free of a node's slots, memory and devices. Pure; `slots.py` counts with it.
+
+Shares of GPUs are counted for each device: two that are half free have no room for a whole one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from peerdisco.messages import GPU, Capacity, Resources
+
+Devices = tuple[int, ...]
+"""The numbers of the GPUs of one task."""
+
+
+@dataclass(slots=True)
+class Headroom:
+    """What is free. Slots are negative while a node that has lost some still uses them.
+
+    Attributes:
+        gpus: The free thousandths of each device.
+    """
+
+    slots: int
+    memory_bytes: int
+    gpus: list[int]
+
+    @classmethod
+    def of(cls, capacity: Capacity) -> Headroom:
+        """That of an idle node."""
+        return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus)
+
+    def copy(self) -> Headroom:
+        """An independent copy."""
+        return Headroom(self.slots, self.memory_bytes, [*self.gpus])
+
+    def count(self, need: Resources) -> int:
+        """How many such tasks fit."""
+        count = self.slots // need.slots
+        if need.memory_bytes:
+            count = min(count, self.memory_bytes // need.memory_bytes)
+        if need.gpus:
+            count = min(count, self._count_on_gpus(need.gpus))
+        return max(0, count)
+
+    def take(self, need: Resources) -> Devices:
+        """Reserve for a task that fits; returns its devices."""
+        self.slots -= need.slots
+        self.memory_bytes -= need.memory_bytes
+        return self.take_gpus(need.gpus) if need.gpus else ()
+
+    def take_gpus(self, gpus: int, devices: Devices = ()) -> Devices:
+        """Reserve these devices, or else the fullest that suffice, so that others stay whole."""
+        share = min(gpus, GPU)
+        if not devices:
+            fitting = sorted((free, n) for n, free in enumerate(self.gpus) if free >= share)
+            devices = tuple(number for _, number in fitting[: gpus // share])
+        for number in devices:
+            self.gpus[number] -= share
+        return devices
+
+    def release(self, need: Resources, devices: Devices) -> None:
+        """Undo `take`."""
+        self.slots += need.slots
+        self.memory_bytes += need.memory_bytes
+        for number in devices:
+            self.gpus[number] += min(need.gpus, GPU)
+
+    def hold(self, need: Resources) -> None:
+        """Keep from later tasks what one that does not fit yet is waiting for.
+
+        It collects devices, then memory, then slots. So while it waits for a GPU or for memory,
+        tasks that need neither get the slots.
+        """
+        if need.gpus and not self._count_on_gpus(need.gpus):
+            self.gpus = [0] * len(self.gpus)
+        elif need.memory_bytes > max(0, self.memory_bytes):
+            self.memory_bytes = 0
+            if need.gpus:
+                self.take_gpus(need.gpus)
+        else:
+            self.slots = 0
+
+    def _count_on_gpus(self, gpus: int) -> int:
+        share = min(gpus, GPU)
+        return sum(max(0, free) // share for free in self.gpus) // (gpus // share)

@@ -1,0 +1,321 @@
+"""Jobs that ask for resources, on clusters whose nodes differ."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from dataclasses import dataclass, field
+
+import msgspec
+import pytest
+
+from peerdisco.coordination import JobPhase, NoNodeFits
+from peerdisco.messages import (
+    GPU,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Grouping,
+    RunOptions,
+    Stage,
+    TaskError,
+)
+
+GB = 1 << 30
+
+
+@dataclass
+class Run:
+    """An attempt that has begun, and what else ran on its node then."""
+
+    node: str
+    task: Assignment
+    devices: tuple[int, ...]
+    began: float
+    beside: list[Run] = field(repr=False)
+
+
+class Site:
+    """Starts nodes and jobs, and watches what runs. A task takes `seconds[job]`."""
+
+    def __init__(self, world, pack):
+        self.world, self.pack = world, pack
+        self.runs: list[Run] = []
+        self.seconds = {}
+
+    async def start(self, name, slots=2, **equipment):
+        self.world.equipment[name] = equipment
+        await self.world.start(name, slots=slots)
+        execution, here = self.world.nodes[name].execution, {}
+        original = execution.run
+
+        async def run(task, devices=()):
+            one = Run(name, task, devices, asyncio.get_running_loop().time(), [*here.values()])
+            self.runs.append(one)
+            here[id(one)] = one
+            try:
+                seconds = self.seconds.get(task.job, 0.3)
+                await asyncio.sleep(seconds(task) if callable(seconds) else seconds)
+                return await original(task, devices)
+            finally:
+                del here[id(one)]
+
+        execution.run = run
+
+    async def submit(self, name, tasks, stages=None, **options):
+        stages = stages or [Stage("map", Grouping.SPLIT)]
+        inputs = [f"raw://w{number} all" for number in range(tasks)]
+        pack = self.pack(name, inputs, stages, wire=3, options=RunOptions(**options))
+        await self.world.nodes["n0"].jobs.submit(pack)
+
+    async def status(self, name):
+        return await self.world.nodes["n0"].jobs.status(name)
+
+    async def ready(self, *names):
+        for name in names:
+            async with asyncio.timeout(300):
+                while (status := await self.status(name)).status is JobPhase.ACTIVE:  # noqa: ASYNC110 - virtual time
+                    await asyncio.sleep(0.1)
+            assert JobPhase.READY is status.status, status.error
+        return status
+
+    def of(self, job, stage=None):
+        return [one for one in self.runs if one.task.job == job and stage in (None, one.task.stage)]
+
+    def nodes(self, job, stage=None):
+        return {one.node for one in self.of(job, stage)}
+
+    def most(self, job):
+        """How many of its tasks ran at a time on one node."""
+        return max(1 + sum(other.task.job == job for other in one.beside) for one in self.of(job))
+
+
+@pytest.fixture
+def site(world, pack):
+    return Site(world, pack)
+
+
+@pytest.mark.parametrize(
+    ("options", "most"),
+    [
+        ({}, 8),
+        ({"cpus": 3}, 2),
+        ({"memory_bytes": 3 * GB}, 3),
+        ({"gpus": GPU}, 2),
+        ({"gpus": 2 * GPU}, 1),
+        ({"gpus": 400}, 4),  # their sum would allow five
+    ],
+)
+async def test_a_node_runs_as_many_tasks_as_fit(site, options, most):
+    await site.start("n0", 8, memory_bytes=10 * GB, gpus=2)
+    await site.submit("a", 16, **options)
+    await site.ready("a")
+    assert most == site.most("a")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+async def test_drawn_jobs_all_finish_and_no_node_runs_more_than_it_has(site, seed):
+    rng = random.Random(seed)
+    has = {
+        "n0": (4, 8, 2, ("ssd",)),
+        "n1": (rng.randint(1, 6), rng.randint(1, 8), rng.randint(0, 3), ()),
+    }
+    for name, (slots, memory, gpus, labels) in has.items():
+        await site.start(name, slots, memory_bytes=memory * GB, gpus=gpus, labels=labels)
+
+    def stage(name, grouping):
+        return Stage(
+            name,
+            grouping,
+            concurrent=rng.random() < 0.6,
+            cpus=rng.choice((0, 0, 2, 3, 4)),
+            memory_bytes=rng.choice((0, 0, 1, 5)) * GB,
+            gpus=rng.choice((0, 0, 300, 600, GPU, 2 * GPU)),
+            labels=rng.choice(((), (), ("ssd",))),
+        )
+
+    for job in "abcd":
+        site.seconds[job] = lambda _: rng.choice((0.001, 0.001, 0.001, 0.05, 1.5))
+        stages = [stage("a", Grouping.SPLIT), stage("b", Grouping.SPLIT)]
+        stages.append(stage("c", Grouping.GROUP_LABEL))
+        await site.submit(job, 8, stages, priority=rng.randint(0, 1), backups=rng.random() < 0.5)
+    for job in "abcd":
+        assert 8 == site.world.counts(await site.ready(job))["all"]
+    for run in site.runs:
+        slots, memory, gpus, labels = has[run.node]
+        needs, load = [one.task.resources for one in (run, *run.beside)], Counter()
+        for one in (run, *run.beside):
+            load.update(dict.fromkeys(one.devices, min(GPU, one.task.resources.gpus)))
+        assert sum(need.cpus or 1 for need in needs) <= slots
+        assert sum(need.memory_bytes for need in needs) <= memory * GB
+        assert all(device < gpus and share <= GPU for device, share in load.items())
+        assert -(-needs[0].gpus // GPU) == len(set(run.devices))
+        assert set(needs[0].labels) <= set(labels)
+
+
+async def test_each_stage_runs_on_the_nodes_that_fit_it(site):
+    await site.start("n0", labels=("disk=ssd",))
+    await site.start("n1", gpus=1)
+    await site.start("n2")
+    stages = [
+        Stage("map", Grouping.SPLIT, labels=("disk",)),
+        Stage("reduce", Grouping.GROUP_LABEL, gpus=GPU),
+    ]
+    await site.submit("a", 6, stages)
+    assert 6 == site.world.counts(await site.ready("a"))["all"]
+    assert [{"n0"}, {"n1"}] == [site.nodes("a", 0), site.nodes("a", 1)]
+
+
+async def test_a_task_whose_memory_fits_no_node_runs_alone_on_one_of_the_largest(site):
+    for name, memory in (("n0", 4 * GB), ("n1", 16 * GB), ("n2", 16 * GB - 4096)):
+        await site.start(name, memory_bytes=memory)
+    await site.submit("plain", 40)
+    await site.submit("huge", 6, memory_bytes=64 * GB)
+    await site.ready("huge", "plain")
+    assert {"n1", "n2"} == site.nodes("huge")
+    for run in site.runs:
+        assert not run.beside or all(one.task.job == "plain" for one in (run, *run.beside))
+
+
+async def test_a_job_of_an_earlier_release_with_a_memory_limit_runs_as_before(site, world, pack):
+    world.wires = {"n0": 2}
+    await site.start("n0", 4, memory_bytes=GB)
+    inputs, options = ["raw://a"] * 8, RunOptions(memory_bytes=GB)
+    await world.nodes["n0"].jobs.submit(pack("a", inputs, options=options))
+    await site.ready("a")
+    assert 4 == site.most("a")
+
+
+@pytest.mark.parametrize(
+    ("narrow", "wide"),
+    [
+        ({}, {"cpus": 4}),
+        ({"memory_bytes": GB}, {"memory_bytes": 4 * GB}),
+        ({"gpus": 250}, {"gpus": GPU}),
+    ],
+)
+@pytest.mark.parametrize("order", [1, -1])
+async def test_wide_and_narrow_tasks_take_turns(site, narrow, wide, order):
+    await site.start("n0", 4, memory_bytes=4 * GB, gpus=1)
+    site.seconds["narrow"] = lambda task: 0.3 + task.task % 7 / 20
+    for name, options in [("narrow", narrow), ("wide", wide)][::order]:
+        await site.submit(name, 100, **options)
+    await asyncio.sleep(8)
+    assert min(len(site.of("wide")), len(site.of("narrow"))) >= 5
+
+
+async def test_no_slots_are_held_against_a_higher_priority(site):
+    await site.start("n0", 4)
+    site.seconds["urgent"] = lambda task: 0.3 + task.task % 7 / 20
+    await site.submit("urgent", 30, priority=1)
+    await site.submit("wide", 1, cpus=4)
+    await site.ready("urgent", "wide")
+    assert "wide" == site.runs[-1].task.job
+
+
+async def test_slots_are_not_held_for_a_task_that_another_node_has_got(site):
+    await site.start("n0")
+    await site.start("n1")
+    site.seconds = {"narrow": lambda task: 60 if task.task == 0 else 0.3, "wide": 20}
+    await site.submit("narrow", 100, backups=False)
+    await site.submit("wide", 1, cpus=2)
+    await site.world.until(lambda: site.of("wide"))
+    before = len(site.of("narrow"))
+    await asyncio.sleep(4)
+    assert len(site.of("narrow")) > before + 5
+
+
+async def test_a_task_that_waits_for_a_gpu_leaves_the_slots_to_others(site):
+    await site.start("n0", 4, gpus=1)
+    site.seconds["gpu"] = 100
+    await site.submit("gpu", 5, gpus=GPU, priority=5)
+    await site.submit("cpu", 9)
+    await site.ready("cpu")
+    assert (1, 3) == (len(site.of("gpu")), site.most("cpu"))
+
+
+async def test_a_stage_that_waits_for_a_gpu_leaves_the_slots_to_the_stage_before(site):
+    await site.start("n0", 4, gpus=1)
+    site.seconds["a"] = lambda task: 100 if task.stage else 0.3
+    stages = [Stage("read", Grouping.SPLIT), Stage("embed", Grouping.SPLIT, True, gpus=GPU)]
+    await site.submit("a", 20, stages)
+    await asyncio.sleep(5)
+    assert (20, 1) == (len(site.of("a", 0)), len(site.of("a", 1)))
+    site.world.calls.clear()
+    await asyncio.sleep(20 * site.world.config.keepalive_s)
+    assert len(site.world.calls) < 30, "it waits without asking all the time"
+
+
+async def test_a_job_that_no_node_fits_is_refused_with_what_it_lacks(site):
+    await site.start("n0", 2)
+    await site.start("n1", 4, gpus=1, labels=("ssd",))
+    stages = [Stage("read", Grouping.SPLIT), Stage("embed", Grouping.SPLIT, cpus=4, gpus=2 * GPU)]
+    with pytest.raises(NoNodeFits) as raised:
+        await site.submit("a", 2, stages)
+    assert str(raised.value).startswith(
+        "each task of stage 'embed' needs cpus=4 and gpus=2, and no node has that; "
+        "the closest is n1, with 4 slots, 1 GPU and the labels ssd."
+    )
+    assert not site.world.registers.values
+
+
+async def test_a_repeated_submission_is_accepted_although_its_nodes_have_changed(site):
+    await site.start("n0", 4)
+    await site.submit("a", 2, cpus=4)
+    site.world.nodes["n0"].execution.slots = 2
+    await site.submit("a", 2, cpus=4)
+
+
+@pytest.mark.parametrize("is_paused", [True, False])
+async def test_a_job_warns_once_and_waits_while_its_only_node_is_away(site, world, is_paused):
+    for name in ("n0", "n1"):
+        await site.start(name)
+    await site.start("n2", gpus=1)
+    await site.submit("a", 5, gpus=GPU)
+    await world.until(lambda: site.runs)
+    if is_paused:
+        world.nodes["n2"].pauses.change("operator")
+    else:
+        await world.crash("n2")
+    await asyncio.sleep(3)
+    events = (await site.status("a")).events
+    (warning,) = [one.message for one in events if "the job waits" in one.message]
+    assert "stage 'map' needs gpus=1" in warning
+    assert "the closest is n0, with 2 slots, no GPUs and no labels" in warning
+    await site.start("n3", gpus=1)
+    await site.ready("a")
+
+
+@pytest.mark.parametrize(
+    ("error", "text"),
+    [
+        (TaskError(ErrorKind.WORKER_LOST, "killed", out_of_memory=True), "out of memory 3 times"),
+        (TaskError(ErrorKind.NODE, "disk full"), "on its only node"),
+    ],
+)
+async def test_a_failing_task_does_not_wait_for_nodes_that_do_not_fit(site, world, error, text):
+    world.config = type(world.config)(all_failing_s=2.0, rest_max_s=0.5)
+    await site.start("n0", gpus=1)
+    for name in ("n1", "n2"):
+        await site.start(name)
+    error = msgspec.structs.replace(error, node="n0")
+    world.misbehave = lambda _node, _task: Failed(error)
+    stages = [Stage("map", Grouping.SPLIT, gpus=GPU), Stage("reduce", Grouping.GROUP_LABEL)]
+    await site.submit("a", 4, stages)
+    assert text in (await world.ended("n0", "a")).error.message
+
+
+@pytest.mark.slow
+async def test_without_backups_attempts_behind_a_long_one_go_to_idle_nodes(site):
+    for name in ("n0", "n1"):
+        await site.start(name, 1)
+    site.seconds["a"] = lambda task: 6 if task.task == 150 else 0.002
+    await site.submit("a", 300, backups=False, retries=0)
+    await asyncio.sleep(5)
+    assert list(range(300)) == sorted(one.task.task for one in site.runs)
+    assert max(one.task.attempt for one in site.runs) > 300, "some went back"
+    status = await site.ready("a")
+    assert 0 == status.stages[0].failed
+    assert not [one for one in status.events if "WARNING" in one.message]
