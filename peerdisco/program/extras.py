@@ -25,6 +25,9 @@ STAGES = "stages"
 EXTRAS = "hinted"
 """The pickled key of the extras."""
 
+UNLESS_LASTING = "unless lasting"
+"""As `isolated`: no process may load the functions twice, which a lasting one never does."""
+
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
 
@@ -60,7 +63,7 @@ def pickled_with_extras(
             break
         extras = wanted
         # A class of a library would keep the subclasses that an earlier task has loaded.
-        options = {"isolated": True} if sent else {}
+        options = {"isolated": functions.get("isolated") or UNLESS_LASTING} if sent else {}
         try:
             # Modules come first, because unpickling `surroundings` needs them.
             code = dumps({EXTRAS: extras, **functions, **options}, contents)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from peerdisco.program.extras import UNLESS_LASTING
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import RunTask
 
@@ -26,7 +27,8 @@ class Lasting:
     def after(cls, request: RunTask, functions: Functions) -> Lasting | None:
         """What stays of a task; None if its process is not a lasting one."""
         task = request.assignment
-        if functions.options.isolated or not (task.batch is not None or functions.objects):
+        may_last = functions.options.isolated in (False, UNLESS_LASTING)
+        if not may_last or not (task.batch or functions.objects):
             return None
         return cls(task.job, task.stage, functions, request.work_directory)
 

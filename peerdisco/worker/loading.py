@@ -102,7 +102,7 @@ class WorkerOptions:
     reduce_output_stream: Sequence[Function] = ()
     sort: bool | str = False
     encoding: str | None = None
-    isolated: bool = False
+    isolated: bool | str = False
     required_files: Mapping[str, bytes] = field(default_factory=dict)
     schemes: Mapping[str, Function] = field(default_factory=dict)
     status_interval: int = 0

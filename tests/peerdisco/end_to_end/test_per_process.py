@@ -308,6 +308,34 @@ def test_isolated_tasks_each_build_their_own(cluster, log, runner):
     assert [1] * 8 == [calls for calls, _ in result(job)]
 
 
+def test_a_job_that_looks_up_subclasses_keeps_its_processes_too(cluster, log):
+    class Plugin:
+        pass
+
+    class Only(Plugin):
+        pass
+
+    class Finding(Logged):
+        def __call__(self, word, params):
+            yield word, [kind.__name__ for kind in Plugin.__subclasses__()]
+
+    job = Job("plugins", cluster).run(input=INPUTS, map=per_process(Finding, log))
+    assert [[Only.__name__]] * len(WORDS) == [names for _, names in result(job)]
+    assert len(loads(log)) <= SLOTS
+
+
+def test_it_stands_for_the_functions_of_a_total_order(cluster, log, runner):
+    job = Job("sorted", cluster).run(
+        input=INPUTS,
+        map=per_process(Mapper, log),
+        reduce=per_process(Yielding, log),
+        sort="total",
+        partitions=3,
+        runner=runner,
+    )
+    assert sorted(Counter(WORDS).items()) == result(job)
+
+
 def test_inline_jobs_share_no_object_with_each_other_or_with_the_program(log):
     function = per_process(Counting, log)
     for _ in range(2):
