@@ -47,7 +47,9 @@ def in_the_way(
     for device in new.devices:
         shares = {place: one.share_of(device) for place, one in left.items()}
         _make_way(left, shares, GPU - sum(one.share_of(device) for one in (new, *running)))
-    if memory_bytes and new.resources.memory_bytes:
+    if 0 < memory_bytes <= new.resources.memory_bytes:  # also those that have reserved nothing
+        left.clear()
+    elif memory_bytes:
         sizes = {place: one.resources.memory_bytes for place, one in left.items()}
         taken = sum(one.resources.memory_bytes for one in (new, *running))
         _make_way(left, sizes, memory_bytes - taken)

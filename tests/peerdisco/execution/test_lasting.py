@@ -1,0 +1,120 @@
+"""Lasting processes in the pool: which tasks they take, and when they make way."""
+
+import asyncio
+import io
+
+import pytest
+from msgspec.structs import replace
+
+from peerdisco import per_process
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.pool import Pool
+from peerdisco.messages import GPU, Failed, Resources
+from tests.peerdisco.execution.test_pool import no_answer, request_of, started
+
+
+class Model:
+    def __call__(self, line, params):
+        return [(line, 1)]
+
+
+class Broken(Model):
+    def __init__(self):
+        raise LookupError
+
+
+@pytest.fixture
+async def node(world):
+    return await world.start("one")
+
+
+@pytest.fixture
+def run(world, node):
+    """Runs a task of the job of that name, whose map is a `per_process`."""
+    requests = {}
+
+    async def run(pool, job, devices=(), *, stage=0, pack="", kind=Model, **resources):
+        pack = pack or job
+        if pack not in requests:
+            requests[pack] = request_of(node, world, pack, map=per_process(kind))
+        request = requests[pack]
+        task = replace(request.assignment, job=job, stage=stage, resources=Resources(**resources))
+        request = replace(request, assignment=task)
+        completed = await pool.execute(request, io.BytesIO(), no_answer, devices)
+        assert (kind is Broken) == isinstance(completed.outcome, Failed), completed
+
+    return run
+
+
+async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(node, run):
+    pool = Pool(node.processes, ExecutionConfig(slots=2, worker_tasks_max=1))
+    for _ in range(2):
+        await run(pool, "one")
+        await run(pool, "one", stage=1)
+        await run(pool, "other", pack="one")
+    assert [True] * 3 == started(node)
+    pool.end_stages("one", [0])
+    assert [False, True, True] == started(node)
+
+
+async def test_it_survives_pauses_up_to_a_time_of_its_own(node, run, until):
+    pool = Pool(node.processes, ExecutionConfig(worker_idle_s=0.001))
+    brief = Pool(node.processes, ExecutionConfig(worker_idle_s=0.001, lasting_idle_s=0.02))
+    services = [asyncio.ensure_future(one.supervise()) for one in (pool, brief)]
+    await run(pool, "one")
+    await run(brief, "other")
+    await until(lambda: not brief.has_lasting("other"))
+    assert [True, False] == started(node)
+    for service in services:
+        service.cancel()
+    await asyncio.wait(services)
+
+
+async def test_none_is_started_ahead_after_a_failure(node, run):
+    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    service = asyncio.ensure_future(pool.supervise())
+    for _ in range(3):
+        await run(pool, "one", kind=Broken)
+    assert [False] * 3 == started(node)
+    service.cancel()
+    await asyncio.wait([service])
+
+
+async def test_a_task_on_another_device_replaces_the_process(node, run):
+    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    for device in (0, 0, 1):
+        await run(pool, "one", (device,), gpus=GPU)
+    assert [False, True] == started(node)
+
+
+async def test_only_those_make_way_whose_share_of_a_device_is_needed(node, run):
+    pool = Pool(node.processes, ExecutionConfig(slots=4))
+    await run(pool, "elsewhere", (1,), gpus=GPU)
+    for job in ("first", "second", "first"):
+        await run(pool, job, (0,), gpus=GPU // 2)
+    await run(pool, "without")
+    assert [True] * 4 == started(node)
+    await run(pool, "third", (0,), gpus=GPU // 4)
+    assert [True, True, False, True, True] == started(node)
+    await run(pool, "wide", (0, 1), gpus=2 * GPU)
+    assert [False, False, False, True, False, True] == started(node)
+
+
+async def test_they_make_way_for_reserved_memory(node, run):
+    pool = Pool(node.processes, ExecutionConfig(slots=4))
+    pool.memory_bytes = 10 << 30
+    await run(pool, "unknown")
+    for job in ("first", "second", "third"):
+        await run(pool, job, memory_bytes=4 << 30)
+    assert [True, False, True, True] == started(node)
+    await run(pool, "alone", memory_bytes=20 << 30)
+    assert [False] * 4 + [True] == started(node)
+    await run(pool, "unknown")
+    assert [False] * 5 + [True] == started(node)
+
+
+async def test_a_node_keeps_a_limited_number_of_idle_ones(node, run):
+    pool = Pool(node.processes, ExecutionConfig(slots=1, lasting_idle_max=2))
+    for job in ("first", "second", "first", "third"):
+        await run(pool, job)
+    assert [True, False, True] == started(node)
