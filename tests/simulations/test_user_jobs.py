@@ -15,10 +15,10 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from peerdisco import Stage
+from peerdisco import Stage, per_process
 from peerdisco.client import Job, JobError
 from peerdisco.client.errors import BadInput, BadJob
-from peerdisco.functions import csv_reader
+from peerdisco.functions import Task, csv_reader
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.result import Result, Violation
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
@@ -125,6 +125,23 @@ def test_a_class_counts_with_the_attributes_that_a_real_run_takes():
     for kind, expected in ((Streamed, ("ba", 1)), (Staged, ("ab", 1))):
         real = kind().run(input=["raw://ab"], runner="inline").result()
         assert [expected] == list(real) == list(run_alone(load_program(kind, ["raw://ab"])))
+
+
+@pytest.mark.slow
+def test_objects_of_per_process_stay_with_their_stage_and_job_under_faults(program):
+    class Own:
+        def __init__(self, function):
+            self.function, self.owner = function, (Task.jobname, Task.stage, Task.host)
+
+        def __call__(self, given, params):
+            assert self.owner == (Task.jobname, Task.stage, Task.host)
+            return self.function(given, params)
+
+    functions = {"map": per_process(Own, split), "reduce": per_process(Own, total)}
+    loaded = load_program({**functions, "partitions": 5}, [program.parent / "text"], nodes=3)
+    assert Counter(Counter(TEXT.split()).items()) == run_alone(loaded)
+    trial = try_job(loaded, nodes=3, seeds=[1], replay=str, duration_s=4.0, processes=1)
+    assert trial.exact, trial.text()
 
 
 def test_a_run_alone_partitions_keys_as_a_cluster_does():

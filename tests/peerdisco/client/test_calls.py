@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco import Stage, csv_reader, jobpack
+from peerdisco import Stage, csv_reader, jobpack, per_process
 from peerdisco.client.jobs.calls import reads_partitions
 from peerdisco.client.jobs.packing import packed
 from peerdisco.client.jobs.planning import planned
@@ -24,6 +24,8 @@ def with_option(file, size, url, params, limit=1):
         ({"reduce": lambda records, params, limit=10: records}, 3),
         ({"reduce": lambda records, out, params=None: None}, 1),
         ({"map_reader": with_option}, 3),
+        ({"map": per_process(partial, print)}, 3),
+        ({"params": [per_process(partial, print)]}, 3),
         ({"map_output_stream": [with_option]}, 3),
         (
             {"map": None, "pipeline": [("split", Stage(process=print, input_chain=[with_option]))]},

@@ -1,0 +1,101 @@
+"""`per_process` in the program: what it refuses, and what its copies share."""
+
+import pickle
+from functools import partial
+
+import pytest
+
+from peerdisco import BadJob, Stage, per_process
+from peerdisco.client.jobs.planning import planned
+from peerdisco.program.per_process import OBJECTS_MAX, Objects, built
+from peerdisco.program.pickling import dumps
+
+
+class Scaled:
+    def __init__(self, factor):
+        self.factor = factor
+
+    def __call__(self, number):
+        return self.factor * number
+
+
+class Awaited:
+    async def __call__(self):
+        pass
+
+
+@pytest.fixture
+def in_a_task():
+    with Objects.restored():
+        Objects.current = Objects()
+        yield
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("model",), "takes a class and its arguments; got 'model'"),
+        ((dict,), "give dict a method __call__"),
+        ((Awaited,), "async def"),
+        ((Scaled,), "missing a required argument: 'factor'"),
+        ((Scaled(2),), "Pass the class itself"),
+    ],
+)
+def test_what_could_not_be_built_or_called_is_refused_at_once(arguments, message):
+    with pytest.raises(TypeError, match=message):
+        per_process(*arguments)
+
+
+def test_a_job_checks_the_arguments_of_the_object_without_building_it():
+    function = per_process(Scaled, 2)
+    with pytest.raises(BadJob, match=r"map must take \(entry, params\)"):
+        planned({"input": ["raw://a"], "map": function})
+    with pytest.raises(BadJob, match="process of stage 'one' must take"):
+        planned({"pipeline": [("split", Stage("one", process=function))]})
+
+
+def test_the_program_can_call_it_and_does_not_send_what_that_has_built():
+    made = []
+
+    def load():
+        made.append(open(__file__))  # noqa: SIM115 - it cannot be pickled
+        return made.pop().readline
+
+    function = per_process(load)
+    assert function().startswith('"""')
+    assert "\n" == function()
+    copy = pickle.loads(dumps(function))
+    assert copy().startswith('"""')
+    for one in (function, copy):
+        built(one).__self__.close()
+
+
+@pytest.mark.usefixtures("in_a_task")
+def test_equal_ones_share_an_object_however_they_arrive():
+    one, equal, other = (pickle.loads(dumps(per_process(Scaled, n))) for n in (2, 2, 3))
+    assert built(one) is built(equal) is built(partial(per_process(Scaled, 2), 5)).func
+    assert (10, 15) == (one(5), other(5))
+
+
+@pytest.mark.usefixtures("in_a_task")
+def test_a_process_keeps_the_objects_that_were_used_last():
+    first, second = (built(per_process(Scaled, n)) for n in (-1, -2))
+    for number in range(OBJECTS_MAX):
+        built(per_process(Scaled, number))
+        assert first is built(per_process(Scaled, -1))
+    assert second is not built(per_process(Scaled, -2))
+
+
+@pytest.mark.usefixtures("in_a_task")
+def test_its_class_may_refer_to_it():
+    class Factorial:
+        def __call__(self, number):
+            return number * factorial(number - 1) if number else 1
+
+    factorial = per_process(Factorial)
+    assert 120 == pickle.loads(dumps(factorial))(5)
+
+
+def test_what_a_function_has_built_must_be_callable():
+    with pytest.raises(TypeError, match="has built a list, which cannot be called"):
+        per_process(sorted, "ba")()
