@@ -104,7 +104,7 @@ class UserJob:
         """Count the attempts of a node that has just been booted."""
         around_async(node.runner, "run", self._begin)
 
-    def _begin(self, _: Assignment) -> Callable[[Outcome], None]:
+    def _begin(self, _: Assignment, *_devices: object) -> Callable[[Outcome], None]:
         self.facts["attempts"] += 1
 
         def finish(outcome: Outcome) -> None:
