@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from peerdisco.addresses import Address
+from peerdisco.resources import Variables
 
 T = TypeVar("T")
 Write = tuple[bytes, bytes | None]
@@ -162,7 +163,7 @@ class Processes(Protocol):
     async def prepare(self) -> None:
         """Do the set-up of the first `start_worker` in advance. Raises OSError."""
 
-    async def start_worker(self, pack: str, path: str) -> Process:
+    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> Process:
         """A process for tasks of the job whose pack, a blob, is at that path. Raises OSError."""
 
     def forget(self, pack: str) -> None:

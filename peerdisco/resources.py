@@ -18,6 +18,24 @@ GPUS_MAX = 128
 LABELS_BYTES_MAX = 200
 """Of a node's labels, with commas between: they are gossiped in one value with its other facts."""
 
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS",  # also Arrow, torch and scikit-learn
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "NUMEXPR_MAX_THREADS",
+    "NUMBA_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+    "RAYON_NUM_THREADS",  # tokenizers, and other libraries in Rust
+    "TF_NUM_INTRAOP_THREADS",
+    "LOKY_MAX_CPU_COUNT",  # joblib's n_jobs=-1
+)
+
+Variables = tuple[tuple[str, str], ...]
+"""Environment variables that a task's process has from its start: libraries read them only once."""
+
 _LABEL = re.compile(r"[\w./-]+(=[\w./:+-]+)?", re.ASCII)
 
 
@@ -57,6 +75,12 @@ def resources_of(spec: JobSpec, stage: int) -> Resources:
         gpus=job.gpus if own.gpus is None else own.gpus,
         labels=job.labels if own.labels is None else own.labels,
     )
+
+
+def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
+    """Those of a task with these GPUs. What it does not ask for stays as the node has it."""
+    threads = [(name, str(asked.cpus)) for name in THREAD_VARIABLES if asked.cpus]
+    return (*threads, (GPU_VARIABLE, ",".join(devices))) if asked.gpus else tuple(threads)
 
 
 def wire_of_stages(stages: Iterable[Stage]) -> int:

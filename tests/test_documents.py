@@ -8,9 +8,11 @@ import pytest
 
 from docs.reference import generate
 from peerdisco.client import resolve
+from peerdisco.daemon.capacity import EMBEDDED_OPTIONS
 from peerdisco.daemon.settings import known_settings
 from peerdisco.disco.settings import DEFAULTS
 from peerdisco.host.task_processes import MATHS_THREADS
+from peerdisco.resources import THREAD_VARIABLES
 from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
 
@@ -18,6 +20,7 @@ COMPUTED = {
     "peerdisco.cli.configuration": [resolve.VARIABLE],
     "peerdisco.disco.settings": DEFAULTS,
     "peerdisco.worker.process.subprocesses": INHERITED,
+    "peerdisco.daemon.capacity": EMBEDDED_OPTIONS.values(),
 }
 """The variables that a module reads by a name that is not one of its own constants."""
 OWN_VARIABLE = re.compile(r"(PEERDISCO|DISCO|DDFS)_[A-Z_]+")
@@ -64,7 +67,7 @@ def test_every_setting_of_a_node_is_documented():
 
 
 def test_every_environment_variable_in_the_source_is_documented():
-    used = set(MATHS_THREADS)
+    used = {*MATHS_THREADS, *THREAD_VARIABLES}
     for module, source in modules():
         if "environ" in source or "getenv" in source or OWN_VARIABLE.search(source):
             for node in ast.walk(ast.parse(source)):

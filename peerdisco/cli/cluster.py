@@ -38,32 +38,27 @@ def list_nodes(cluster: Cluster, output: Output) -> None:
 
     members = cluster.members()
     rows = [
-        {
-            "Node": member.name,
-            "State": member.state.value + (", paused" if member.paused else ""),
-            "Slots busy": f"{member.slots_busy}/{member.slots}",
-            "Free": size(member.free_bytes) + ("" if member.space == "ok" else f", {member.space}"),
-            "Peers": member.address,
-            "HTTP": member.http,
-            "Id": member.id,
-            "Memory": memory(member),
-            "GPUs": gpus(member),
-            "Labels": ",".join(member.labels),
-        }
+        (
+            member.name,
+            member.state.value + (", paused" if member.paused else ""),
+            f"{member.slots_busy}/{member.slots}",
+            size(member.free_bytes) + ("" if member.space == "ok" else f", {member.space}"),
+            member.address,
+            member.http,
+            member.id,
+        )
         for member in members
     ]
-    headers = list(rows[0])  # scripts count columns, so new ones come last
-    if output.fancy:
-        shown = {
-            "GPUs": any(one.gpus for one in members),
-            "Labels": any(one.labels for one in members),
-        }
-        headers = [
-            *headers[:3],
-            *(one for one in headers[7:] if shown.get(one, True)),
-            *headers[3:7],
-        ]
-    output.table(headers, [[row[name] for name in headers] for row in rows], members)
+    headers = ("Node", "State", "Slots busy", "Free", "Peers", "HTTP", "Id")
+    more_rows = [(one.name, memory(one), gpus(one), ",".join(one.labels)) for one in members]
+    more_headers = ("Node", "Memory reserved", "GPUs taken", "Labels")
+    if output.fancy and not output.json:  # one table would be wider than most terminals
+        output.table(headers, rows, members)
+        click.echo()
+        output.table(more_headers, more_rows, members)
+    else:  # scripts count columns, so the newer ones come last
+        joined = [(*row, *more[1:]) for row, more in zip(rows, more_rows, strict=True)]
+        output.table((*headers, *more_headers[1:]), joined, members)
 
 
 @click.group(invoke_without_command=True, params=list_nodes.params)

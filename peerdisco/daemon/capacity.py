@@ -22,7 +22,12 @@ logger = logging.getLogger(__name__)
 SLOT_BYTES_MIN = 128 << 20
 """There is a slot for each core, as long as each slot gets this much memory."""
 
-EMBEDDED_OPTIONS = ("memory", "gpus", "labels")
+EMBEDDED_OPTIONS = {
+    "memory": "PEERDISCO_MEMORY",
+    "gpus": "PEERDISCO_GPUS",
+    "labels": "PEERDISCO_LABELS",
+}
+"""The options that the embedded node obeys too, with their variables."""
 
 
 def with_capacity(
@@ -64,7 +69,7 @@ def embedded_options() -> dict[str, str]:
     """Those of a node without a command line. Raises ConfigurationError and OSError."""
     entries = read_configuration()
     in_files = {name: str(entries[name].value) for name in EMBEDDED_OPTIONS if name in entries}
-    variables = {name: os.environ.get(f"PEERDISCO_{name.upper()}") for name in EMBEDDED_OPTIONS}
+    variables = {name: os.environ.get(variable) for name, variable in EMBEDDED_OPTIONS.items()}
     return in_files | {name: value for name, value in variables.items() if value}
 
 
@@ -114,4 +119,4 @@ def _labels(text: str, config: NodeConfig) -> tuple[str, ...]:
 
 
 def _option(name: str) -> str:
-    return f"--{name} (PEERDISCO_{name.upper()}, or {name} in config.toml)"
+    return f"--{name} ({EMBEDDED_OPTIONS[name]}, or {name} in config.toml)"

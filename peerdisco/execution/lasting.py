@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from peerdisco.messages import GPU, Resources
+from peerdisco.resources import Variables
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +22,11 @@ class Hold:
     stage: int
     resources: Resources
     devices: tuple[int, ...]
+    variables: Variables = ()
+
+    def is_like(self, other: Hold) -> bool:
+        """Whether one process will do for both: its variables and its memory limit stay."""
+        return (self.resources, self.devices) == (other.resources, other.devices)
 
     @property
     def is_exclusive(self) -> bool:

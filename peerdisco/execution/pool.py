@@ -125,7 +125,7 @@ class Pool:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
         try:
             task = request.assignment
-            hold = Hold(task.job, task.stage, task.resources, devices)
+            hold = Hold(task.job, task.stage, task.resources, devices, request.variables)
             return await self._execute(request, hold, output, respond)
         finally:
             self._slots.release()
@@ -224,7 +224,7 @@ class Pool:
         """The idle process for such a task that was used last; a lasting one if there is any."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.lasts and worker.hold == hold] or [
-            worker for worker in own if not worker.lasts and worker.hold.devices == hold.devices
+            worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
         ]
         if not fitting:
             return None
@@ -259,7 +259,8 @@ class Pool:
 
     def _lacks_spare(self, busy: _Worker) -> bool:
         """Whether the stage of a busy process is likely to need more soon than are idle."""
-        spare = sum(worker.pack == busy.pack and not worker.lasts for worker in self._idle)
+        own = (worker for worker in self._idle if worker.pack == busy.pack and not worker.lasts)
+        spare = sum(worker.hold.is_like(busy.hold) for worker in own)
         has_used_up = busy.hold.stage in self._paths.get(busy.pack, ())
         return has_used_up and spare < self._config.workers_warm
 
@@ -317,7 +318,8 @@ class Pool:
     async def _start(self, pack: str, path: str, hold: Hold) -> _Worker:
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
-                return _Worker(await self._processes.start_worker(pack, path), pack, hold)
+                process = await self._processes.start_worker(pack, path, hold.variables)
+                return _Worker(process, pack, hold)
         except TimeoutError:
             raise OSError(
                 f"a worker process did not start within {self._config.start_timeout_s:.0f} s"

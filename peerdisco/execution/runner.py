@@ -51,7 +51,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.peers import Peers
-from peerdisco.resources import Taken, taken_by
+from peerdisco.resources import Taken, taken_by, task_variables
 from peerdisco.worker.messages import (
     Extent,
     ExtentWanted,
@@ -475,6 +475,9 @@ class Runner:
             ranges_path=running.ranges,
             blob_paths=running.blob_paths,
             streams=staging.take_streams(),
+            variables=task_variables(
+                assignment.resources, [self._gpus[n] for n in running.devices]
+            ),
         )
         try:
             completed = await self._pool.execute(

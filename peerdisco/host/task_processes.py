@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import IO
 
 from peerdisco.machine import Output
+from peerdisco.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, Request, send
 
@@ -44,8 +45,8 @@ MATHS_THREADS = (
     "MKL_NUM_THREADS",
     "POLARS_MAX_THREADS",
 )
-"""A task has one slot. Libraries that start a thread for each core when they are imported would use
-the cores of all other slots, and could not be forked."""
+"""A task without `cpus` has one slot. Libraries that start a thread for each core when they are
+imported would use the cores of all other slots, and could not be forked."""
 
 OOM_COUNTERS = ("memory.events", "memory.oom_control")
 """The files with a control group's counter, in version 2 and in version 1."""
@@ -73,23 +74,23 @@ class HostProcesses:
         self._worker_user = worker_user.variable() if worker_user else {}
         self._parent: _Parent | None = None
         self._starting = asyncio.Lock()
-        self._fresh: dict[str, str] = {}
-        """Why the processes of a job's pack cannot be forked."""
+        self._fresh: dict[str, dict[Variables, str]] = {}
+        """Why the processes of a job's pack, with these variables, cannot be forked."""
         self._oom_kills = OomKills()
 
     async def prepare(self) -> None:
         await self._running_parent()
 
-    async def start_worker(self, pack: str, path: str) -> HostProcess:
+    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> HostProcess:
         parent = await self._running_parent()
-        fresh = NOT_FORKED or self._fresh.get(pack, "")
+        fresh = NOT_FORKED or self._fresh.get(pack, {}).get(variables, "")
         frames, theirs = socket.socketpair()
         frames.setblocking(False)
         output, their_output = os.pipe()
         status, their_status = os.pipe()
         descriptors = Descriptors(theirs.detach(), their_output, their_status)
         try:
-            send(parent.control, Request(pack, path, fresh), descriptors)
+            send(parent.control, Request(pack, path, fresh, variables), descriptors)
         except BaseException:
             frames.close()
             os.close(output)
@@ -97,9 +98,11 @@ class HostProcesses:
             raise
         finally:
             descriptors.close()
-        return HostProcess(
-            frames, output, status, self._oom_kills, lambda why: self._fresh.update({pack: why})
-        )
+
+        def on_fresh(why: str) -> None:
+            self._fresh.setdefault(pack, {})[variables] = why
+
+        return HostProcess(frames, output, status, self._oom_kills, on_fresh)
 
     def forget(self, pack: str) -> None:
         self._fresh.pop(pack, None)

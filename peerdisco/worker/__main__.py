@@ -32,7 +32,7 @@ def main(arguments: list[str]) -> None:
         frames, output = map(int, arguments[1:3])
         functions = ProgramCache(root)
         slower = f"tasks start in new interpreters, which is slower: {arguments[3]}"
-        run_tasks(root, functions, frames, output, slower)
+        run_tasks(root, functions, frames, output, *([slower] if arguments[3] else []))
     with socket.socket(fileno=int(arguments[0])) as control:
         Parent(root, control).run()
     os._exit(0)

@@ -13,6 +13,7 @@ import enum
 from collections.abc import Mapping
 
 from peerdisco.messages import Assignment, Failed, Finished, Split
+from peerdisco.resources import Variables
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 
@@ -100,6 +101,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         client: Where clients in the task reach the cluster; empty if they need a client string.
         ranges_path: The file of the assignment's `ranges`.
         blob_paths: The files of the blobs that its batch needs, by their URLs.
+        variables: Those with which its process must have been started.
     """
 
     assignment: Assignment
@@ -113,6 +115,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     ranges_path: str = ""
     streams: tuple[Stream, ...] = ()
     blob_paths: Mapping[str, str] = {}
+    variables: Variables = ()
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

@@ -17,6 +17,7 @@ import socket
 import struct
 from typing import NamedTuple
 
+from peerdisco.resources import Variables
 from peerdisco_common.codec import Message, decode, encode
 
 REQUEST_BYTES_MAX = 1 << 20
@@ -50,6 +51,7 @@ class Request(Message, frozen=True, array_like=True):
     pack: str
     path: str = ""
     fresh: str = ""
+    variables: Variables = ()
 
 
 def send(control: socket.socket, request: Request, descriptors: Descriptors | None = None) -> None:

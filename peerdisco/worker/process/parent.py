@@ -77,7 +77,7 @@ class Parent:
                 self._templates.forward(request, descriptors)
             else:
                 self._started_jobs[request.pack] = None
-                self._start_first(descriptors)
+                self._start_first(request, descriptors)
 
     def _needs_template(self, request: Request) -> bool:
         """Whether a job has had a process, or names libraries that should be loaded only once."""
@@ -85,9 +85,10 @@ class Parent:
             return True
         return bool(libraries_of(self._root / request.path).modules)
 
-    def _start_first(self, descriptors: Descriptors) -> None:
+    def _start_first(self, request: Request, descriptors: Descriptors) -> None:
         if self._children.fork(descriptors.status) is None:
             self._templates.close()
+            os.environ.update(request.variables)
             run_alone(self._root, descriptors)
         os.close(descriptors.frames)
         os.close(descriptors.output)
@@ -100,7 +101,9 @@ class Parent:
         os.set_inheritable(descriptors.frames, True)
         os.set_inheritable(descriptors.output, True)
         numbers = (str(descriptors.frames), str(descriptors.output))
-        command = [sys.executable, "-m", "peerdisco.worker", TASK_ROLE, *numbers, request.fresh]
+        os.environ.update(request.variables)
+        reason = "" if request.variables else request.fresh  # it has asked for threads or a GPU
+        command = [sys.executable, "-m", "peerdisco.worker", TASK_ROLE, *numbers, reason]
         os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, without a shell
 
 

@@ -32,6 +32,9 @@ FIRST_LINE_BYTES_MAX = 256
 INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
 """The only variables that programs get from the node. The last one lets it find and end them."""
 
+given_variables: dict[str, str] = {}
+"""Those for the `cpus` and `gpus` of this process's tasks, which programs get too."""
+
 _HERE = re.compile(r"(?<![\w./])\./[\w./+@-]+")
 
 
@@ -54,6 +57,7 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     """The environment of a program of the current task."""
     return {
         **basic_environment(),
+        **given_variables,
         "PEERDISCO_JOB": Task.jobname,
         "PEERDISCO_STAGE": Task.stage,
         "PEERDISCO_TASK": str(Task.taskid),

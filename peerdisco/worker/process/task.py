@@ -48,7 +48,7 @@ from peerdisco.worker.messages import (
 )
 from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
-from peerdisco.worker.process.subprocesses import pipe
+from peerdisco.worker.process.subprocesses import given_variables, pipe
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
 
@@ -181,6 +181,7 @@ class _TaskProcess:
             began = clock.now()
             request = decode_request(frame)
             self._enter_directory(request)
+            given_variables.update(request.variables)
             _limit_memory(request.assignment.memory_bytes)
             responses = self._service.run(request)
             # A process that has just done a task is known to work; a lasting one may have waited.

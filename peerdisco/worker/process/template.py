@@ -49,6 +49,7 @@ def run_template(root: Path, control: socket.socket, request: Request) -> NoRetu
     first = receive(control)
     if first is None or first[1] is None:
         os._exit(0)
+    os.environ.update(request.variables)
     functions = ProgramCache(root)
     # What the imports print belongs to the task that comes first.
     redirect_output(os.dup(first[1].output))

@@ -2,7 +2,9 @@
 
 A *library template* has loaded libraries such as pandas, and never anything of a job. It forks the
 templates of all jobs that name the same ones. These have its interpreter and environment, which
-are the parent's and never change. Next: `libraries.py`, and `template.py` for that of a job.
+are the parent's and never change. So tasks with variables of their own, for `cpus` or `gpus`, have
+a template for each set of values, which loads the libraries itself. Next: `libraries.py`, and
+`template.py` for that of a job.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from itertools import chain
 from pathlib import Path
 from typing import NoReturn
 
+from peerdisco.resources import Variables
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status, send
 from peerdisco.worker.process.libraries import are_current, libraries_of, load
@@ -66,7 +69,7 @@ class Templates:
         self._root = root
         self._children = children
         self._shares = shares
-        self._of_jobs: dict[str, _Template] = {}
+        self._of_jobs: dict[str, dict[Variables, _Template]] = {}
         self._kept: dict[tuple[str, ...], _Template] = {}
         """Library templates by their modules; the last was used last."""
 
@@ -76,32 +79,43 @@ class Templates:
     def forward(self, request: Request, descriptors: Descriptors) -> None:
         """Send a request to the job's template, starting a new one if the last has ended."""
         for _ in range(2):
-            if request.pack not in self._of_jobs:
-                self._of_jobs[request.pack] = self._template(request, descriptors)
-            template = self._of_jobs[request.pack]
+            own = self._of_jobs.setdefault(request.pack, {})
+            if request.variables not in own:
+                own[request.variables] = self._template(request, descriptors)
+            template = own[request.variables]
             try:
                 send(template.control, request, descriptors)
                 break
             except OSError:
                 self._kept = {key: one for key, one in self._kept.items() if one is not template}
-                self.end(request.pack)
+                self._end(request.pack, request.variables)
         descriptors.close()
 
     def end(self, pack: str) -> None:
-        """Kill a job's template; its tasks die with it."""
-        if (template := self._of_jobs.pop(pack, None)) is not None:
-            if template.versions is not None:
-                with suppress(OSError):  # it has ended, and with it the job's
-                    send(template.control, Request(pack))
-            self._release(template)
+        """Kill a job's templates; its tasks die with them."""
+        for variables in list(self._of_jobs.get(pack, ())):
+            self._end(pack, variables)
+        self._of_jobs.pop(pack, None)
+
+    def _end(self, pack: str, variables: Variables) -> None:
+        template = self._of_jobs[pack].pop(variables)
+        if template.versions is not None:
+            with suppress(OSError):  # it has ended, and with it the job's
+                send(template.control, Request(pack))
+        self._release(template)
+
+    def _all(self) -> set[_Template]:
+        of_jobs = (template for own in self._of_jobs.values() for template in own.values())
+        return {*of_jobs, *self._kept.values()}
 
     def close(self) -> None:
         """For a new child, which must hold no end of another's socket."""
-        for template in {*self._of_jobs.values(), *self._kept.values()}:
+        for template in self._all():
             template.close()
 
     def _template(self, request: Request, descriptors: Descriptors) -> _Template:
-        libraries = libraries_of(self._root / request.path) if self._shares else None
+        shares = self._shares and not request.variables
+        libraries = libraries_of(self._root / request.path) if shares else None
         if libraries is None or not (libraries.modules and libraries.are_shared):
             return self._fork(descriptors, lambda ours: run_template(self._root, ours, request))
         modules = libraries.modules
@@ -138,7 +152,7 @@ class Templates:
 
     def _release(self, template: _Template) -> None:
         """Kill a template unless a job uses it or it is kept."""
-        if template not in chain(self._of_jobs.values(), self._kept.values()):
+        if template not in self._all():
             template.close()
             self._children.kill(template.process)
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from peerdisco.machine import Output
+from peerdisco.resources import Variables
 from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.installation import portable, portable_response
@@ -110,8 +111,8 @@ class SimProcesses:
     async def close(self) -> None:
         """Nothing to do: the pool has already stopped the workers."""
 
-    async def start_worker(self, pack: str, path: str) -> SimProcess:
-        del pack, path
+    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> SimProcess:
+        del pack, path, variables
         await asyncio.sleep(self._jittered(self.costs.start_s))
         self._next_pid += 1
         process = SimProcess(self, self._next_pid, SimFiles(self._disk), self._service)

@@ -211,7 +211,7 @@ class LocalProcesses:
     async def close(self):
         pass
 
-    async def start_worker(self, pack, path):
+    async def start_worker(self, pack, path, variables=()):
         if self.broken:
             raise OSError("no more processes")
         process = LocalProcess(Service(LocalFiles(self._root)), 1000 + len(self.started))
