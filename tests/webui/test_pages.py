@@ -129,6 +129,7 @@ def busy(members, jobs, monkeypatch):
     change = msgspec.structs.replace
     members[0] = change(members[0], name=HOSTILE, http="127.0.0.1:1", slots=4, slots_busy=2)
     members[1] = change(members[1], state=MemberState.SUSPECT, slots=64, total_bytes=10**12)
+    members[1] = change(members[1], memory_bytes=1 << 30, gpus=2, labels=(HOSTILE,))
     members[2] = change(members[2], state=MemberState.DEAD)
     error = ErrorView(
         kind="user", message=HOSTILE, traceback=HOSTILE, input=HOSTILE, record=3, node=HOSTILE

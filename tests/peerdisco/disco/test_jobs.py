@@ -18,6 +18,7 @@ from peerdisco.disco.core import Disco, Job, result_iterator
 from peerdisco.disco.ddfs import DDFS
 from peerdisco.disco.error import CommError, DiscoError
 from peerdisco.disco.worker.classic import func
+from peerdisco.disco.worker.classic.worker import Worker
 from peerdisco.disco.worker.pipeline.worker import Stage
 
 
@@ -269,3 +270,8 @@ def test_discos_client_gets_a_text_chunk_in_discos_format(master, nodes, tmp_pat
             while hunk.tell() < len(hunk.getvalue()):
                 found.append(pickle.load(hunk, encoding="bytes"))
     assert lines == found
+
+
+def test_items_of_a_worker_that_are_named_like_resources_remain_its_own(master):
+    job = Job(master=master, worker=Worker(labels=["not spam"], gpus=8))
+    assert [("a", 1)] == records(job.run(input=["raw://a"], map=once))

@@ -1,0 +1,160 @@
+"""What tasks with `cpus`, `gpus` and `memory` find in their processes, and what nodes show.
+
+The GPUs are only declared.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from peerdisco import Command, Job, Stage, result_iterator
+from tests.peerdisco.end_to_end.conftest import Nodes, client
+
+pytestmark = pytest.mark.slow
+
+WAIT_S = 60
+CUDA = "CUDA_VISIBLE_DEVICES"
+OPTIONS = ("--slots", "4", "--memory", "8G", "--labels", "ssd,gpu=a100")
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    started = Nodes(tmp_path_factory.mktemp("resources"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(CUDA, "5,GPU-ab12")
+        for name in [name for name in os.environ if name.endswith("_THREADS")]:
+            patch.delenv(name)
+        running = started("ada", *OPTIONS)
+    yield running
+    started.stop()
+
+
+@pytest.fixture
+def start(node):
+    cluster = client(node)
+
+    def start(tasks=1, **options):
+        return Job("asks", cluster).run(input=[f"raw://{n}" for n in range(tasks)], **options)
+
+    yield start
+    cluster.session.close()
+
+
+def values(job):
+    return [value for _, value in result_iterator(job.wait(show=False, timeout=WAIT_S))]
+
+
+def test_numeric_libraries_have_as_many_threads_as_the_task_has_cpus(start):
+    """Also in later processes of a job, and when an earlier job has left a library template."""
+    numpy, pyarrow, polars, threadpoolctl = map(
+        pytest.importorskip, ("numpy", "pyarrow", "polars", "threadpoolctl")
+    )
+
+    def threads(line, params):
+        numpy.ones((200, 200)) @ numpy.ones((200, 200))
+        time.sleep(0.06)  # too long for its process to be used again
+        pools = {one["num_threads"] for one in threadpoolctl.threadpool_info()}
+        yield line, (max(pools), pyarrow.cpu_count(), polars.thread_pool_size())
+
+    def shared(line, params):
+        yield line, (pyarrow.cpu_count(), polars.thread_pool_size())
+
+    assert [(1, 1)] == values(start(map=shared))
+    assert [(3, 3)] == values(start(map=shared, cpus=3))
+    job = start(2, map=threads, cpus=3)
+    blas = min(3, len(os.sched_getaffinity(0)))  # OpenBLAS takes no more than there are
+    assert [(blas, 3, 3)] * 2 == values(job)
+    assert "slower" not in str(job.events())
+    assert [(1, 1)] == values(start(map=shared))
+
+
+def look(interface, state, label, records):
+    import resource
+
+    for key, seen in records:
+        limit, _ = resource.getrlimit(resource.RLIMIT_DATA)
+        found = (os.environ["OMP_NUM_THREADS"], os.environ[CUDA], 0 < limit <= 1 << 30)
+        interface.output(0).add(key, [*seen, found])
+
+
+def begin(interface, state, label, records):
+    look(interface, state, label, ((line, []) for line in records))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="this machine has no limits of memory")
+def test_short_tasks_of_different_stages_do_not_inherit_each_others_resources(start):
+    pipeline = [
+        ("split", Stage("limited", process=begin)),
+        ("split", Stage("free", process=look, memory=math.inf)),
+        ("split", Stage("wide", process=look, cpus=4, gpus=2)),
+        ("split", Stage("plain", process=look)),
+    ]
+    both = "5,GPU-ab12"
+    expected = [("1", both, True), ("1", both, False), ("4", both, True), ("1", both, True)]
+    assert [expected] * 3 == values(start(3, pipeline=pipeline, memory="512M"))
+
+
+def test_tasks_see_only_their_devices_and_nodes_show_them_as_taken(
+    start, node, peerdisco, until, tmp_path
+):
+    def hold(line, gate):
+        while not Path(gate).exists():
+            time.sleep(0.02)
+        yield line, os.environ[CUDA]
+
+    gate = tmp_path / "gate"
+    job = start(2, map=hold, params=str(gate), cpus=2, gpus=0.75, memory="1G", labels="gpu")
+    cluster = client(node)
+    try:
+        until(lambda: cluster.members()[0].slots_busy == 4, "both tasks run")
+        [shown] = peerdisco.json("nodes", peer=node.http)
+        cells = peerdisco("nodes", peer=node.http).stdout.rstrip("\n").split("\t")
+        with urlopen(f"http://{node.http}/", timeout=WAIT_S) as response:
+            page = response.read().decode()
+    finally:
+        gate.touch()
+        cluster.session.close()
+    assert ["5", "GPU-ab12"] == sorted(values(job))
+    assert ["4/4", "2/8G", "1.5/2", "ssd,gpu=a100"] == [cells[2], *cells[7:]]
+    assert all(f">{text}<" in page for text in ("2/8G", "1.5/2", "gpu=a100"))
+    assert (8 << 30, 2 << 30) == (shown["memory_bytes"], shown["memory_taken_bytes"])
+    assert (2, [0.75, 0.75]) == (shown["gpus"], shown["gpus_taken"])
+
+
+def test_commands_get_what_was_asked_for_and_nothing_else(start):
+    command = Command(f"echo $OMP_NUM_THREADS/${CUDA}")
+
+    def lines(**options):
+        return list(result_iterator(start(map=command, **options).wait(show=False)))
+
+    assert ["2/5,GPU-ab12\n"] == lines(cpus=2, gpus=2)
+    assert ["/\n"] == lines()
+
+
+def test_the_embedded_node_is_told_by_variables():
+    program = f"""
+import os, peerdisco
+def look(line, params):
+    yield line, os.environ["{CUDA}"]
+job = peerdisco.Job().run(input=["raw://a"], map=look, gpus=3, labels="ssd")
+print(*peerdisco.result_iterator(job.wait(show=False)))
+"""
+    environment = {name: value for name, value in os.environ.items() if name != CUDA}
+    environment.pop("PEERDISCO", None)
+    environment |= {"PEERDISCO_CONFIG": "", "PEERDISCO_GPUS": "3", "PEERDISCO_LABELS": "ssd"}
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        env=environment,
+        capture_output=True,
+        timeout=WAIT_S,
+        check=False,
+    )
+    assert b"('a', '0,1,2')\n" == done.stdout, done.stderr
