@@ -95,6 +95,7 @@ IMPURE_IMPORTS = (
 OUTSIDE_THE_SIMULATOR = (
     "peerdisco/__init__.py",
     "peerdisco/__main__.py",
+    "peerdisco/daemon/capacity.py",
     "peerdisco/daemon/daemon.py",
     "peerdisco/daemon/startup.py",
     "peerdisco/cli/**/*.py",
