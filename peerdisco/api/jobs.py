@@ -24,6 +24,7 @@ from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered
 from peerdisco.coordination.state.placement import LACKING
+from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import KEYS_APART, TaskError
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.http.conditions import bytes_response
@@ -240,10 +241,13 @@ class JobsApi:
             coordinator=self._name(job.coordinator),
             tasks=job.tasks,
             tasks_done=job.tasks_done,
+            items=job.items,
+            items_done=job.items_done,
+            items_failed=job.items_failed,
         )
 
     def _view(self, job: JobStatus) -> JobView:
-        stages = tuple(map(_stage, job.stages))
+        stages, summary = tuple(map(_stage, job.stages)), job_summary(job)
         return JobView(
             name=job.name,
             owner=job.owner,
@@ -275,9 +279,9 @@ class JobsApi:
             warnings=_warnings(job),
             sampling=tuple(map(_stage, job.sampling)),
             ranges=job.ranges,
-            items=max(0, job.items),
-            items_done=job.records if job.items > 0 else 0,
-            items_failed=job.records - job.stages[0].records_out if job.items > 0 else 0,
+            items=summary.items,
+            items_done=summary.items_done,
+            items_failed=summary.items_failed,
         )
 
 

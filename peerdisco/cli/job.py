@@ -19,6 +19,7 @@ from peerdisco.sampling import STAGE_NAMES
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
+    from peerdisco_webui.rest.jobs import JobSummary
 
 
 _PARAMETER = "job_"
@@ -155,16 +156,24 @@ def list_jobs(prefix: str, limit: int, cluster: Cluster, output: Output) -> None
             moment(item.submitted_at),
             item.owner,
             item.coordinator,
-            f"{item.tasks_done}/{item.tasks}",
+            _done(item),
         )
         for item in jobs
     ]
-    headers = ("Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Tasks done")
+    headers = ("Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done")
     output.table(headers, rows, jobs)
     if page.incomplete:
         click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
     if page.next:
         click.echo("There are older jobs; raise --limit, or give a PREFIX.", err=True)
+
+
+def _done(job: JobSummary) -> str:
+    """Its tasks that are done; or its items, if it has some."""
+    if not job.items:
+        return f"{job.tasks_done}/{job.tasks}"
+    failed = f", {job.items_failed} failed" if job.items_failed else ""
+    return f"{job.items_done}/{job.items} items{failed}"
 
 
 @job.command()
@@ -173,7 +182,7 @@ def list_jobs(prefix: str, limit: int, cluster: Cluster, output: Output) -> None
 def show(name: str, cluster: Cluster, output: Output) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError
-    from peerdisco_webui.present import moment
+    from peerdisco_webui.present import item_tally, moment
 
     view = cluster.job(resolve_job(cluster, name))
     if output.json:
@@ -182,6 +191,8 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     click.echo(f"{view.name}\n{view.state.value}, submitted {moment(view.submitted_at)} UTC")
     if not view.state.is_final:
         click.echo(f"coordinator: {view.coordinator or 'none at the moment'}")
+    if view.items:
+        click.echo(f"{item_tally(view)}; the tasks that were cut from them so far:")
     rows = [
         (stage.name, stage.pending, stage.waiting, stage.running, stage.done, stage.failed)
         for stage in (*view.sampling, *view.stages)

@@ -13,6 +13,7 @@ from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState
 
 UNKNOWN = "\N{EN DASH}"
 BAR_WIDTH = 1000
+PIECE_MIN = 8
 _SIZE_UNITS = ("kB", "MB", "GB", "TB", "PB")
 
 _SYMBOLS = {
@@ -133,7 +134,7 @@ def bar(stages: StageView | Iterable[StageView]) -> list[Piece]:
         return []
     done = BAR_WIDTH * sum(stage.done for stage in chosen) // total
     busy = sum(stage.running for stage in chosen)
-    running = min(max(BAR_WIDTH * busy // total, 8), BAR_WIDTH - done) if busy else 0
+    running = min(max(BAR_WIDTH * busy // total, PIECE_MIN), BAR_WIDTH - done) if busy else 0
     waiting = BAR_WIDTH * sum(stage.waiting for stage in chosen) // total
     waiting = min(waiting, BAR_WIDTH - done - running)
     pieces = [
@@ -156,6 +157,21 @@ def tally(stages: StageView | Iterable[StageView]) -> str:
     if failed := sum(stage.failed for stage in chosen):
         words.append(plural(failed, "failed attempt"))
     return ", ".join(words)
+
+
+def item_bar(job: JobSummary) -> list[Piece]:
+    """The items that have a value and those that have failed, of which even one is visible."""
+    done = BAR_WIDTH * job.items_done // job.items
+    failed = max(BAR_WIDTH * job.items_failed // job.items, PIECE_MIN) if job.items_failed else 0
+    returned = max(done - failed, 0)
+    pieces = [Piece("done", 0, returned), Piece("failed", returned, failed)]
+    return [piece for piece in pieces if piece.width > 0]
+
+
+def item_tally(job: JobSummary) -> str:
+    """The progress of a job over items: `1,200 of 2,000 items done, 3 of them failed`."""
+    words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
+    return f"{words}, {many(job.items_failed)} of them failed" if job.items_failed else words
 
 
 def place(error: ErrorView) -> str:
@@ -203,6 +219,8 @@ FILTERS: dict[str, Callable[..., object]] = {
     "lasted": lasted,
     "bar": bar,
     "tally": tally,
+    "item_bar": item_bar,
+    "item_tally": item_tally,
     "percent": percent,
     "place": place,
     "slowness": slowness,

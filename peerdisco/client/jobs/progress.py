@@ -1,17 +1,20 @@
 """Shows a job's progress: bars in a terminal or a notebook, elsewhere a line for each change.
 
 Everything goes to standard error, so that it does not mix with the program's output. Only `json`
-writes to standard output, one job status per line.
+writes to standard output, one job status per line. A job over items is shown in items, since its
+tasks are cut while it runs and their number says nothing of what is left.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import sys
+import time
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -27,33 +30,52 @@ Show = bool | str | None
 """False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
 or else Disco's DISCO_EVENTS."""
 
+ITEM_LINES_PAUSE_S = 5.0
+"""Minimum time between two lines about items, whose counts change all the time."""
+
 _TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")
 _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
 
 
-class Display(Protocol):
+class Display:
     """Shows the statuses of one job."""
 
     def update(self, job: JobView) -> None:
         """Show a newer status."""
+        raise NotImplementedError
+
+    def stop(self, *, erase: bool = False) -> None:
+        """Leave the terminal to the program until the next update."""
 
 
 @contextmanager
 def display(show: Show) -> Iterator[Display | None]:
-    """The display that was asked for; None for none."""
-    configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", ""))
+    """The display that was asked for, which is stopped at the end; None for none."""
+    shown = new_display(show)
+    try:
+        yield shown
+    finally:
+        if shown is not None:
+            shown.stop()
+
+
+def new_display(show: Show, *, default: bool = False) -> Display | None:
+    """The display that was asked for; `default` holds if the environment does not say either."""
+    configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
     wanted = configured if show is None else show
     if not wanted:
-        yield None
-    elif wanted == "json":
-        yield JsonLines()
-    elif wanted != "nocolor" and _in_notebook():
-        yield Notebook()
-    elif wanted == "nocolor" or not sys.stderr.isatty() or "NO_COLOR" in os.environ:
-        yield Lines()
-    else:
-        with _bars() as bars:
-            yield bars
+        return None
+    if wanted == "json":
+        return JsonLines()
+    if wanted != "nocolor" and _in_notebook():
+        return Notebook()
+    is_plain = "NO_COLOR" in os.environ or os.environ.get("TERM") == "dumb"
+    return Lines() if wanted == "nocolor" or is_plain or not sys.stderr.isatty() else Bars()
+
+
+def is_interactive() -> bool:
+    """Whether somebody sees what is shown: on a terminal, or in a notebook."""
+    return _in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
 
 
 def show_printed(events: Iterable[EventView]) -> None:
@@ -79,7 +101,7 @@ def show_forecasts(job: JobView, shown: Container[str]) -> None:
             sys.stderr.flush()
 
 
-class JsonLines:
+class JsonLines(Display):
     """One JSON object for each status, on standard output."""
 
     def update(self, job: JobView) -> None:
@@ -87,28 +109,26 @@ class JsonLines:
         sys.stdout.flush()
 
 
-class Lines:
+class Lines(Display):
     """One line for each change of the job's state or of its task counts."""
 
     def __init__(self) -> None:
         self._last = ""
         self._hint = ""
+        self._pace = _Pace()
+        self._items_due = -math.inf
 
     def update(self, job: JobView) -> None:
         if not self._last:
             sys.stderr.write(f"{job.name}\n")
-        line = f"Status: {job.state.value}"
-        stages = job.sampling or job.stages
-        for number, stage in enumerate(stages):
-            if stage.total and (stage.running or stage.done or stage.failed):
-                line = f"Status: {_counts(stage)}"
-                busy = [one for one in stages[:number] if one.running or one.waiting]
-                if busy and stage.pending:  # as when lost outputs are made again
-                    line += f"; waits for {_counts(busy[0])}"
-        if job.state.is_final:
-            line = f"Status: {job.state.value}"
+        line = f"Status: {_items_status(job) if job.items else _tasks_status(job)}"
+        pace = self._pace.of(job)
+        if job.items:
+            if not job.state.is_final and time.monotonic() < self._items_due:
+                return
+            self._items_due = time.monotonic() + ITEM_LINES_PAUSE_S
         if line != self._last:
-            sys.stderr.write(line + "\n")
+            sys.stderr.write(", ".join([line, *pace]) + "\n")
             sys.stderr.flush()
         self._last = line
         if not self._hint and (hint := _hint(job)):
@@ -116,42 +136,47 @@ class Lines:
             self._hint = hint
 
 
-class Bars:
+class Bars(Display):
     """One bar for each stage."""
 
-    def __init__(self, progress: Progress) -> None:
-        self._progress = progress
+    def __init__(self) -> None:
+        self._progress: Progress | None = None
         self._bars: dict[str, TaskID] = {}
-        self._hint = ""
+        self._printed: list[str] = []
+        """The lines above the bars: the job's name, and a hint."""
+        self._pace = _Pace()
 
     def update(self, job: JobView) -> None:
-        if not self._bars:
-            self._progress.console.print(job.name, highlight=False, markup=False)
-        if not self._hint and (hint := _hint(job)):
-            self._progress.console.print(hint, highlight=False, markup=False, soft_wrap=True)
-            self._hint = hint
-        stages = (*job.sampling, *job.stages)
-        for name in self._bars.keys() - {stage.name for stage in stages}:
-            self._progress.remove_task(self._bars.pop(name))
-        for stage in stages:
-            if stage.name not in self._bars:
-                self._bars[stage.name] = self._progress.add_task(
-                    escape_line(stage.name), total=None, note=""
-                )
-            note = f"{stage.running} running" if stage.running else ""
-            if stage.failed:
-                note += f"{', ' if note else ''}{stage.failed} failed"
-            if job.coordinator and not job.state.is_final:
-                note += f"{', ' if note else ''}led by {escape_line(job.coordinator)}"
-            self._progress.update(
-                self._bars[stage.name],
-                total=stage.total or None,
-                completed=stage.done,
-                note=note,
+        progress = self._progress = self._progress or _new_progress()
+        for line in (job.name, _hint(job)):
+            if line and line not in self._printed:
+                progress.console.print(line, highlight=False, markup=False, soft_wrap=True)
+                self._printed.append(line)
+        bars = _bars_of(job, self._pace)
+        for name in self._bars.keys() - {bar.name for bar in bars}:
+            progress.remove_task(self._bars.pop(name))
+        for bar in bars:
+            if bar.name not in self._bars:
+                self._bars[bar.name] = progress.add_task(escape_line(bar.name), total=None, note="")
+            notes = bar.notes
+            if job.coordinator and not job.state.is_final and not job.items:
+                notes = [*notes, f"led by {escape_line(job.coordinator)}"]
+            progress.update(
+                self._bars[bar.name],
+                total=bar.total or None,
+                completed=bar.done,
+                note=", ".join(notes),
             )
+        progress.start()
+
+    def stop(self, *, erase: bool = False) -> None:
+        progress, self._progress, self._bars = self._progress, None, {}
+        if progress is not None:
+            progress.live.transient = erase
+            progress.stop()
 
 
-class Notebook:
+class Notebook(Display):
     """The same bars below the cell of a notebook."""
 
     def __init__(self) -> None:
@@ -159,12 +184,13 @@ class Notebook:
 
         self._display: Any = display
         self._shown: Any = None
+        self._pace = _Pace()
 
     def update(self, job: JobView) -> None:
         from html import escape
 
         text = f"{job.name}: {job.state.value}"
-        rows = "".join(map(_row, (*job.sampling, *job.stages)))
+        rows = "".join(map(_row, _bars_of(job, self._pace)))
         content = {
             "text/plain": text,
             "text/html": f"<div>{escape(text)}<br>{escape(_hint(job))}<table>{rows}</table></div>",
@@ -175,6 +201,81 @@ class Notebook:
             self._shown.update(content, raw=True)
 
 
+class _Pace:
+    """The rate of a job's items since this program first saw it run, and the time that is left.
+
+    It is the mean of all that time, since slow items end in waves with nothing between them.
+    """
+
+    def __init__(self) -> None:
+        self._since = -math.inf
+        self._done_then: int | None = None
+
+    def of(self, job: JobView) -> list[str]:
+        """In words; none while it is unknown, and for a job that is not over items."""
+        if not job.items:
+            return []
+        from peerdisco_webui.present import span
+
+        if job.state.is_final:
+            took_s = job.finished_at - job.submitted_at
+            return [_rate(job.items_done / took_s), span(took_s)] if took_s > 0 else []
+        now = time.monotonic()
+        is_queued = job.items_done == self._done_then and not job.attempts
+        if self._done_then is None or is_queued:
+            self._since, self._done_then = now, job.items_done
+        if job.items_done <= self._done_then or now <= self._since:
+            return []
+        rate = (job.items_done - self._done_then) / (now - self._since)
+        return [_rate(rate), f"{span((job.items - job.items_done) / rate)} left"]
+
+
+def _rate(per_s: float) -> str:
+    units = (("s", per_s), ("min", per_s * 60), ("h", per_s * 3600))
+    unit, rate = next((one for one in units if one[1] >= 1), units[-1])
+    return f"{rate:,.{0 if rate >= 10 else 1}f}/{unit}"
+
+
+class _Bar(NamedTuple):
+    name: str
+    done: int
+    total: int
+    notes: list[str]
+
+
+def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
+    """One for the tasks of each stage, or one for the job's items."""
+    if job.items:
+        notes = [*_nonzero(failed=job.items_failed), *pace.of(job)]
+        return [_Bar("items", job.items_done, job.items, notes)]
+    return [
+        _Bar(one.name, one.done, one.total, _nonzero(running=one.running, failed=one.failed))
+        for one in (*job.sampling, *job.stages)
+    ]
+
+
+def _nonzero(**counts: int) -> list[str]:
+    return [f"{count} {word}" for word, count in counts.items() if count]
+
+
+def _items_status(job: JobView) -> str:
+    from peerdisco_webui.present import item_tally
+
+    return f"{job.state.value}, {item_tally(job)}" if job.state.is_final else item_tally(job)
+
+
+def _tasks_status(job: JobView) -> str:
+    status = job.state.value
+    stages = () if job.state.is_final else job.sampling or job.stages
+    for number, stage in enumerate(stages):
+        if stage.total and (stage.running or stage.done or stage.failed):
+            status = _counts(stage)
+            busy = [one for one in stages[:number] if one.running or one.waiting]
+            if busy and stage.pending:  # as when lost outputs are made again
+                status += f"; waits for {_counts(busy[0])}"
+    return status
+
+
 def _counts(stage: StageView) -> str:
     return (
         f"[{escape_line(stage.name)}] {stage.pending} pending, {stage.waiting} waiting, "
@@ -182,15 +283,14 @@ def _counts(stage: StageView) -> str:
     )
 
 
-def _row(stage: StageView) -> str:
-    """A stage as a row of an HTML table."""
+def _row(bar: _Bar) -> str:
+    """A bar as a row of an HTML table."""
     from html import escape
 
-    counts = f"{stage.done}/{stage.total}" + f", {stage.running} running" * bool(stage.running)
-    counts += f", {stage.failed} failed" * bool(stage.failed)
+    counts = ", ".join([f"{bar.done}/{bar.total}", *bar.notes])
     return (
-        f"<tr><td>{escape(escape_line(stage.name))}</td><td><progress value={stage.done} "
-        f"max={stage.total or 1}></progress></td><td>{counts}</td></tr>"
+        f"<tr><td>{escape(escape_line(bar.name))}</td><td><progress value={bar.done} "
+        f"max={bar.total or 1}></progress></td><td>{counts}</td></tr>"
     )
 
 
@@ -207,8 +307,7 @@ def _hint(job: JobView) -> str:
     return f"Some attempts failed and are being retried; see `peerdisco job events {job.name}`."
 
 
-@contextmanager
-def _bars() -> Iterator[Bars]:
+def _new_progress() -> Progress:
     # Importing rich takes 0.1 s, so it is imported only when bars are shown.
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
@@ -219,5 +318,6 @@ def _bars() -> Iterator[Bars]:
         MofNCompleteColumn(),
         TextColumn("{task.fields[note]}", style="dim", markup=False),
     )
-    with Progress(*columns, console=Console(stderr=True)) as progress:
-        yield Bars(progress)
+    # Else rich would send what other threads print into a file to the terminal.
+    is_shared = sys.stdout is not None and sys.stdout.isatty()
+    return Progress(*columns, console=Console(stderr=True), redirect_stdout=is_shared)

@@ -454,6 +454,9 @@ class JobSummary(Message, frozen=True, array_like=True):
     tasks_done: int = 0
     tasks: int = 0
     is_voterless: bool = False
+    items: int = 0
+    items_done: int = 0
+    items_failed: int = 0
 
 
 class JobSummaries(Message, frozen=True, array_like=True):

@@ -89,6 +89,7 @@ def job_summary(status: JobStatus) -> JobSummary:
     """One line about a job."""
     counts = [stage.pending + stage.waiting + stage.running for stage in status.stages]
     done = sum(stage.done for stage in status.stages)
+    has_items = status.items > 0
     return JobSummary(
         name=status.name,
         owner=status.owner,
@@ -98,6 +99,9 @@ def job_summary(status: JobStatus) -> JobSummary:
         coordinator=status.coordinator,
         tasks_done=done,
         tasks=done + sum(counts),
+        items=status.items if has_items else 0,
+        items_done=status.records if has_items else 0,
+        items_failed=status.records - status.stages[0].records_out if has_items else 0,
     )
 
 

@@ -105,6 +105,9 @@ class JobSummary(View, frozen=True, kw_only=True):
         tasks: Tasks of the stages that have begun.
         tasks_done: How many of them are done.
         stages: First to last; lists leave them out.
+        items: How many a job over items has; 0 for other jobs.
+        items_done: How many of them have a result.
+        items_failed: How many of these results are errors.
     """
 
     name: str
@@ -116,6 +119,9 @@ class JobSummary(View, frozen=True, kw_only=True):
     tasks: int = 0
     tasks_done: int = 0
     stages: tuple[StageView, ...] = ()
+    items: int = 0
+    items_done: int = 0
+    items_failed: int = 0
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):
@@ -133,9 +139,6 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         warnings: Those that warn that its results may be wrong, or that it waits for a node.
         sampling: The stages that find the ranges of keys for a total order, until they have.
         ranges: Then the URL of these.
-        items: How many a job over items has; 0 for other jobs.
-        items_done: How many of them have a result.
-        items_failed: How many of these results are errors.
     """
 
     version: int = 0
@@ -150,9 +153,6 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     sampling: tuple[StageView, ...] = ()
     ranges: str = ""
-    items: int = 0
-    items_done: int = 0
-    items_failed: int = 0
 
 
 class NewBlock(View, frozen=True, kw_only=True):
