@@ -45,6 +45,8 @@ if TYPE_CHECKING:
         result_iterator,
     )
     from peerdisco.client.items.executor import Executor
+    from peerdisco.client.items.mapping import Map
+    from peerdisco.client.items.mapping import map as map  # noqa: A004 - see _NOT_STARRED
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.functions.commands import Command
@@ -58,6 +60,7 @@ __all__ = [
     "Command",
     "Columns",
     "per_process",
+    "Map",
     "Executor",
     "as_completed",
     "result_iterator",
@@ -80,7 +83,12 @@ __all__ = [
     "__version__",
 ]
 
+_NOT_STARRED = ["map"]
+"""Public too, but `import *` must not hide a builtin."""
+
 _HOMES = {
+    "map": "peerdisco.client.items.mapping",
+    "Map": "peerdisco.client.items.mapping",
     "Executor": "peerdisco.client.items.executor",
     "Columns": "peerdisco.dataflow.columns.columns",
     "csv_reader": "peerdisco.dataflow.texts.csv_rows",
@@ -90,14 +98,14 @@ _HOMES = {
 
 
 def __dir__() -> list[str]:
-    return __all__
+    return [*__all__, *_NOT_STARRED]
 
 
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
 
     def __getattr__(name: str) -> object:
         """Import a public name when it is first asked for."""
-        if name not in __all__:
+        if name not in __dir__():
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         home = _HOMES.get(name, "peerdisco.client")
         value: object = getattr(import_module(home), name)

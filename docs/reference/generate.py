@@ -123,15 +123,21 @@ def _option_row(option: click.Option) -> tuple[str, str, str]:
 
 def python() -> Blocks:
     """The public classes and functions."""
-    public = {name: getattr(peerdisco, name) for name in peerdisco.__all__ if name[0] != "_"}
+    names = [name for name in peerdisco.__all__ if name[0] != "_"]
+    names.insert(names.index("Map"), "map")
+    public = {name: getattr(peerdisco, name) for name in names}
     errors = {
         name: value
         for name, value in public.items()
         if inspect.isclass(value) and issubclass(value, Exception)
     }
+    linked = [name for name in public if name not in errors and name != "Map"]  # it follows `map`
     yield "# Python interface"
-    yield "The guides to [jobs](../jobs.md) and [DDFS](../ddfs.md) have examples."
-    yield ", ".join(f"[{name}](#{name.lower()})" for name in public if name not in errors) + (
+    yield (
+        "The guides to [jobs](../jobs.md), [functions](../functions.md) and [DDFS](../ddfs.md) "
+        "have examples."
+    )
+    yield ", ".join(f"[{name}](#{name.lower()})" for name in linked) + (
         "; [Records](#records), [exceptions](#exceptions), "
         "[peerdisco.functions](#peerdiscofunctions), [peerdisco.util](#peerdiscoutil)"
     )

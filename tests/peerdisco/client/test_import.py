@@ -1,5 +1,6 @@
 """The cost of imports: programs load only what they use."""
 
+import builtins
 import subprocess
 import sys
 import tomllib
@@ -47,13 +48,20 @@ def test_every_public_name_can_be_imported():
         _ = peerdisco.nothing
 
 
+def test_importing_everything_hides_no_builtin():
+    names = {}
+    exec("from peerdisco import *", names)
+    assert "Map" in names
+    assert not names.keys() & vars(builtins).keys()
+
+
 def test_the_version_is_that_of_the_package():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert project["version"] == peerdisco.__version__
 
 
 def test_completion_and_help_show_public_names_and_real_defaults():
-    assert sorted(peerdisco.__all__) == dir(peerdisco)
+    assert sorted([*peerdisco.__all__, "map"]) == dir(peerdisco)
     parameters = signature(peerdisco.Job.run).parameters.values()
     defaults = {parameter.name: parameter.default for parameter in parameters}
     assert ((), None, 1, False) == tuple(

@@ -1,0 +1,394 @@
+"""`peerdisco.map`: the builtin `map` as one job, and `Map`, which reads its results.
+
+A `Map` keeps the list of batches that are done, and the values of only one of them. All else stays
+in the cluster, so results can be read again, by any program, and also of a job that was killed.
+"""
+
+from __future__ import annotations
+
+import operator
+import threading
+import time
+from bisect import bisect_right, insort
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Any, Generic, NoReturn, SupportsIndex, TypeVar, overload
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import (
+    BadJob,
+    NoCluster,
+    NotFound,
+    PeerdiscoError,
+    Unavailable,
+)
+from peerdisco.client.items.item_job import Failure, ItemJob
+from peerdisco.client.job import NOT_FOUND, Job
+from peerdisco.client.jobs.future import VERSION_NEVER
+from peerdisco.client.jobs.progress import Show, is_interactive, new_display, show_forecasts
+from peerdisco.client.resolve import Peer, connect
+from peerdisco.terminal import escape_text
+from peerdisco_common.plural import plural
+from peerdisco_webui.present import moment
+from peerdisco_webui.rest.jobs import DoneBatch, JobView
+
+POLL_S = 1.0
+"""Duration of a long poll for batches, after which progress and warnings are brought up to date."""
+FRAME_S = 0.2
+"""Minimum time between two updates of the progress."""
+STATUS_TIMEOUT_S = 2.0
+"""A status is only for show, so results do not wait long for one."""
+READ_AHEAD_MAX = 4
+"""Batches whose results are downloaded at the same time, while the program uses earlier ones."""
+NAMES_LISTED_MAX = 5
+
+T = TypeVar("T")
+
+_FIRST = operator.attrgetter("first")
+
+
+def map(  # noqa: A001 - it stands for the builtin
+    function: Callable[..., T],
+    /,
+    *iterables: Iterable[Any],
+    name: str | None = None,
+    peer: Peer = None,
+    return_exceptions: bool = False,
+    show: Show = None,
+    **options: Any,
+) -> Map[T]:
+    """Call a function on each item, in the cluster; returns once that has stored all items.
+
+    Args:
+        function: Takes one argument from each iterable.
+        iterables: Of any values that can be pickled. They are read now, until the shortest ends.
+        name: The prefix of the job's name. Default: the function's name.
+        peer: `host:port` of any node, or a client string; see `connect`.
+        return_exceptions: As of `Map`.
+        show: As of `Map`.
+        options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
+
+    Raises:
+        BadInput, BadJob, TypeError: Nothing was submitted.
+        NoCluster, Unavailable, Refused: Submitting failed.
+    """
+    if not iterables:
+        raise TypeError("map() needs a function and at least one iterable of its arguments")
+    items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options)
+    results: Map[T] = Map.__new__(Map)
+    results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
+    return results
+
+
+class Map(Generic[T]):
+    """The results of `peerdisco.map`, in the order of the items. Threads may share it.
+
+    Iterating and `results[index]` wait for the items that they need, and may be repeated. They
+    raise the exception of an item that has failed, while the job goes on. For an item that a job
+    has ended without, they raise what `Job.result` raises.
+
+    Args:
+        name: The full name of its job; or the `name` given to `map`, if only one map has it.
+        peer: `host:port` of any node, or a client string; see `connect`.
+        trusted: Also load objects that could run code, as with `result_iterator`.
+        return_exceptions: The exception of an item is its value, and is not raised.
+        show: Whether to show progress while waiting, as in `Job.wait`. Default: as
+            `PEERDISCO_SHOW` says, else on a terminal and in a notebook.
+
+    Attributes:
+        name: The full name of its job.
+        job: That `Job`, for its status and events.
+        return_exceptions: May be changed at any time.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        peer: Peer = None,
+        trusted: bool = False,
+        *,
+        return_exceptions: bool = False,
+        show: Show = None,
+    ) -> None:
+        cluster = connect(peer)
+        items = ItemJob.named(name if "@" in name else _only_map(cluster, name), cluster, trusted)
+        self._begin(items, items.job.status().items, trusted, return_exceptions, show)
+
+    def _begin(
+        self, items: ItemJob, count: int, trusted: bool, return_exceptions: bool, show: Show
+    ) -> None:
+        self.job, self.name = items.job, items.job.name
+        self.return_exceptions = return_exceptions
+        self._items, self._count, self._is_trusted = items, count, trusted
+        self._progress = _Progress(items.job, show)
+        self._polling = threading.Lock()
+        self._done: list[DoneBatch] = []
+        """In the order of their ends."""
+        self._sorted: list[DoneBatch] = []
+        self._missing = count
+        self._has_ended = False
+        self._latest: tuple[int, list[Any]] = (0, [])
+        """The first index and the results of the batch that `[index]` has read last."""
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[T]:
+        for first, results in self._read(self._in_order()):
+            for index, result in enumerate(results, first):
+                yield self._failed(index, result) if type(result) is Failure else result
+
+    def __reversed__(self) -> Iterator[T]:
+        # Python's own would take an item's IndexError for the end.
+        return (self[index] for index in reversed(range(self._count)))
+
+    @overload
+    def __getitem__(self, index: SupportsIndex) -> T: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> list[T]: ...
+
+    def __getitem__(self, index: SupportsIndex | slice) -> T | list[T]:
+        if isinstance(index, slice):
+            return [self[one] for one in range(self._count)[index]]
+        if not -self._count <= (number := operator.index(index)) < self._count:
+            raise IndexError(f"map {self.name} has no item {number}: it has {self._count}")
+        number %= self._count
+        first, results = self._latest
+        if not first <= number < first + len(results):
+            with closing(self._read(self._in_order(number, number + 1))) as batches:
+                first, results = self._latest = next(batches)
+        result = results[number - first]
+        value: T = self._failed(number, result) if type(result) is Failure else result
+        return value
+
+    def as_completed(self) -> Iterator[tuple[int, T]]:
+        """(index, value) of every item, as soon as it is done."""
+        for first, results in self._read(self._as_done()):
+            for index, result in enumerate(results, first):
+                yield index, self._failed(index, result) if type(result) is Failure else result
+
+    def finished(self) -> Iterator[tuple[int, T]]:
+        """(index, value) of the items that are done by now, in order; also if the job was killed.
+
+        It waits for no item and raises for none: without `return_exceptions`, those that have
+        failed are left out.
+        """
+        with self._waiting():
+            while self._poll(0.0):
+                pass
+        for first, results in self._read(iter(self._sorted[:])):
+            for index, result in enumerate(results, first):
+                if type(result) is not Failure:
+                    yield index, result
+                elif self.return_exceptions:
+                    yield index, self._failed(index, result)
+
+    def done(self) -> bool:
+        """Whether all items are done, or the job has ended without some."""
+        return self._has_ended or not self._missing or self.job.done()
+
+    def cancel(self) -> bool:
+        """Stop the job; finished items stay readable. Returns False if it had ended by itself."""
+        return self.job.cancel()
+
+    def purge(self) -> None:
+        """Stop the job, and delete it with its items and results."""
+        self.job.purge()
+
+    def __repr__(self) -> str:
+        return f"<Map {self.name} of {plural(self._count, 'item')}>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Only its name is pickled. As with a `Job`, the copy uses the default cluster."""
+        again = partial(Map, return_exceptions=self.return_exceptions, show=self._progress.show)
+        return again, (self.name, None, self._is_trusted)
+
+    def _in_order(self, index: int = 0, stop: int | None = None) -> Iterator[DoneBatch | int]:
+        """The batches from that of an item on; see `_read`."""
+        while index < (self._count if stop is None else stop):
+            known = len(self._done)
+            place = bisect_right(self._sorted, index, key=_FIRST)
+            batch = self._sorted[place - 1] if place else None
+            if batch is not None and batch.first <= index < batch.first + batch.count:
+                index = batch.first + batch.count
+                yield batch
+            else:
+                yield known
+
+    def _as_done(self) -> Iterator[DoneBatch | int]:
+        """All batches in the order of their ends; see `_read`."""
+        given, left = 0, self._count
+        while left:
+            if given == len(self._done):
+                yield given
+                continue
+            batch, given = self._done[given], given + 1
+            if batch.first < self._count:  # the job of an Executor may have grown
+                left -= batch.count
+                yield batch
+
+    def _read(self, batches: Iterator[DoneBatch | int]) -> Generator[tuple[int, list[Any]]]:
+        """The first index and the results of each batch.
+
+        While its next batch is not done, `batches` yields the number of those that it has seen.
+        """
+        while True:
+            with self._waiting():
+                while isinstance(batch := next(batches, None), int):
+                    self._wait(batch)
+                if batch is None:
+                    return
+                results = self._items.read(batch)
+            yield batch.first, results
+            del results  # else two batches would be in memory
+
+    def _wait(self, seen: int) -> None:
+        """Wait until more than so many batches are known to be done. Raises if none will be."""
+        while len(self._done) == seen:
+            if self._has_ended:
+                self._raise_end()
+            with self._progress.frame():
+                has_news = self._poll(POLL_S)
+                if self._has_ended or not self._missing:
+                    self._progress.finish()
+            if not has_news:
+                self._progress.warn()
+
+    def _poll(self, wait_s: float) -> bool:
+        """Learn of further batches that are done; whether there were any."""
+        with self._polling:
+            if self._has_ended or not self._missing:
+                return False
+            page = self._items.poll(wait_s)
+            for batch in page.batches:
+                if batch.first < self._count:
+                    insort(self._sorted, batch, key=_FIRST)
+                    self._missing -= batch.count
+                self._done.append(batch)
+            self._has_ended = page.is_last
+            return bool(page.batches)
+
+    @contextmanager
+    def _waiting(self) -> Iterator[None]:
+        """Progress is shown only within this, so it never mixes with what the program prints."""
+        try:
+            yield
+        except KeyboardInterrupt as interrupt:
+            if advice := self._advice():
+                interrupt.add_note(advice)
+            raise
+        finally:
+            self._progress.hide()
+
+    def _failed(self, index: int, failure: Failure) -> Any:
+        """Raise the exception of an item, or return it if the caller has chosen that."""
+        error = failure.exception
+        if self.return_exceptions:
+            return error
+        heading = f"Map {self.name} has failed for item "
+        notes = [*vars(error).get("__notes__", ())]
+        # It may have been raised before.
+        notes = [note for note in notes if not str(note).startswith(heading)]
+        others = "With return_exceptions=True, exceptions are values and the others can be read."
+        own = "\n".join(filter(None, [f"{heading}{index}. {others}", self._advice()]))
+        vars(error)["__notes__"] = [*notes, own]
+        raise error
+
+    def _advice(self) -> str:
+        """How to stop the job and how to find it again; empty if it ends without that."""
+        if self._has_ended or not self._missing or self.job.cluster.ends_with_us:
+            return ""
+        return (
+            f"The job continues in the cluster; `peerdisco job kill {self.name}` stops it, and "
+            f'peerdisco.Map("{self.name}") has its results.'
+        )
+
+    def _raise_end(self) -> NoReturn:
+        """Raise why the job has ended without some items."""
+        try:
+            self.job.result(show=False)
+        except Exception as error:
+            if done := self._count - self._missing:
+                error.add_note(
+                    f"{done} of {self._count} items were done; "
+                    f'peerdisco.Map("{self.name}").finished() has their results.'
+                )
+            raise
+        raise PeerdiscoError(f"job {self.name} is ready, but lacks {self._missing} of its results")
+
+
+class _Progress:
+    """The display of a map, and the warnings of its job."""
+
+    def __init__(self, job: Job, show: Show) -> None:
+        self.show = show
+        self._job = job
+        self._display = new_display(show, default=is_interactive())
+        self._status: JobView | None = None
+        self._warned: tuple[str, ...] = ()
+        self._drawing = threading.Lock()
+
+    @contextmanager
+    def frame(self) -> Iterator[None]:
+        """Show the progress during a poll, and long enough to be seen."""
+        began = time.monotonic()
+        if self._display is not None:
+            self._draw(self._status)  # at once, so that it hardly flickers
+            self._draw(self._refresh())
+        yield
+        if self._display is not None:
+            time.sleep(max(began + FRAME_S - time.monotonic(), 0))  # noqa: TID251 - a client
+
+    def hide(self) -> None:
+        """Remove it from the terminal, until the next frame."""
+        with self._drawing:
+            if self._display is not None:
+                self._display.stop(erase=True)
+
+    def finish(self) -> None:
+        """Leave the last status on the screen."""
+        if self._display is not None:
+            self._draw(self._refresh(POLL_S))
+        with self._drawing:
+            shown, self._display = self._display, None
+            if shown is not None:
+                shown.stop()
+
+    def warn(self) -> None:
+        """Write new warnings, such as that no node fits the job."""
+        status = self._refresh() if self._display is None else self._status
+        if status is not None:
+            show_forecasts(status, self._warned)
+            self._warned = (*status.forecasts, *status.warnings)
+
+    def _draw(self, status: JobView | None) -> None:
+        with self._drawing:
+            if self._display is not None and status is not None:
+                self._display.update(status)
+
+    def _refresh(self, wait_s: float = 0.0) -> JobView | None:
+        """The status, at the job's end or after that time; None if the cluster does not say."""
+        try:
+            self._status = self._job.cluster.job(
+                self._job.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=STATUS_TIMEOUT_S
+            )
+        except (NoCluster, Unavailable):
+            return None
+        return self._status
+
+
+def _only_map(cluster: Cluster, name: str) -> str:
+    """The full name of the one map that was given this name; a guess could be another's results."""
+    jobs = list(cluster.all_jobs(f"{name}@"))
+    if not jobs:
+        raise NotFound(NOT_FOUND, f"no map is named {name!r}; `peerdisco job list` shows all jobs")
+    if len(jobs) == 1:
+        return jobs[0].name
+    lines = [
+        f"  {job.name}  {job.state.value}, submitted {moment(job.submitted_at)} UTC by {job.owner}"
+        for job in jobs[:NAMES_LISTED_MAX]
+    ]
+    heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
+    raise BadJob(escape_text("\n".join([heading, *lines])))
