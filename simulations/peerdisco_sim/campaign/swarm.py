@@ -9,10 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.settings import draw_settings
 from peerdisco_sim.streams import Stream, stream
+from peerdisco_sim.workloads.resources import equipped_places
 from peerdisco_sim.workloads.turnover import SHORT_LEASES
 
 DURATION_S = 60.0
@@ -36,6 +39,10 @@ WRITTEN_SHARE = 0.3
 PLAIN_JOBS = ("wordcount", "sort", "join")
 TOTAL_ORDER_SHARE = 0.4
 """The share of the other seeds whose `PLAIN_JOBS` are replaced by sorts with a total order."""
+RESOURCES_SHARE = 0.05
+"""The share of seeds whose work is replaced by jobs that ask for resources."""
+SUBSTITUTES = ("foreign", "total_order", "written", "resources")
+"""Workloads that are never drawn, and only replace others."""
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
 
@@ -153,7 +160,9 @@ def generate(
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
-    names = [name for name in workloads if name not in ("foreign", "total_order", "written")]
+    names = [
+        name for name in workloads if name not in ("foreign", "total_order", "written", "resources")
+    ]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # It runs alone: other workloads expect that unnamed blobs are kept for a day.
@@ -177,7 +186,7 @@ def generate(
     if [spec.kind for spec in work] == ["operator"]:
         # The operator needs data that a drained node could lose.
         work = (WorkloadSpec("blobs"), *work)
-    return Schedule(
+    schedule = Schedule(
         seed=seed,
         nodes=count,
         places=_places(stream(seed, "swarm", "places"), count),
@@ -187,6 +196,19 @@ def generate(
         workloads=work,
         faults=draw_faults(stream(seed, "swarm", "faults"), duration_s),
         trusting=stream(seed, "swarm", "trust").random() < TRUSTING_SHARE,
+    )
+    is_equipped = stream(seed, "swarm", "resources").random() < RESOURCES_SHARE
+    return with_resources(schedule) if is_equipped and "resources" in workloads else schedule
+
+
+def with_resources(schedule: Schedule) -> Schedule:
+    """The schedule on machines that differ, with jobs that ask for what these have."""
+    fixed = ("coordination.wire", "execution.slots", *SHORT_LEASES)
+    return replace(
+        schedule,
+        places=equipped_places(stream(schedule.seed, "swarm", "equipment"), schedule.nodes),
+        knobs={name: value for name, value in schedule.knobs.items() if name not in fixed},
+        workloads=(WorkloadSpec("resources"),),
     )
 
 

@@ -12,6 +12,7 @@ as an exception into a node's code.
     fullness     B9, that a full node stays readable
     lookups      B7
     jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1 by the workloads, which know the results
+    resources    J10 J11
     traffic      M6 B8
     hygiene      N1 N2 N5 N8; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all
                  others, which nodes that trust wall time do not survive (tested); N6 by
@@ -36,6 +37,7 @@ from peerdisco_sim.checkers.membership import MembershipChecker
 from peerdisco_sim.checkers.progress import ProgressChecker
 from peerdisco_sim.checkers.raft import RaftChecker
 from peerdisco_sim.checkers.registers import RegisterChecker
+from peerdisco_sim.checkers.resources import ResourceChecker
 from peerdisco_sim.checkers.tags import TagChecker
 from peerdisco_sim.checkers.traffic import TrafficChecker
 from peerdisco_sim.run.arena import Checker
@@ -49,6 +51,7 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "fullness": FullnessChecker,
     "lookups": LookupChecker,
     "jobs": JobChecker,
+    "resources": ResourceChecker,
     "traffic": TrafficChecker,
     "hygiene": HygieneChecker,
     "progress": ProgressChecker,

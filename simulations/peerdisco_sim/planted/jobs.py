@@ -9,13 +9,14 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.coordinator import Coordinator
 from peerdisco.coordination.finalizer import Finalizer
+from peerdisco.coordination.headroom import Devices, Headroom
 from peerdisco.coordination.state import transitions
 from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, TaskKey
 from peerdisco.execution.shuffle.merging import Merge
-from peerdisco.messages import WIRE, Finished
+from peerdisco.messages import GPU, WIRE, Finished
 from peerdisco.peers.service import Peers
 from peerdisco.worker import service
 from peerdisco.worker.input_streams import InputStreams
@@ -26,6 +27,7 @@ from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
+from peerdisco_sim.campaign.swarm import with_resources
 from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule
 from peerdisco_sim.streams import stream
@@ -83,6 +85,24 @@ def double_output() -> None:
         state.lost_attempts.update(others)
 
     put(transitions, "_finished", finished)
+
+
+@bug("J10", schedule=lambda seed: with_resources(focused(seed, work={})))
+def summed_gpus() -> None:
+    """Shares of GPUs are counted as one sum, so two devices that are half free take a whole one."""
+
+    def count(self: Headroom, gpus: int) -> int:
+        return sum(self.gpus) // gpus
+
+    def take(self: Headroom, gpus: int, devices: Devices = ()) -> Devices:
+        emptiest = sorted(range(len(self.gpus)), key=lambda number: -self.gpus[number])
+        devices = devices or tuple(emptiest[: -(-gpus // GPU)])
+        for number in devices:
+            self.gpus[number] -= min(gpus, GPU)
+        return devices
+
+    put(Headroom, "_count_on_gpus", count)
+    put(Headroom, "take_gpus", take)
 
 
 @bug("J9", "J1 result not there", schedule=with_work("small_jobs"))

@@ -23,7 +23,6 @@ from peerdisco_sim.world.node import SimNode
 
 SECRET = ClusterSecret(bytes(range(32)))
 PEER_PORT, HTTP_PORT = 8990, 8989
-SLOTS = 2
 UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
 """Machines alternate between these: both meet all faults, and must interoperate."""
 
@@ -135,7 +134,7 @@ async def _run_node(
         advertise=(sim.ip, PEER_PORT),
         peer_port=PEER_PORT,
         http_port=HTTP_PORT,
-        slots=SLOTS,
+        slots=place.slots,
         stores=place.stores,
         zone=place.zone,
         capacity=place.capacity,

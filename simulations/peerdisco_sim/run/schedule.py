@@ -79,6 +79,7 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     zone: str = ""
     capacity: Annotated[int, msgspec.Meta(ge=1, le=CAPACITY_MAX)] = 1
     stores: bool = True
+    slots: Annotated[int, msgspec.Meta(ge=1)] = 2
     memory_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     gpus: Annotated[int, msgspec.Meta(ge=0, le=GPUS_MAX)] = 0
     labels: tuple[str, ...] = ()

@@ -97,6 +97,8 @@ class SimProcesses:
         self.faults = WorkerFaults()
         self.running: dict[int, SimProcess] = {}
         """By process id; faults choose their victims here."""
+        self.on_task: Callable[[bytes], None] | None = None
+        """Called with each request, just before a worker begins with it."""
         self._disk = disk
         self._service = service
         self._draws = node.world.stream(node.name, "workers")
@@ -150,7 +152,12 @@ class SimProcesses:
 
 
 class SimProcess:
-    """The `peerdisco.machine.Process` of a simulated worker."""
+    """The `peerdisco.machine.Process` of a simulated worker.
+
+    Attributes:
+        request: The one that it works on; empty while it is idle.
+        response: The last one that it has sent for that request.
+    """
 
     def __init__(
         self, processes: SimProcesses, pid: int, files: SimFiles, factory: ServiceFactory
@@ -165,6 +172,7 @@ class SimProcess:
         self._inbox: collections.deque[bytes] = collections.deque()
         self._outbox: collections.deque[bytes] = collections.deque()
         self._responses: Generator[bytes, bytes | None, None] | None = None
+        self.request = self.response = b""
         self._request_bytes = 0
         self._wants_input = False
         self._computing = False
@@ -235,6 +243,10 @@ class SimProcess:
         """Run the worker's code until its next response, which is sent after the modelled time."""
         if self._status.done() or self._hanging:
             return
+        if self._responses is None:
+            if self._processes.on_task is not None:
+                self._processes.on_task(self._inbox[0])
+            self.request = self._inbox[0]
         before = self._files.traffic_bytes
         printed = self._printed
         with (
@@ -290,8 +302,9 @@ class SimProcess:
         if self._hanging:
             return
         if response is None:
-            self._responses = None
+            self._responses, self.request, self.response = None, b"", b""
         else:
+            self.response = response
             self._outbox += (*self._processes.lies(), response)
         self._notify()
         self._continue()

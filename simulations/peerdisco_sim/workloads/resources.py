@@ -1,0 +1,78 @@
+"""Pipelines whose stages ask for slots, memory, GPUs and labels, from several clients at once.
+
+`checkers/resources.py` judges what the nodes run. Here each job must end with the right result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from peerdisco.messages import GPU, Stage
+from peerdisco_sim.run.schedule import Place, Value
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads.jobs import JobRunner
+from peerdisco_sim.workloads.programs import SampleProgram, pipeline
+from peerdisco_sim.workloads.work import Work
+
+DEFAULTS: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
+GIGABYTE = 1 << 30
+TIMEOUT_S = 15.0
+"""Without backups, or without room for one, nothing else ends a task that hangs."""
+
+
+def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
+    """Machines in pairs, so that each job can finish although one machine stays broken."""
+    kinds = [
+        Place(
+            slots=draws.randint(1, 6),
+            memory_bytes=draws.choice((2, 4, 8)) * GIGABYTE,
+            gpus=draws.randint(0, 3),
+            labels=draws.choice(((), ("ssd",), ("ssd", "rack=a"), ("rack=b",))),
+        )
+        for _ in range(max(1, count // 2))
+    ]
+    return tuple(kinds[number % len(kinds)] for number in range(count))
+
+
+class ResourcesWork(Work):
+    """Each client runs jobs one after the other, until the fault phase ends."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("resources", params, DEFAULTS)
+
+    async def work(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for user in range(self.number("clients")):
+                group.create_task(self._run_jobs(user))
+
+    async def _run_jobs(self, user: int) -> None:
+        draws, client = self.draws(user), self.client()
+        for number in range(self.number("jobs_max")):
+            await JobRunner(self, client).run(f"resources-{user}-{number}", self._program(draws))
+            await self.pause(draws, self.seconds("pause_s"))
+            if self.stopping:
+                return
+
+    def _program(self, draws: Stream) -> SampleProgram:
+        program = pipeline(draws)
+        stages = tuple(self._asking(stage, draws) for stage in program.stages)
+        backups = draws.choice((None, False, True))
+        options = replace(program.options, timeout_s=TIMEOUT_S, backups=backups)
+        return dataclasses.replace(program, stages=stages, options=options, temporary=False)
+
+    def _asking(self, stage: Stage, draws: Stream) -> Stage:
+        """The stage with needs that some machine meets, except perhaps for memory."""
+        place = draws.choice(self.arena.schedule.places or (Place(),))
+        gpus = (0, 300, 500, GPU, place.gpus * GPU) if place.gpus else (0,)
+        names = [label.split("=")[0] for label in place.labels]
+        return replace(
+            stage,
+            cpus=draws.choice((0, draws.randint(1, place.slots))),
+            memory_bytes=draws.choice((0, 0, 1, 1, 3, 20)) * GIGABYTE,
+            gpus=draws.choice(gpus),
+            labels=draws.choice(((), place.labels, tuple(names[:1]))),
+        )
