@@ -43,20 +43,26 @@ class Headroom:
             count = min(count, self._count_on_gpus(need.gpus))
         return max(0, count)
 
-    def take(self, need: Resources) -> Devices:
-        """Reserve for a task that fits; returns its devices."""
+    def take(self, need: Resources, recent: Devices = ()) -> Devices:
+        """Reserve for a task that fits; returns its devices. See `pick` for `recent`."""
         self.slots -= need.slots
         self.memory_bytes -= need.memory_bytes
-        return self.take_gpus(need.gpus) if need.gpus else ()
+        return self.take_gpus(need.gpus, self.pick(need.gpus, recent)) if need.gpus else ()
 
-    def take_gpus(self, gpus: int, devices: Devices = ()) -> Devices:
-        """Reserve these devices, or else the fullest that suffice, so that others stay whole."""
+    def pick(self, gpus: int, recent: Devices = ()) -> Devices:
+        """Devices that suffice: the fullest, so that others stay whole.
+
+        The `recent` ones of the job go first, since its model may still be loaded there.
+        """
         share = min(gpus, GPU)
-        if not devices:
-            fitting = sorted((free, n) for n, free in enumerate(self.gpus) if free >= share)
-            devices = tuple(number for _, number in fitting[: gpus // share])
+        fullest = sorted(range(len(self.gpus)), key=self.gpus.__getitem__)
+        fitting = [n for n in dict.fromkeys((*recent, *fullest)) if self.gpus[n] >= share]
+        return tuple(sorted(fitting[: gpus // share]))
+
+    def take_gpus(self, gpus: int, devices: Devices) -> Devices:
+        """Reserve a task's share of these devices, and return them."""
         for number in devices:
-            self.gpus[number] -= share
+            self.gpus[number] -= min(gpus, GPU)
         return devices
 
     def release(self, need: Resources, devices: Devices) -> None:
@@ -77,7 +83,7 @@ class Headroom:
         elif need.memory_bytes > max(0, self.memory_bytes):
             self.memory_bytes = 0
             if need.gpus:
-                self.take_gpus(need.gpus)
+                self.take_gpus(need.gpus, self.pick(need.gpus))
         else:
             self.slots = 0
 

@@ -44,6 +44,7 @@ class Claim:
         submitted: Wall time of its submission.
         need: What each of these tasks asks for.
         running: Its attempts on this node, with the devices of those that have begun.
+        recent: The devices that its attempts have had, the last to be released first.
         asking: Attempts that the heartbeat in transit has asked for.
         width: How many attempts one slot takes, to run them one after the other.
         has_work: Whether its coordinator may have tasks for another slot.
@@ -58,6 +59,7 @@ class Claim:
     priority: int = 0
     need: Resources = ONE_SLOT
     running: dict[int, Devices] = field(default_factory=dict)
+    recent: Devices = ()
     asking: int = 0
     width: int = 1
     has_work: bool = True
@@ -211,7 +213,7 @@ class Shares:
             slots = -(-free.slots * line.equals[place] // waiting)
             shares[line] = min(fitting, max(1, slots // need.slots))
             for _ in range(shares[line]):
-                free.take(need)
+                free.take(need, first.recent)
         return shares
 
     @property
@@ -222,14 +224,14 @@ class Shares:
         """What is free when all attempts have begun that are here or asked for."""
         memory_bytes = self._capacity.memory_bytes - self._memory_taken
         free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus)
-        coming: list[int] = []
+        coming: list[Claim] = []
         for claim in self._on_gpus:
             begun = [devices for devices in claim.running.values() if devices]
             for devices in begun:
                 free.take_gpus(claim.need.gpus, devices)
-            coming += [claim.need.gpus] * (claim.counted - len(begun))
-        for gpus in coming:
-            free.take_gpus(gpus)
+            coming += [claim] * (claim.counted - len(begun))
+        for claim in coming:
+            free.take_gpus(claim.need.gpus, free.pick(claim.need.gpus, claim.recent))
         return free
 
     def _may_have(self, claim: Claim) -> bool:
@@ -308,6 +310,8 @@ class SlotQueue:
         try:
             yield None if grant is None else grant[1]
         finally:
+            if grant is not None and grant[1]:
+                claim.recent = tuple(dict.fromkeys((*grant[1], *claim.recent)))
             self._release(grant)
 
     async def _wait(self, claim: Claim, wait_s: float) -> _Grant | None:
@@ -351,7 +355,7 @@ class SlotQueue:
                 self._waiting[key] = attempts
             if not following.done():
                 need = reserved(key[1].need, self._capacity)
-                following.set_result((need, self._free.take(need)))
+                following.set_result((need, self._free.take(need, key[1].recent)))
 
     def _next(self) -> _Key | None:
         """The first job whose attempt fits beside what is held for those before it."""

@@ -155,6 +155,15 @@ async def test_drawn_jobs_all_finish_and_no_node_runs_more_than_it_has(site, see
         assert set(needs[0].labels) <= set(labels)
 
 
+async def test_jobs_that_share_a_node_keep_their_devices_and_so_their_loaded_models(site):
+    await site.start("n0", 4, gpus=2)
+    for job in "ab":
+        site.seconds[job] = lambda task: 0.1 * (1 + task.task % 3)
+        await site.submit(job, 20, gpus=GPU, max_cores=1)
+    await site.ready("a", "b")
+    assert [{(0,)}, {(1,)}] == [{one.devices for one in site.of(job)} for job in "ab"]
+
+
 async def test_each_stage_runs_on_the_nodes_that_fit_it(site):
     await site.start("n0", labels=("disk=ssd",))
     await site.start("n1", gpus=1)
