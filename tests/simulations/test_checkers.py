@@ -20,6 +20,7 @@ import pytest
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tags import TagsApi
+from peerdisco.config import NodeConfig
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobStatus
@@ -47,7 +48,7 @@ from peerdisco_sim.checkers.crash_points import sweep
 from peerdisco_sim.checkers.raft import _state as state_of
 from peerdisco_sim.run import daemon
 from peerdisco_sim.run.arena import Arena, Phase
-from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
+from peerdisco_sim.run.schedule import Fault, Place, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.stored import has_intact, lacks_claim
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.disk import DiskFaults
@@ -110,6 +111,23 @@ def test_no_checker_complains_about_a_healthy_cluster(kind):
     assert outcome.undecided == 0
     assert outcome.histories == 4 or kind != "tags"
     assert outcome.operations > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("blind", "rule"),
+    [
+        ({"slots": 99}, "J10 more than the node has"),
+        ({"memory_bytes": 1 << 50}, "J10 more than the node has"),
+        ({"labels": ("ssd",)}, "J11 label missing"),
+    ],
+)
+def test_a_node_that_overrates_its_machine_is_noticed(monkeypatch, blind, rule):
+    monkeypatch.setattr(daemon, "NodeConfig", lambda **given: NodeConfig(**given | blind))
+    places = (Place(memory_bytes=1 << 30), Place(memory_bytes=1 << 30, labels=("ssd",))) * 2
+    work = (WorkloadSpec("resources"),)
+    schedule = Schedule(seed=7, nodes=4, places=places, duration_s=3.0, workloads=work, heal=False)
+    assert {rule} == {failure.name for failure in execute(schedule).failures}
 
 
 def test_no_checker_complains_about_tags_that_become_long(monkeypatch):

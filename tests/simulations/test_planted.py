@@ -31,6 +31,7 @@ ASKED_FOR = (
     "ready-before-stored",
     "early-kill",
     "greedy-purge",
+    "summed-gpus",
 )
 QUICK = (
     "missing-sync",

@@ -160,9 +160,7 @@ def generate(
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
-    names = [
-        name for name in workloads if name not in ("foreign", "total_order", "written", "resources")
-    ]
+    names = [name for name in workloads if name not in SUBSTITUTES]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
         # It runs alone: other workloads expect that unnamed blobs are kept for a day.

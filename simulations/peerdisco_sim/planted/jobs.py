@@ -94,15 +94,13 @@ def summed_gpus() -> None:
     def count(self: Headroom, gpus: int) -> int:
         return sum(self.gpus) // gpus
 
-    def take(self: Headroom, gpus: int, devices: Devices = ()) -> Devices:
+    def pick(self: Headroom, gpus: int, recent: Devices = ()) -> Devices:
+        del recent
         emptiest = sorted(range(len(self.gpus)), key=lambda number: -self.gpus[number])
-        devices = devices or tuple(emptiest[: -(-gpus // GPU)])
-        for number in devices:
-            self.gpus[number] -= min(gpus, GPU)
-        return devices
+        return tuple(emptiest[: -(-gpus // GPU)])
 
     put(Headroom, "_count_on_gpus", count)
-    put(Headroom, "take_gpus", take)
+    put(Headroom, "pick", pick)
 
 
 @bug("J9", "J1 result not there", schedule=with_work("small_jobs"))
