@@ -27,9 +27,8 @@ from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.members import MemberState
 from peerdisco_gossip.messages import Alive, Claim
-from peerdisco_sim.campaign.swarm import with_resources
 from peerdisco_sim.planted.bug import DURATION_S, NO_FAULTS, bug, focused, put, with_work
-from peerdisco_sim.run.schedule import Fault, Schedule
+from peerdisco_sim.run.schedule import Fault, Place, Schedule, WorkloadSpec
 from peerdisco_sim.streams import stream
 
 SLOW = 25
@@ -87,7 +86,19 @@ def double_output() -> None:
     put(transitions, "_finished", finished)
 
 
-@bug("J10", schedule=lambda seed: with_resources(focused(seed, work={})))
+def _busy_gpus(seed: int) -> Schedule:
+    """Many jobs on two nodes whose devices run out before their slots, and whose tasks overlap."""
+    return Schedule(
+        seed=seed,
+        nodes=2,
+        places=(Place(slots=12, gpus=2),) * 2,
+        duration_s=10.0,
+        workloads=(WorkloadSpec("resources", {"clients": 6}),),
+        faults=(Fault(0.0, "worker_slow", "all", {"for_s": 10.0, "factor": 5.0}),),
+    )
+
+
+@bug("J10", schedule=_busy_gpus)
 def summed_gpus() -> None:
     """Shares of GPUs are counted as one sum, so two devices that are half free take a whole one."""
 

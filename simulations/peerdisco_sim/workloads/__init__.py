@@ -8,7 +8,7 @@ pipeline     jobs of four stages that overlap; their functions fail, and some re
 scatter      pipelines whose tasks write something else in each attempt
 written      such pipelines, whose tasks write a tag; some are killed
 total_order  sorts by sampled ranges
-resources    pipelines at the same time, whose stages ask for slots, memory, GPUs and labels
+resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves

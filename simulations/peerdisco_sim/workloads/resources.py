@@ -1,4 +1,4 @@
-"""Pipelines whose stages ask for slots, memory, GPUs and labels, from several clients at once.
+"""Jobs whose stages ask for slots, memory, GPUs and labels, from several clients at once.
 
 `checkers/resources.py` judges what the nodes run. Here each job must end with the right result.
 """
@@ -11,15 +11,16 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from peerdisco.messages import GPU, Stage
+from peerdisco.messages import GPU, Grouping, Stage
 from peerdisco_sim.run.schedule import Place, Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.jobs import JobRunner
-from peerdisco_sim.workloads.programs import SampleProgram, pipeline
+from peerdisco_sim.workloads.programs import SampleProgram, pipeline, word_count
 from peerdisco_sim.workloads.work import Work
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
 GIGABYTE = 1 << 30
+MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
 TIMEOUT_S = 15.0
 """Without backups, or without room for one, nothing else ends a task that hangs."""
 
@@ -58,8 +59,8 @@ class ResourcesWork(Work):
                 return
 
     def _program(self, draws: Stream) -> SampleProgram:
-        program = pipeline(draws)
-        stages = tuple(self._asking(stage, draws) for stage in program.stages)
+        program = pipeline(draws) if draws.random() < 0.5 else word_count(draws, 16)
+        stages = tuple(self._asking(stage, draws) for stage in program.stages or MAP_REDUCE)
         backups = draws.choice((None, False, True))
         options = replace(program.options, timeout_s=TIMEOUT_S, backups=backups)
         return dataclasses.replace(program, stages=stages, options=options, temporary=False)
