@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+import msgspec
+
 from peerdisco.coordination.agent import Agent
 from peerdisco.coordination.state.config import Policy
 from peerdisco.coordination.state.messages import (
@@ -16,7 +18,7 @@ from peerdisco.coordination.state.messages import (
     Response,
     ResponseCode,
 )
-from peerdisco.messages import WIRE, Assignment, ErrorKind, Failed, Input
+from peerdisco.messages import WIRE, Assignment, Batch, Block, ErrorKind, Failed, Input
 from peerdisco_common.codec import decode, encode
 
 
@@ -132,6 +134,21 @@ async def test_short_attempts_share_heartbeats_and_long_ones_wait_where_another_
     await boss.offer("n0", "long")
     await world.until(lambda: ran(world).count("long") == 3)
     assert boss.work["long"] == 7
+
+
+async def test_batches_never_queue_behind_each_other(world):
+    await world.start("n0", slots=2)
+    boss = await play(world)
+    answer, batch = boss.answer, Batch(0, 1, 0, 1.0, Block(1))
+
+    def with_batches(request):
+        given = (msgspec.structs.replace(one, batch=batch) for one in answer(request).assignments)
+        return HeartbeatResponse(tuple(given))
+
+    boss.answer, boss.work = with_batches, {"map": 30}
+    await boss.offer("n0", "map")
+    await world.until(lambda: len(ran(world)) == 30)
+    assert 2 == max(seen.slots + len(seen.running) for seen in boss.seen)
 
 
 async def test_a_broken_machine_asks_for_less_and_less_work(world, fails):

@@ -16,6 +16,7 @@ from urllib.request import urlopen
 import pytest
 
 from peerdisco import Command, Job, Stage, result_iterator
+from peerdisco.client.errors import BadJob, StillRunning
 from tests.peerdisco.end_to_end.conftest import Nodes, client
 
 pytestmark = pytest.mark.slow
@@ -137,6 +138,29 @@ def test_commands_get_what_was_asked_for_and_nothing_else(start):
 
     assert ["2/5,GPU-ab12\n"] == lines(cpus=2, gpus=2)
     assert ["/\n"] == lines()
+
+
+def test_a_job_that_the_node_does_not_fit_is_refused(start):
+    lack = "stage 'map' needs gpus=3.* the closest is ada, with 4 slots, 2 GPUs and the labels"
+    with pytest.raises(BadJob, match=lack):
+        start(map=lambda line, params: [], gpus=3)
+
+
+def test_a_waiting_client_is_told_that_the_fitting_node_is_paused(start, node, until, capsys):
+    def is_told():
+        with pytest.raises(StillRunning):
+            job.wait(show=False, timeout=0)
+        return "the job waits: each task of stage 'map' needs gpus=1" in capsys.readouterr().err
+
+    cluster = client(node)
+    cluster.pause_node("ada")
+    try:
+        job = start(map=lambda line, params: [(line, 1)], gpus=1)
+        until(is_told, "the warning is shown")
+    finally:
+        cluster.resume_node("ada")
+        cluster.session.close()
+    assert [1] == values(job)
 
 
 def test_the_embedded_node_is_told_by_variables():
