@@ -192,23 +192,23 @@ def build(
         own = sorted(cloudpickle.list_registry_pickle_by_value())
         payload = Payload(
             *pickles,
-            modules=tuple(name for name in own if _is_named(name, pickles)),
+            modules=tuple(name for name in own if is_named(name, pickles)),
             disco_pack=functions.get(DISCO_PACK, b""),
             sources=source_lines(contents.own_functions()),
             packages=needed_packages(contents.own_functions(), warn),
         )
         if contents.generators:
             warn(contents.about_generators())
-    if _is_named(READY_MADE_MODULE, pickles):
+    if is_named(READY_MADE_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
     writes_tables = STAGES in functions and any(map(_TABLE_WRITERS.search, pickles))
-    if writes_tables or _is_named(PER_PROCESS_MODULE, pickles):
+    if writes_tables or is_named(PER_PROCESS_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
 
 
-def _is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
+def is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
     """Whether a module is named in pickles, other than as a part of a longer word."""
     name = module.encode()
     # A pickled string follows its length, whose last byte may look like a letter.

@@ -231,7 +231,7 @@ class Job(Future):
             raise
         self.name, self._run_arguments = name, arguments
         self._has_shown_messages, self._shown_forecasts = False, ()
-        _warn_within_task()
+        warn_within_task()
         return self
 
     def wait(
@@ -282,7 +282,7 @@ class Job(Future):
                 if left <= 0:
                     waited = f" after {timeout} s" if timeout else ""
                     raise StillRunning(f"job {self.name} is still running{waited}")
-                _warn_within_task()
+                warn_within_task()
                 if shown is not None:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
                 wait_s = max(min(left, poll_interval, POLL_MAX_S), PAUSE_S)
@@ -443,7 +443,7 @@ class Job(Future):
 
 
 @cache
-def _warn_within_task() -> None:
+def warn_within_task() -> None:
     """In a task, say once why a job may never start. What tasks print becomes an event."""
     if PACK_VARIABLE in os.environ:
         sys.stderr.write(

@@ -248,6 +248,7 @@ RECORD_STREAM = FileFormat(
     has_records=True,
 )
 TABLE_STREAM = replace(RECORD_STREAM, magic=record_stream.TABLES_MAGIC)
+ITEM_STREAM = replace(RECORD_STREAM, magic=record_stream.ITEMS_MAGIC)
 DISCO_STREAM = FileFormat(
     magic=bytes([disco_hunks.VERSION]),
     check=lambda head, _: disco_stream.is_disco_stream(head),
@@ -280,5 +281,14 @@ NETSTRINGS = FileFormat(
 """Not among FORMATS: it is a valid text too, so only readers of records look for it."""
 PLAIN = FileFormat(records=_lines, text=lambda file, _: file)
 
-FORMATS = (RECORD_STREAM, TABLE_STREAM, DISCO_STREAM, TEXT_CHUNK, PARQUET, ARROW, COMPRESSED)
+FORMATS = (
+    RECORD_STREAM,
+    TABLE_STREAM,
+    ITEM_STREAM,
+    DISCO_STREAM,
+    TEXT_CHUNK,
+    PARQUET,
+    ARROW,
+    COMPRESSED,
+)
 """The first match wins: a text chunk is also a valid zstd file."""

@@ -11,6 +11,7 @@ be moved from one stream to another as they are: merging unsorted runs is copyin
     end    20 bytes the same frame with kind END, no bytes and the total number of records
 
 Version 2 is for streams with whole tables, in frames of the kind TABLE (`columns/stored.py`).
+Version 3 is for the results of items, in frames of the kind ITEMS (`values/item_results.py`).
 
 This module does not decide whom to trust: `values/trust.py` unpickles untrusted data, and
 `records.py` has the iterators over records that most callers want.
@@ -33,6 +34,7 @@ import zstandard
 
 from peerdisco import native
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords
+from peerdisco.dataflow.values.item_results import load_results
 from peerdisco.dataflow.values.own_modules import own_modules
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
 
@@ -41,6 +43,9 @@ MAGIC = b"\x89PDREC\n\x01"
 
 TABLES_MAGIC = MAGIC[:-1] + b"\x02"
 """The start of a stream with tables, which readers of version 1 reject."""
+
+ITEMS_MAGIC = MAGIC[:-1] + b"\x03"
+"""The start of a stream with the results of items."""
 
 BATCH_BYTES_MAX = 1 << 30
 """The maximum size of a batch, stored or decompressed, and so of a single record."""
@@ -58,7 +63,7 @@ _TEXTS = frozenset([str, bytes])
 _SIMPLE = _TEXTS | {int, float, bool, NoneType}
 _FRAME = struct.Struct("<B3xIIQ")
 _CHECKED = struct.Struct("<BQ")
-_BATCH, _END, TABLE = 1, 2, 3
+_BATCH, _END, TABLE, ITEMS = 1, 2, 3, 4
 _JOINED_BYTES = 64 << 10
 _STEP_FIRST, _STEP_MAX = 2048, 1 << 16
 
@@ -173,7 +178,7 @@ class RecordWriter:
 
 def read_frames(file: BinaryIO) -> Iterator[Frame]:
     """The frames of a record stream, without its end mark. Raises CorruptRecords."""
-    if (magic := file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC):
+    if (magic := file.read(len(MAGIC))) not in (MAGIC, TABLES_MAGIC, ITEMS_MAGIC):
         raise CorruptRecords(_explain_magic(magic))
     total = 0
     while (frame := _read_frame(file)).kind != _END:
@@ -187,7 +192,28 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
     """A function that decodes frames of pairs, with the options of `batches.read_batches`."""
     loads = loads_trusted if trusted else partial(loads_untrusted, placeholders=placeholders)
     decompressor = zstandard.ZstdDecompressor()
-    return lambda frame: _columns(loads(_decompress(decompressor, frame.stored)), frame.records)
+
+    def decode(frame: Frame) -> Batch:
+        data = _decompress(decompressor, frame.stored)
+        if frame.kind != ITEMS:
+            return _columns(loads(data), frame.records)
+        first, values = load_results(data, trusted=trusted, placeholders=placeholders)
+        return _columns((list(range(first, first + len(values))), values, None), frame.records)
+
+    return decode
+
+
+def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
+    """The results in a stream of items, in order. One that may not be loaded is a Failure, too.
+
+    Raises CorruptRecords.
+    """
+    decompressor = zstandard.ZstdDecompressor()
+    values = []
+    for frame in read_frames(file):
+        data = _decompress(decompressor, frame.stored)
+        values += load_results(data, trusted=trusted, refuses=False)[1]
+    return values
 
 
 def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
@@ -310,7 +336,7 @@ def _read_frame(file: BinaryIO) -> Frame:
     if len(head) < _FRAME.size:
         raise CorruptRecords("the record stream is truncated: its end mark is missing")
     kind, check, size, records = _FRAME.unpack(head)
-    if kind not in (_BATCH, _END, TABLE) or size > BATCH_BYTES_MAX:
+    if kind not in (_BATCH, _END, TABLE, ITEMS) or size > BATCH_BYTES_MAX:
         raise CorruptRecords("the record stream is damaged: expected the start of a batch")
     stored = file.read(size)
     if len(stored) < size:
@@ -351,7 +377,7 @@ def _countable(batch: Batch) -> bool:
 def _explain_magic(magic: bytes) -> str:
     if magic[:-1] == MAGIC[:-1] and len(magic) == len(MAGIC):
         return (
-            f"unsupported record stream version {magic[-1]}; versions 1 to {TABLES_MAGIC[-1]} are "
+            f"unsupported record stream version {magic[-1]}; versions 1 to {ITEMS_MAGIC[-1]} are "
             "supported"
         )
     if MAGIC.startswith(magic):

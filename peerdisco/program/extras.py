@@ -10,14 +10,17 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from graphlib import TopologicalSorter
 from itertools import pairwise
 from operator import call
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 from peerdisco.program.modules import code_names, imported_modules, own_names
 from peerdisco.program.pickling import Call, Contents, dumps, is_dispatcher, is_picklable, pickled
+
+T = TypeVar("T")
 
 STAGES = "stages"
 """The pickled key of a pipeline's functions, which are mapped by the names of its stages."""
@@ -39,11 +42,21 @@ def pickled_with_extras(
     `contents` has those of the job's parameters, whose methods may need extras, too.
     """
     try:
-        code = dumps(dict(functions), contents)
+        return dumped_with_extras(functions, contents, warn, partial(dumps, contents=contents))
     except Exception:
         for name, function in _named_functions(functions):
             pickled(name, function)
         raise  # Each can be pickled alone, but not all together. This is rare.
+
+
+def dumped_with_extras(
+    functions: Mapping[str, Any],
+    contents: Contents,
+    warn: Callable[[str], None],
+    dump: Callable[[object], T],
+) -> T:
+    """The same by a `dump` that adds to `contents`. Raises what that raises."""
+    code = dump(dict(functions))
     referred = frozenset(contents.definitions)
     required = functions.get("required_modules", ())
     extras: list[object] = []
@@ -66,7 +79,7 @@ def pickled_with_extras(
         options = {"isolated": functions.get("isolated") or UNLESS_LASTING} if sent else {}
         try:
             # Modules come first, because unpickling `surroundings` needs them.
-            code = dumps({EXTRAS: extras, **functions, **options}, contents)
+            code = dump({EXTRAS: extras, **functions, **options})
         except Exception:
             sent = []
             break  # the job may run without these extras

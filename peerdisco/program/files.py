@@ -69,9 +69,12 @@ def source_lines(functions: Iterable[FunctionType]) -> bytes:
 
 
 @contextmanager
-def sources_shown(compressed: bytes) -> Iterator[None]:
+def sources_shown(*compressed: bytes) -> Iterator[None]:
     """Within this context tracebacks show these `source_lines`, not this machine's files."""
-    sources = decode(zlib.decompress(compressed), _Sources) if compressed else {}
+    sources: _Sources = {}
+    for one in filter(None, compressed):
+        for name, known in decode(zlib.decompress(one), _Sources).items():
+            sources.setdefault(name, {}).update(known)
     before = dict(linecache.cache)
     for name, known in sources.items():
         lines = [known.get(number, b"\n").decode() for number in range(1, max(known) + 1)]
@@ -85,16 +88,22 @@ def sources_shown(compressed: bytes) -> Iterator[None]:
 
 
 def needed_packages(
-    functions: Sequence[FunctionType], warn: Callable[[str], None]
+    functions: Sequence[FunctionType],
+    warn: Callable[[str], None],
+    known: dict[str, Package] | None = None,
 ) -> tuple[Package, ...]:
-    """The program's packages whose files these functions may read. For most jobs there are none."""
+    """The program's packages whose files these functions may read. For most jobs there are none.
+
+    `known` has those that were read before, by name, and gets the others.
+    """
+    known = {} if known is None else known
     if any(map(_reads_resources, functions)):
         names = [name for one in functions for name in (*_modules(one), *_texts(one))]
     else:
         names = [name for one in functions if LOCATIONS & code_names(one) for name in _modules(one)]
-    packages = []
-    for name in dict.fromkeys(name.partition(".")[0] for name in names):
-        if folder := own_package_folder(name):
+    tops = dict.fromkeys(name.partition(".")[0] for name in names)
+    for name in tops:
+        if name not in known and (folder := own_package_folder(name)):
             files = _read_files(Path(folder))
             if files is None:
                 warn(
@@ -103,8 +112,8 @@ def needed_packages(
                     f"only on nodes that have {folder}. Send those that they need as required_files"
                 )
             compressed = b"" if files is None else zlib.compress(encode(files), 1)
-            packages.append(Package(name, folder, compressed))
-    return tuple(packages)
+            known[name] = Package(name, folder, compressed)
+    return tuple(known[name] for name in tops if name in known)
 
 
 def _reads_resources(function: FunctionType) -> bool:

@@ -32,22 +32,31 @@ FOLDERS_REMEMBERED_MAX = 1000
 
 
 @contextmanager
-def own_modules_by_value() -> Iterator[None]:
-    """Within this context cloudpickle pickles the user's own modules by value."""
+def own_modules_by_value(found: Iterable[ModuleType] | None = None) -> Iterator[None]:
+    """Within this context cloudpickle pickles the user's own modules by value.
+
+    `found` is what `find_own_modules` has returned, if no module was imported since.
+    """
     import cloudpickle
 
     before = cloudpickle.list_registry_pickle_by_value()
     try:
-        libraries = _library_directories()
-        for name, module in sorted(sys.modules.items()):
-            if name in before or not isinstance(module, ModuleType):
-                continue
-            if _is_own(name, module, libraries):
-                cloudpickle.register_pickle_by_value(module)
+        for module in find_own_modules() if found is None else found:
+            cloudpickle.register_pickle_by_value(module)
         yield
     finally:
         for name in sorted(cloudpickle.list_registry_pickle_by_value() - before):
             cloudpickle.unregister_pickle_by_value(sys.modules[name])
+
+
+def find_own_modules() -> list[ModuleType]:
+    """The user's own modules among those that are loaded."""
+    libraries = _library_directories()
+    return [
+        module
+        for name, module in sorted(sys.modules.items())
+        if isinstance(module, ModuleType) and _is_own(name, module, libraries)
+    ]
 
 
 def own_names() -> set[str]:

@@ -45,9 +45,9 @@ SHARED_GENERATORS = {
 """The variable in which a library has its own generator, by module. Functions such as
 `random.random` are its methods. It is pickled by name, since each task process seeds it anew."""
 
-_Cached = type(lru_cache(len))
+CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
-_LOCKS: dict[type, Callable[[], object]] = {
+LOCKS: dict[type, Callable[[], object]] = {
     type(make()): make for make in (_thread.allocate_lock, _thread.RLock)
 }
 """The constructor of each type of lock. A lock is per process, so it is unpickled as a new one."""
@@ -123,15 +123,26 @@ def is_picklable(value: object) -> bool:
 
 def dumps(value: object, contents: Contents | None = None) -> bytes:
     """Pickle, and add what the pickle contains to `contents`."""
+    buffer = io.BytesIO()
+    new_pickler(buffer, Contents() if contents is None else contents).dump(value)
+    return buffer.getvalue()
+
+
+def new_pickler(
+    file: Any,
+    found: Contents,
+    reference: Callable[[Any], object] | None = None,
+    buffer_callback: Callable[[Any], object] | None = None,
+) -> Any:
+    """A pickler that adds what it meets to `found`; `reference` is its `persistent_id`."""
     import cloudpickle  # only clients that submit need it
 
-    found = Contents() if contents is None else contents
     known = cloudpickle.CloudPickler.dispatch_table
     ours: dict[type, Callable[[Any], Any]] = {
         CodeType: partial(_with_file_name, known[CodeType]),
-        _Cached: partial(_with_cache, tuple(own_names())),
+        CachedFunction: partial(_with_cache, tuple(own_names())),
         **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _with_items),
-        **{kind: partial(_new_lock, make) for kind, make in _LOCKS.items()},
+        **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
     }
     class_names: dict[int, frozenset[str]] = {}
 
@@ -158,9 +169,9 @@ def dumps(value: object, contents: Contents | None = None) -> bytes:
                     vars(value)["_clear_cache"]()
             return super().reducer_override(value)
 
-    buffer = io.BytesIO()
-    ProgramPickler(buffer).dump(value)
-    return buffer.getvalue()
+    if reference is not None:  # Python 3.13.0 refuses it as an attribute of the pickler itself
+        ProgramPickler.persistent_id = staticmethod(reference)
+    return ProgramPickler(file, buffer_callback=buffer_callback)
 
 
 def shared_generators() -> Iterator[tuple[object, str, str]]:
@@ -211,22 +222,20 @@ def _is_placeholder_file_name(part: object) -> bool:
 
 
 def _explain(name: str, value: object, error: Exception) -> str:
-    culprit = _culprit(value)
     what = "the job's params" if name == "params" else f"the job's {name} function"
-    through = f" through its {culprit}" if culprit else ""
     return (
-        f"{what} cannot be sent to the nodes{through}: {error}. Open files, sockets, "
+        f"{what} cannot be sent to the nodes{culprit_in(value)}: {error}. Open files, sockets, "
         "threads and connections cannot leave this machine: create them inside the "
         "function"
     )
 
 
-def _culprit(function: object) -> str:
-    """Describes the closure or global variable of a function that cannot be pickled."""
+def culprit_in(function: object) -> str:
+    """Words for a message that name the function's variable that cannot be pickled, if any."""
     function = getattr(function, "__func__", function)
     for label, candidate in variables(function) if isinstance(function, FunctionType) else ():
         try:
             dumps(candidate)
         except Exception as error:
-            return f"{label} ({type(error).__name__})"
+            return f" through its {label} ({type(error).__name__})"
     return ""

@@ -12,7 +12,7 @@ import io
 import os
 import pickle
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from pathlib import Path
@@ -21,6 +21,7 @@ from typing import Any
 
 import cloudpickle
 
+from peerdisco.program.files import Package
 from peerdisco.worker.class_hooks import ClassHooks
 from peerdisco.worker.loading import CLASSES
 
@@ -35,24 +36,37 @@ class Definitions:
     def __init__(self) -> None:
         self._modules: dict[str, ModuleType] = {}
         self._defined: list[tuple[str, Any]] = []
-        self._folders: Mapping[str, Path] = {}
+        self._folders: dict[str, Path] = {}
+        self.unpack: Callable[[Package], Path] | None = None
+        """Returns the folder of a package on this node."""
         self.functions: list[FunctionType] = []
         """Those of the last `load`; a lasting process loads without end."""
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
         """Unpickle; `modules` names the program's own ones beside `__main__`."""
-        self.functions = []
-        loaded = _Unpickler(data, self, frozenset((MAIN, *modules))).load()
+        return ProgramUnpickler(io.BytesIO(data), self, modules).load()
+
+    @property
+    def modules(self) -> list[ModuleType]:
+        """The program's modules so far."""
+        return list(self._modules.values())
+
+    def add_packages(self, packages: Iterable[Package]) -> None:
+        """Let the modules of these packages find their files."""
+        if self.unpack is not None and packages:
+            self._folders |= {one.name: self.unpack(one) for one in packages}
+            self._locate()
+
+    def finish(self) -> None:
+        """After a pickle is loaded, put what it has defined into the modules."""
         for name, one in self._defined:
             if "<" not in one.__qualname__:
                 vars(self.module(name)).setdefault(one.__name__, one)
         self._defined.clear()
-        self.locate(self._folders)
-        return loaded
+        self._locate()
 
-    def locate(self, folders: Mapping[str, Path]) -> None:
-        """Let the modules of these top-level packages find their files in these folders."""
-        self._folders = folders
+    def _locate(self) -> None:
+        folders = self._folders
         for name, module in self._modules.items():
             top, *inner = name.split(".")
             if top in folders:
@@ -105,21 +119,37 @@ class _DataLoader(SourceFileLoader):
         return super().get_data(os.path.normpath(sent))
 
 
-class _Unpickler(pickle.Unpickler):
-    """Puts what cloudpickle rebuilds into the modules of its program."""
+class ProgramUnpickler(pickle.Unpickler):
+    """Puts what cloudpickle rebuilds into the modules of its program.
 
-    def __init__(self, data: bytes, definitions: Definitions, own: frozenset[str]) -> None:
-        super().__init__(io.BytesIO(data))
+    Args:
+        admits: Whether a variable of a module or a class is to get the value in the pickle.
+    """
+
+    def __init__(
+        self,
+        file: Any,
+        definitions: Definitions,
+        modules: Sequence[str],
+        buffers: Iterable[memoryview] | None = None,
+        admits: Callable[[Any, str, Any], bool] = lambda *_: True,
+    ) -> None:
+        super().__init__(file, buffers=buffers)
         self._definitions = definitions
-        self._own = own
-        self._hooks = ClassHooks(own)
+        self._own = frozenset((MAIN, *modules))
+        self._admits = admits
+        self._hooks = ClassHooks(self._own)
 
     def load(self) -> Any:
+        """The value in the pickle."""
+        self._definitions.functions = []
         loaded = super().load()
         self._hooks.finish()
+        self._definitions.finish()
         return loaded
 
     def find_class(self, module: str, name: str, /) -> Any:
+        """What the pickle names; in place of cloudpickle's helpers, those of this class."""
         found = super().find_class(module, name)
         if module != "cloudpickle.cloudpickle":
             self._hooks.shared.add(id(found))
@@ -128,7 +158,8 @@ class _Unpickler(pickle.Unpickler):
             "_make_function": self._function,
             "_make_skeleton_class": self._class,
             "_make_skeleton_enum": self._enum,
-            "_class_setstate": self._hooks.fill,
+            "_function_setstate": self._fill_function,
+            "_class_setstate": self._fill_class,
             "dynamic_subimport": self._module,
         }
         if (wrapper := wrappers.get(name)) is None:
@@ -148,6 +179,26 @@ class _Unpickler(pickle.Unpickler):
         self._definitions.defined(module, function)
         return function
 
+    def _fill_function(self, fill: Callable[..., Any], function: FunctionType, state: Any) -> Any:
+        slots, name = state[1], function.__globals__.get("__name__")
+        if name in self._own and "__globals__" in slots:
+            module = self._definitions.module(name)
+            slots["__globals__"] = self._admitted(module, slots["__globals__"])
+        return fill(function, state)
+
+    def _fill_class(self, fill: Callable[..., type], kind: type, state: Any) -> type:
+        attributes = self._admitted(kind, state[0])
+        if "_abc_impl" in state[0]:  # its registry of virtual subclasses, which only grows
+            attributes["_abc_impl"] = state[0]["_abc_impl"]
+        return self._hooks.fill(fill, kind, (attributes, *state[1:]))
+
+    def _admitted(self, holder: object, values: dict[str, Any]) -> dict[str, Any]:
+        return {
+            name: value
+            for name, value in values.items()
+            if name != "_abc_impl" and self._admits(holder, name, value)
+        }
+
     def _class(self, make: Callable[..., type], *arguments: Any) -> type:
         # cloudpickle would make a second class and drop it, which `__subclasses__()` still lists.
         known = (CLASSES.get(one) for one in arguments[-2:-1] if isinstance(one, str))
@@ -165,5 +216,5 @@ class _Unpickler(pickle.Unpickler):
         if name not in self._own:
             return make(name, names)
         module = self._definitions.module(name)
-        vars(module).update(names)
+        vars(module).update(self._admitted(module, names))
         return module

@@ -7,7 +7,7 @@ import os
 import pickle
 import sysconfig
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +15,7 @@ import cloudpickle
 
 import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
+from peerdisco.dataflow.values.exceptions import builtin_base
 from peerdisco.jobpack import BadPack, PythonMismatch
 from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
@@ -54,21 +55,23 @@ def explain(
     record: int,
     place: str,
     functions: Functions | None = None,
+    sources: Iterable[bytes] = (),
 ) -> TaskError:
     """The TaskError for an exception that ended a task.
 
     `url` and `record` are the task's position in its input. `place` names the worker, in the last
-    line of the traceback. `functions` are those of the job, if they could be loaded.
+    line of the traceback. `functions` are those of the job, if they could be loaded, and
+    `sources` the lines of further ones.
     """
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
-    message = escape_surrogates(str(error) if _needs_no_type_name(error) else _line(error))
+    message = escape_surrogates(str(error) if _needs_no_type_name(error) else last_line(error))
     if out_of_memory:
         message = f"the task ran out of memory ({message})"
     is_format = isinstance(error, BadRow | UnreadableKind)  # the message names file and line
     has_trace = out_of_memory or (kind is ErrorKind.USER and not is_format)
-    with sources_shown(functions.payload.sources if functions else b""):
-        trace = escape_surrogates(_user_traceback(error)) if has_trace else ""
+    packed = functions.payload.sources if functions else b""
+    trace = traceback_of(error, (packed, *sources)) if has_trace else ""
     if trace and functions and not out_of_memory:
         trace += _record_line(error, functions)
     retry_on = functions.options.retry_on if functions else ()
@@ -86,12 +89,18 @@ def explain(
         record,
         out_of_memory=out_of_memory,
         exception=as_data(error) if is_user_exception else b"",
-        is_transient=kind is ErrorKind.USER and _is_transient(error, retry_on),
+        is_transient=kind is ErrorKind.USER and is_transient(error, retry_on),
         is_unloadable=isinstance(error, MissingHere),
     )
 
 
-def _is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
+def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
+    """The end of a traceback, with these `source_lines`; empty if no frame is the user's."""
+    with sources_shown(*sources):
+        return escape_surrogates(_user_traceback(error))[-TRACEBACK_CHARACTERS_MAX:]
+
+
+def is_transient(error: BaseException, retry_on: tuple[type[Exception], ...]) -> bool:
     """Whether the same call may succeed later: the network and devices recover, code does not."""
     is_system_error = isinstance(error, OSError) and not isinstance(error, PERMANENT_OS_ERRORS)
     return is_system_error or isinstance(error, retry_on)
@@ -117,7 +126,7 @@ def _needs_no_type_name(error: BaseException) -> bool:
     return isinstance(error, ours | OverLimit)
 
 
-def _line(error: BaseException) -> str:
+def last_line(error: BaseException) -> str:
     """The type and the first line of the message, as in a traceback."""
     kind = type(error)
     is_plain = kind.__module__ in ("builtins", "__main__")
@@ -174,11 +183,11 @@ def as_data(error: BaseException) -> bytes:
     """A pickle of (module, class name, arguments, attributes); empty if there can be none.
 
     The client rebuilds the exception from it without running any code from a node
-    (`peerdisco/client/jobs/future.py`). What cannot be pickled, such as an open connection, is left
+    (`dataflow/values/exceptions.py`). What cannot be pickled, such as an open connection, is left
     out; the text of the error stays.
     """
     kind = type(error)
-    base: Any = next(one for one in kind.__mro__ if one.__module__ == "builtins")
+    base = builtin_base(kind)
     try:
         # Bypass a `__reduce__` of the user's class, whose result would run code at the client.
         _, arguments, *rest = base.__reduce__(error)
@@ -188,7 +197,7 @@ def as_data(error: BaseException) -> bytes:
     attributes = next(iter(rest), None) or {}
     contents: tuple[tuple[Any, Any], ...] = (arguments, attributes), (arguments, {}), (text, {})
     for content in contents:
-        data = _LimitedBuffer()
+        data = LimitedBuffer(EXCEPTION_BYTES_MAX)
         try:
             pickle.Pickler(data, 5).dump((kind.__module__, kind.__qualname__, *content))
         except Exception:  # noqa: S112 - try again with less content
@@ -197,10 +206,14 @@ def as_data(error: BaseException) -> bytes:
     return b""
 
 
-class _LimitedBuffer(io.BytesIO):
+class LimitedBuffer(io.BytesIO):
     """Refuses a large pickle before all of it is copied, since it may fill most of the memory."""
 
+    def __init__(self, bytes_max: int) -> None:
+        super().__init__()
+        self._bytes_max = bytes_max
+
     def write(self, data: Buffer, /) -> int:
-        if self.tell() + memoryview(data).nbytes > EXCEPTION_BYTES_MAX:
+        if self.tell() + memoryview(data).nbytes > self._bytes_max:
             raise ValueError("too large")
         return super().write(data)

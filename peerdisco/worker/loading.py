@@ -86,6 +86,7 @@ class WorkerOptions:
         stages: The stages of a pipeline by name; None for a classic job.
         by_input: For each named input, the options with its map and its reader.
         warnings: From the client, to be reported with each task.
+        items: The `Setup` of a job over items.
     """
 
     map: Function | None = None
@@ -115,6 +116,7 @@ class WorkerOptions:
     output_format: str = ""
     output_columns: Sequence[str] = ()
     by_input: Mapping[str, WorkerOptions] = field(default_factory=dict)
+    items: tuple[Any, ...] = ()
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
@@ -162,6 +164,7 @@ class Functions:
     Attributes:
         extras: Only kept alive: nothing else may refer to a subclass.
         objects: What its `per_process` functions have built.
+        kept: What its tasks leave for the next ones in a lasting process, by its class.
     """
 
     options: WorkerOptions
@@ -169,6 +172,7 @@ class Functions:
     loader: Loader
     extras: object = None
     objects: Objects = field(default_factory=Objects, compare=False)
+    kept: dict[type, Any] = field(default_factory=dict, compare=False)
 
     def params(self) -> Any:
         """A fresh copy of the job's parameters, or empty ones. Raises BadFunctions."""

@@ -19,6 +19,7 @@ from peerdisco.output_index import INDEX, digest_of, encode_index
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain
 from peerdisco.worker.input_streams import Ask, InputStreams
+from peerdisco.worker.items import Clock, ItemsTask
 from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
@@ -53,7 +54,9 @@ class Service:
 
     Args:
         name: The name of this worker in tracebacks.
-        clock: Monotonic seconds, to limit progress reports; without it, only steps count.
+        clock: Monotonic seconds, to limit progress reports and batches; without it, only steps and
+            items count.
+        sleep: Waits before an item is retried.
         cpu_clock: CPU seconds that the process has used.
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
@@ -70,6 +73,7 @@ class Service:
         *,
         name: str = "worker",
         clock: Callable[[], float] = _no_clock,
+        sleep: Callable[[float], object] = lambda _: None,
         cpu_clock: Callable[[], float] = _no_clock,
         warnings: tuple[str, ...] = (),
         foreign: TaskKind = no_foreign_task,
@@ -79,6 +83,7 @@ class Service:
         self._functions = functions or FunctionCache(files)
         self._name = name
         self._clock = clock
+        self._sleep = sleep
         self._cpu_clock = cpu_clock
         self._warnings = warnings
         self._foreign = foreign
@@ -118,7 +123,7 @@ class Service:
             assert self.lasting.serves(request.assignment.job, request.assignment.stage)
             kept = self.lasting.functions
             request = replace(request, work_directory=self.lasting.work_directory)
-        attempt = _Attempt(request, self._functions, files, self._foreign, kept)
+        attempt = _Attempt(request, self._functions, files, self._task_for, kept)
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
         try:
@@ -159,6 +164,11 @@ class Service:
             finished, again=lasts or not attempt.is_isolated, opaque=opaque, lasts=lasts
         )
 
+    def _task_for(self, request: RunTask, functions: Functions, files: Files) -> Task:
+        if request.assignment.batch is not None:
+            return ItemsTask(request, functions, files, Clock(self._clock, self._sleep))
+        return task_for(request, functions, files, self._foreign)
+
 
 def _check_bundles(request: RunTask, files: InputStreams) -> None:
     """Raises OSError unless the nodes have sent as many records as the coordinator expects."""
@@ -178,11 +188,11 @@ class _Attempt:
         request: RunTask,
         functions: FunctionCache,
         files: Files,
-        foreign: TaskKind,
+        kind: TaskKind,
         kept: Functions | None,
     ) -> None:
         self._request = request
-        self._foreign = foreign
+        self._kind = kind
         self._functions = functions
         self._files = files
         self._loaded = kept
@@ -197,7 +207,7 @@ class _Attempt:
             has_files = self._loaded is not None
             if self._loaded is None:
                 self._loaded = self._functions.load(request.assignment.pack, request.pack_path)
-            self._task = task_for(request, self._loaded, self._files, self._foreign)
+            self._task = self._kind(request, self._loaded, self._files)
             self._context = TaskContext(request, self._loaded, self._files, has_files=has_files)
             self._steps = self._context.steps(self._task)
         try:
@@ -281,6 +291,7 @@ class _Attempt:
             digest=digest,
             column_orders=self.task.column_orders,
             heavy_keys=self.task.heavy_keys,
+            work_s=self.task.work_s,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:
@@ -292,6 +303,7 @@ class _Attempt:
             record=entries.position if entries is not None else -1,
             place=f"{worker}: {task.stage_name} task {task.task}",
             functions=self._loaded,
+            sources=self._task.sources if self._task is not None else (),
         )
         if entries is not None and (rows := entries.rows):
             explained = replace(explained, origin=rows)

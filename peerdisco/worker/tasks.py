@@ -7,7 +7,7 @@ nothing here is done once per record. The functions are called as by Disco's cla
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import chain, islice, repeat
 from typing import TYPE_CHECKING, Any
@@ -68,6 +68,7 @@ class Task:
         named: The names of its inputs.
         chunk_records: Number of records in the next chunk.
         copier: Copies the parts of its records.
+        work_s: As in `Finished`.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -92,6 +93,7 @@ class Task:
         self.entries = self._read(request.inputs)
         self.entries.warnings.update(dict.fromkeys(self._options.warnings))
         self.records_out = 0
+        self.work_s = 0.0
         self.chunk_records = 1
         self._sorts = self._groups = 0
         self._is_total = is_total(self._options.sort)
@@ -108,6 +110,11 @@ class Task:
     def records_in(self) -> int:
         """Entries read so far."""
         return self.entries.count
+
+    @property
+    def sources(self) -> Iterable[bytes]:
+        """The lines of functions that are not in the pack, for tracebacks."""
+        return ()
 
     @property
     def column_orders(self) -> tuple[Order, ...]:

@@ -1,15 +1,50 @@
-"""`ItemJob`: a job over numbered items, on which `peerdisco.map` and the Executor are built."""
+"""`ItemJob`: a job over numbered items, on which `peerdisco.map` and the Executor are built.
+
+It uploads, submits and downloads. How items are pickled is in `peerdisco/items/`, and how results
+are in `peerdisco/dataflow/values/item_results.py`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+import io
+import os
+import sys
+import time
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from http import HTTPStatus
+from itertools import accumulate
+from typing import Any, TypeVar
 
-from peerdisco.client.errors import PeerdiscoError
-from peerdisco.client.job import Job
+from peerdisco.client.errors import (
+    BadJob,
+    JobError,
+    NoCluster,
+    NotFound,
+    PeerdiscoError,
+    Refused,
+    Unavailable,
+)
+from peerdisco.client.job import REFUSALS, Job, warn_within_task
+from peerdisco.client.jobs.packing import PICKLING
+from peerdisco.client.names import input_tag, owner, unique_job_name
+from peerdisco.client.opening import read_any
 from peerdisco.client.resolve import Peer
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches
+from peerdisco.client.warnings import did_you_mean, warn
+from peerdisco.dataflow.record_stream import item_results
+from peerdisco.dataflow.values.item_results import Failure as Failure
+from peerdisco.items.blocks import BlockMaker, Call, Function
+from peerdisco.items.parcels import Part
+from peerdisco.items.sharing import Changed, Sharer
+from peerdisco.job_options import OPTIONS, BadOption, check_not_async, checked
+from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
+from peerdisco.limits import OverLimit
+from peerdisco.messages import Block
+from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
+
+T = TypeVar("T")
 
 ITEM_OPTIONS = (
     *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
@@ -17,14 +52,11 @@ ITEM_OPTIONS = (
 )
 """The options of `Job.run` that a job over items takes."""
 
-Function = Callable[..., Any]
+UNLISTED_BLOBS_MAX = 256
+"""So many blobs are added to the job's input tag at a time."""
 
-
-@dataclass(frozen=True, slots=True)
-class Failure:
-    """The result of an item that has no value."""
-
-    exception: BaseException
+PAUSE_S = 0.25
+"""Between two requests to a cluster that does not respond."""
 
 
 class Closed(PeerdiscoError):
@@ -33,7 +65,15 @@ class Closed(PeerdiscoError):
 
 def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """The values of those that are set. Raises TypeError for an unknown name, and BadJob."""
-    raise NotImplementedError
+    for name in options:
+        if name not in ITEM_OPTIONS:
+            kind = "is only for MapReduce jobs" if name in OPTIONS else "does not exist"
+            hint = did_you_mean(name, ITEM_OPTIONS) or f": use one of {', '.join(ITEM_OPTIONS)}"
+            raise TypeError(f"the option {name!r} {kind}{hint}")
+    try:
+        return {"owner": os.environ.get("DISCO_JOB_OWNER") or owner(), **checked(options)}
+    except BadOption as error:
+        raise BadJob(str(error)) from error.__cause__
 
 
 class ItemJob:
@@ -44,8 +84,16 @@ class ItemJob:
         count: The items that this object has submitted.
     """
 
-    job: Job
-    count: int
+    def __init__(self, name: str, peer: Peer, *, trusted: bool) -> None:
+        self.job = Job(name, peer)
+        self.count = 0
+        self._is_trusted = trusted
+        self._maker: BlockMaker | None = None
+        """None unless it may be given items."""
+        self._exists = self._may_exist = self._has_tag = self._has_warned = False
+        self._unlisted: list[str] = []
+        self._warnings: dict[str, None] = {}
+        self._after = 0
 
     @classmethod
     def of_items(
@@ -56,8 +104,16 @@ class ItemJob:
         peer: Peer,
         options: Mapping[str, Any],
     ) -> ItemJob:
-        """Submit a job that calls a function with each tuple of arguments."""
-        raise NotImplementedError
+        """Submit a job that calls a function with each tuple of arguments.
+
+        Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
+        """
+        _check_function("function", function)
+        self, maker = cls._new(name or "map", peer, options)
+        with self._submitting():
+            blocks = maker.of_items(function, items)
+            self._submit(maker, blocks)
+        return self
 
     @classmethod
     def for_calls(
@@ -68,28 +124,216 @@ class ItemJob:
         peer: Peer,
         options: Mapping[str, Any],
     ) -> ItemJob:
-        """An open job, which is submitted with its first calls."""
-        raise NotImplementedError
+        """An open job, which is submitted with its first calls. Raises TypeError and BadJob."""
+        if initializer is not None:
+            _check_function("initializer", initializer)
+        self, maker = cls._new(name or "calls", peer, options)
+        maker.prepare(initializer, initargs)
+        self._maker = maker
+        return self
 
     @classmethod
     def named(cls, name: str, peer: Peer, trusted: bool) -> ItemJob:
-        """A job that exists. Raises NotFound."""
-        raise NotImplementedError
+        """A job that another program may have submitted. Nothing is requested yet."""
+        return cls(name, peer, trusted=trusted)
 
-    def add(
-        self, calls: Sequence[tuple[Function, tuple[Any, ...], Mapping[str, Any]]]
-    ) -> list[int | Exception]:
-        """Add calls; for each its number, or why it cannot be pickled. Raises Closed."""
-        raise NotImplementedError
+    @classmethod
+    def _new(cls, name: str, peer: Peer, options: Mapping[str, Any]) -> tuple[ItemJob, BlockMaker]:
+        values = checked_options(options)
+        self = cls(unique_job_name(name), peer, trusted=True)
+        return self, BlockMaker(self._store, values, Sharer(self._warnings.setdefault, PICKLING))
+
+    def add(self, calls: Sequence[Call]) -> list[int | Exception]:
+        """Add calls; for each its number, or why it cannot be pickled.
+
+        Raises Closed, and what `of_items` does. After any of these it takes no more calls, since
+        their numbers would be uncertain.
+        """
+        maker, self._maker = self._maker, None
+        if maker is None:
+            raise Closed(f"job {self.job.name} takes no more calls")
+        with self._submitting():
+            blocks, numbers = maker.of_calls(calls)
+            if blocks and self._exists:
+                self._add(maker, blocks)
+            elif blocks:
+                self._submit(maker, blocks)
+        self._maker = maker
+        return numbers
 
     def close(self) -> None:
         """Let the job end when the calls so far are done."""
-        raise NotImplementedError
+        maker, self._maker = self._maker, None
+        if maker is not None and self._exists:
+            with suppress(Refused):  # it has ended, or was purged
+                self.job.cluster.add_items(self.job.name, self.count, (), close=True)
 
     def poll(self, wait_s: float) -> DoneBatches:
-        """The batches that were done since the last call; it waits through outages."""
-        raise NotImplementedError
+        """The batches that were done since the last call, as soon as there are any.
+
+        Raises NotFound; and NoCluster or Unavailable only before the job was ever seen.
+        """
+        name, after = self.job.name, self._after
+        done = self._patiently(
+            lambda: self.job.cluster.done_batches(name, after=after, wait_s=wait_s)
+        )
+        self._after, self._exists = done.next, True
+        return done
 
     def read(self, batch: DoneBatch) -> list[Any]:
-        """The results of a batch: values, and a `Failure` for each item that has failed."""
-        raise NotImplementedError
+        """The results of a batch: values, and a `Failure` for each item that has failed.
+
+        Raises PeerdiscoError if they are gone or damaged.
+        """
+        name = self.job.name
+        if (error := batch.error) is not None:
+            numbers = range(batch.first, batch.first + batch.count)
+            return [Failure(ItemLost(name, one, error)) for one in numbers]
+
+        def load(file: Any, _size: int, _url: str) -> Iterator[list[Any]]:
+            yield item_results(file, trusted=self._is_trusted)
+
+        (values,) = self._patiently(lambda: list(read_any(self.job.cluster, [batch.url], load)))
+        if len(values) != batch.count:
+            raise PeerdiscoError(
+                f"job {name} has {len(values)} results for {batch.count} items from {batch.first}"
+            )
+        results: list[Any] = values
+        return results
+
+    def _patiently(self, request: Callable[[], T]) -> T:
+        """A cluster that has had the job may come back, so it is waited for, as `Job.wait` does."""
+        while True:
+            try:
+                return request()
+            except (NoCluster, Unavailable) as error:
+                if not self._exists:
+                    raise
+                if not self._has_warned:
+                    sys.stderr.write(f"peerdisco: still waiting for job {self.job.name}: {error}\n")
+                self._has_warned = True
+            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+
+    @contextmanager
+    def _submitting(self) -> Iterator[None]:
+        """Deletes the input tag if there is no job whose purge would."""
+        self._may_exist = self._exists
+        try:
+            yield
+        except BaseException as error:
+            if self._has_tag and not self._may_exist:
+                with suppress(PeerdiscoError):
+                    self.job.cluster.delete_tag(input_tag(self.job.name), now=True)
+            if isinstance(error, Unpicklable | BadPack | OverLimit | Changed):
+                raise BadJob(str(error)) from error.__cause__
+            raise
+
+    def _submit(self, maker: BlockMaker, blocks: Sequence[Block]) -> None:
+        name = self.job.name
+        with PICKLING:
+            now = time.time_ns() / 1e9
+            # The calls of an open job may need the tag later.
+            has_tag = self._has_tag or bool(self._unlisted) or maker.is_open
+            tag = input_tag(name) if has_tag else ""
+            pack = maker.pack(name, blocks, submitted_at=now, temporary_tag=tag)
+        if len(pack) > PACK_BYTES_MAX:
+            raise BadJob(f"the required_files take more than {PACK_BYTES_MAX >> 20} MiB")
+        self._show_warnings()
+        self._list_blobs()
+        self._may_exist = True
+        try:
+            self.job.cluster.submit(pack)
+        except Refused as error:
+            self._may_exist = error.status not in REFUSALS
+            raise
+        self.count, self._exists = maker.count, True
+        warn_within_task()
+
+    def _add(self, maker: BlockMaker, blocks: Sequence[Block]) -> None:
+        name = self.job.name
+        self._show_warnings()
+        self._list_blobs()
+        try:
+            self._patiently(lambda: self.job.cluster.add_items(name, self.count, blocks))
+        except Refused as error:
+            if not isinstance(error, NotFound) and error.status != HTTPStatus.CONFLICT:
+                raise
+            self._may_exist = not isinstance(error, NotFound)
+            raise Closed(f"job {name} takes no more calls: {error}") from None
+        self.count = maker.count
+
+    def _show_warnings(self) -> None:
+        for message in self._warnings:
+            warn(message)
+        self._warnings.clear()
+
+    def _store(self, parts: Sequence[Part]) -> str:
+        name, first = self.job.name, parts[0]
+        body: Any = first if len(parts) == 1 else partial(_PartsFile, parts)
+        blob = self._patiently(
+            lambda: self.job.cluster.put_blob(body, owner=name, tag=input_tag(name))
+        )
+        self._unlisted.append(blob.url)
+        if len(self._unlisted) >= UNLISTED_BLOBS_MAX:
+            self._list_blobs()
+        return blob.url
+
+    def _list_blobs(self) -> None:
+        if self._unlisted:
+            name, urls = self.job.name, [(url,) for url in self._unlisted]
+            self._has_tag, self._unlisted = True, []
+            self._patiently(
+                lambda: self.job.cluster.append(input_tag(name), urls, owner=name, brief=True)
+            )
+
+
+class ItemLost(JobError):
+    """The process of an item has crashed or timed out in every attempt. The job has gone on."""
+
+    def __init__(self, job: str, number: int, error: ErrorView) -> None:
+        super().__init__(job, error.message, error)
+        self.args = job, number, error
+        self.number = number
+
+    def _text(self) -> str:
+        assert self.error is not None
+        heading = f"item {self.number} of job {self.job} has no result: {self.message}"
+        return "\n".join((heading, self.error.traceback)).rstrip()
+
+
+def _check_function(what: str, function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"the {what} must be callable; got {function!r:.100}")
+    try:
+        check_not_async(f"the {what}", function)
+    except BadOption as error:
+        raise BadJob(str(error)) from None
+
+
+class _PartsFile(io.RawIOBase):
+    """Parts of memory as one file, so that a large array is uploaded without a copy of it."""
+
+    def __init__(self, parts: Sequence[Part]) -> None:
+        self._parts = [memoryview(part) for part in parts if len(part)]
+        self._starts = [0, *accumulate(map(len, self._parts))]
+        self._position = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = 0, /) -> int:
+        self._position = offset + (0, self._position, self._starts[-1])[whence]
+        return self._position
+
+    def read(self, size: int = -1, /) -> Any:
+        """Up to the end of a part, as a view."""
+        number = bisect_right(self._starts, self._position) - 1
+        if number >= len(self._parts):
+            return b""
+        piece = self._parts[number][self._position - self._starts[number] :]
+        piece = piece[:size] if size >= 0 else piece
+        self._position += len(piece)
+        return piece

@@ -17,7 +17,6 @@ from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Protocol, Self, TypeVar
 
 from peerdisco.client.cluster import Cluster
@@ -45,8 +44,6 @@ OUTDATED_STREAM = (
     "the records that stream() has yielded are outdated: a lost task wrote other records when it "
     "ran again, and the results were computed anew. The job is ready: start again with result()"
 )
-
-SLOTS = (GetSetDescriptorType, MemberDescriptorType)
 
 VERSION_NEVER = 1 << 53
 """Larger than any version of a status, so that a long poll waits for the end of the job."""
@@ -475,33 +472,10 @@ def original_exception(failure: JobError) -> Exception | None:
     error = failure.error
     if error is None or not error.exception:
         return None
-    from peerdisco.dataflow.values.trust import loads_untrusted
+    from peerdisco.dataflow.values.exceptions import exception_in
 
-    try:
-        made = _rebuilt(*loads_untrusted(error.exception))  # type: ignore[misc]  # checked by the call
-    except Exception:  # it may be of any class, whose module may have changed
-        return None
-    if made is not None:
+    if (made := exception_in(error.exception)) is not None:
         notes = made.__dict__.get("__notes__")
         place = "\n".join((*failure.circumstances(), f"  of job {failure.job}")).strip()
         made.__dict__["__notes__"] = [*(notes if isinstance(notes, list) else ()), place]
-    return made
-
-
-def _rebuilt(
-    module: str, name: str, arguments: tuple[Any, ...], attributes: dict[str, Any]
-) -> Exception | None:
-    from peerdisco.dataflow.values.program_values import find_loaded, lookup
-
-    kind = find_loaded(module, name)
-    if not isinstance(kind, type) or not issubclass(kind, Exception) or lookup(kind, "__del__"):
-        return None
-    base: Any = next(one for one in kind.__mro__ if one.__module__ == "builtins")
-    made: Exception = base.__new__(kind, *arguments)
-    base.__init__(made, *arguments)
-    for key, value in attributes.items():
-        if isinstance(lookup(kind, key), SLOTS):
-            object.__setattr__(made, key, value)
-        else:
-            made.__dict__[key] = value
     return made

@@ -157,6 +157,11 @@ def run_again(
 ) -> ResultUrls:
     """Run one task of a job, with the functions in `arguments` or else those in its pack."""
     job = view.name
+    if view.items:
+        raise BadJob(
+            f"job {job} calls a function for each item, so it has no task to debug: an item's "
+            "exception names its number, and you can call the function with that item yourself"
+        )
     if not task and view.error is not None and view.error.stage:
         task = f"{view.error.stage}:{view.error.task}"
     stage, _, number = task.rpartition(":")

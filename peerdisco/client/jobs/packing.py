@@ -46,7 +46,7 @@ from peerdisco_common.urls import JOB, is_foreign
 KEEP_S = 3600.0
 """How long the outputs of a failed job's finished stages stay, for another job to read."""
 
-_PICKLING = ModuleLock()
+PICKLING = ModuleLock()
 """The modules to be pickled by value are registered with cloudpickle for all threads at once."""
 
 
@@ -203,7 +203,7 @@ def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
 def _build(spec: JobSpec, functions: dict[str, Any], warnings: list[str]) -> bytes:
     from peerdisco import jobpack
 
-    with _PICKLING:
+    with PICKLING:
         return jobpack.build(spec, functions, warnings.append)
 
 

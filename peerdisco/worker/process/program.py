@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from peerdisco.program.files import Package
@@ -23,13 +24,17 @@ class ProgramCache(FunctionCache):
     def load(self, pack_id: str, path: str) -> Functions:
         """The functions of a pack. Its packages are written beside it, and removed with it."""
         functions = super().load(pack_id, path)
-        if packages := functions.payload.packages:
-            home = (self._root / f"{path}-packages").absolute()
-            assert isinstance(functions.loader, Definitions)
-            functions.loader.locate({one.name: _unpacked(one, home) for one in packages})
-            if str(home) not in sys.path:  # for packages of which no code was pickled
-                sys.path.insert(0, str(home))
+        assert isinstance(functions.loader, Definitions)
+        functions.loader.unpack = partial(_installed, (self._root / f"{path}-packages").absolute())
+        functions.loader.add_packages(functions.payload.packages)
         return functions
+
+
+def _installed(home: Path, package: Package) -> Path:
+    folder = _unpacked(package, home)
+    if str(home) not in sys.path:  # for packages of which no code was pickled
+        sys.path.insert(0, str(home))
+    return folder
 
 
 def _unpacked(package: Package, home: Path) -> Path:

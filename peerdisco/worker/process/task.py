@@ -164,6 +164,7 @@ class _TaskProcess:
             functions,
             name=f"peerdisco worker {os.getpid()}",
             clock=time.monotonic,
+            sleep=time.sleep,  # noqa: TID251 - a task's own process
             cpu_clock=time.process_time,
             warnings=warnings,
             foreign=ForeignTask,

@@ -1,0 +1,54 @@
+"""Rebuilds exceptions from their arguments and attributes, without calling their constructors.
+
+A constructor often takes other arguments than it passes on, so calling it again would fail, or
+change the message. The other side is `as_data` in `peerdisco/worker/failure.py`.
+"""
+
+from __future__ import annotations
+
+from types import GetSetDescriptorType, MemberDescriptorType
+from typing import Any, TypeVar
+
+from peerdisco.dataflow.values.trust import loads_untrusted
+
+E = TypeVar("E", bound=BaseException)
+
+SLOTS = (GetSetDescriptorType, MemberDescriptorType)
+
+
+def exception_in(data: bytes) -> Exception | None:
+    """The exception that a node has sent as data; None if it cannot be rebuilt here.
+
+    Only classes that this program has loaded are used, and none of their code runs.
+    """
+    from peerdisco.dataflow.values.program_values import find_loaded, lookup
+
+    try:
+        loaded: Any = loads_untrusted(data)
+        module, name, arguments, attributes = loaded
+        kind = find_loaded(module, name)
+        if isinstance(kind, type) and issubclass(kind, Exception) and not lookup(kind, "__del__"):
+            return rebuilt(kind, arguments, attributes)
+    except Exception:  # it may be of any class, whose module may have changed
+        return None
+    return None
+
+
+def rebuilt(kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any]) -> E:
+    """An exception with this content. The results of items name this function."""
+    from peerdisco.dataflow.values.program_values import lookup
+
+    base = builtin_base(kind)
+    made: E = base.__new__(kind, *arguments)
+    base.__init__(made, *arguments)
+    for key, value in attributes.items():
+        if isinstance(lookup(kind, key), SLOTS):
+            object.__setattr__(made, key, value)
+        else:
+            made.__dict__[key] = value
+    return made
+
+
+def builtin_base(kind: type) -> Any:
+    """The first of Python's own classes that it derives from."""
+    return next(one for one in kind.__mro__ if one.__module__ == "builtins")

@@ -1,0 +1,168 @@
+"""Loads the results of consecutive items: one frame of a record stream. Each one fails alone.
+
+The frame is a pickle of plain data, `Results`. Numbers and texts are in it as they are, and any
+other value as a pickle of its own. There, a class of the program is only cloudpickle's *skeleton*:
+its name, and the id by which the program that has sent it knows it. The whole class is in the frame
+once, for other programs. The other side is `peerdisco/worker/item_results.py`.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from peerdisco.dataflow.errors import TRUST_HINT, CorruptRecords, UnsafeRecord
+from peerdisco.dataflow.values.exceptions import exception_in
+from peerdisco.dataflow.values.trust import loads_untrusted
+from peerdisco.errors import PeerdiscoError
+from peerdisco.terminal import escape_text
+
+Raised = tuple[str, str, bytes, bytes]
+"""An exception: its last line, its traceback, its pickle, and what `exception_in` takes."""
+
+Results = tuple[int, list[Any], dict[int, bytes], dict[int, Raised], dict[str, bytes]]
+"""The first item's number; the values, with None for those that follow by their positions in that
+list; pickled values; exceptions; and whole classes by their ids."""
+
+MAP_TRUST_HINT = "open the map with Map(name, trusted=True) if you trust every node of this cluster"
+
+_CLOUDPICKLE = "cloudpickle.cloudpickle"
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Failure:
+    """The result of an item that has no value. Its exception's cause has the remote traceback."""
+
+    exception: BaseException
+
+    def __repr__(self) -> str:
+        return f"Failure({self.exception!r})"
+
+
+class ItemError(PeerdiscoError):
+    """Stands for an item's exception or value that cannot be loaded in this program."""
+
+
+class RemoteTraceback(Exception):
+    """The cause of an item's exception: its traceback on the node, as text."""
+
+    def __str__(self) -> str:
+        return f'\n"""\n{escape_text(self.args[0])}"""'
+
+
+def load_results(
+    data: bytes, *, trusted: bool, placeholders: bool = False, refuses: bool = True
+) -> tuple[int, list[Any]]:
+    """The number of the first item, and the result of each. Raises CorruptRecords.
+
+    A value that needs trust raises UnsafeRecord if it `refuses`, and else is a Failure.
+    """
+    try:
+        first, values, pickles, raised, classes = msgspec.convert(loads_untrusted(data), Results)
+    except (msgspec.ValidationError, UnsafeRecord) as error:
+        raise CorruptRecords(f"the results of items are damaged: {error}") from None
+    if not all(0 <= position < len(values) for position in (*pickles, *raised)):
+        raise CorruptRecords("the results of items are damaged: one is out of place")
+    loads: Callable[[bytes], Any] = partial(loads_untrusted, placeholders=placeholders)
+    if trusted:
+        loads = _Classes(classes).loads if classes else pickle.loads
+    for position, pickled in pickles.items():
+        try:
+            values[position] = loads(pickled)
+        except (Exception, SystemExit) as error:
+            if refuses and isinstance(error, UnsafeRecord):
+                raise
+            values[position] = Failure(_unloadable(first + position, error))
+    for position, one in raised.items():
+        values[position] = Failure(_exception(one, loads if trusted else None))
+    return first, values
+
+
+def _unloadable(number: int, error: BaseException) -> BaseException:
+    if isinstance(error, UnsafeRecord):
+        reason = str(error).replace("the records contain", "it contains")
+        return ItemError(
+            f"the result of item {number} is not loaded: "
+            + reason.replace(TRUST_HINT, MAP_TRUST_HINT)
+        )
+    error.add_note(f"The result of item {number} cannot be unpickled in this program.")
+    return error.with_traceback(None)
+
+
+def _exception(raised: Raised, loads: Callable[[bytes], Any] | None) -> BaseException:
+    line, trace, pickled, data = raised
+    try:
+        error = loads(pickled) if loads is not None and pickled else None
+    except (Exception, SystemExit):
+        error = None
+    if not isinstance(error, BaseException):
+        error = exception_in(data)
+    if error is None:
+        hint = "" if loads is not None else f" (for the exception itself, {MAP_TRUST_HINT})"
+        error = ItemError(escape_text(line) + hint)
+    object.__setattr__(error, "__cause__", RemoteTraceback(trace))  # its class may be frozen
+    return error
+
+
+class _Classes:
+    """The classes of a trusted frame. Those that this program has are never changed by it."""
+
+    def __init__(self, whole: dict[str, bytes]) -> None:
+        import cloudpickle  # noqa: F401 - its registry is used below
+
+        self._whole = whole
+        self.known: dict[str, type] = getattr(
+            sys.modules[_CLOUDPICKLE], "_DYNAMIC_CLASS_TRACKER_BY_ID", {}
+        )
+        self._found: dict[str, Any] = {}
+
+    def loads(self, data: bytes) -> Any:
+        loader = _ResultUnpickler(io.BytesIO(data))
+        loader.classes = self
+        return loader.load()
+
+    def find(self, _: Any, name: str, __: Any, names: dict[str, str], key: str, *___: Any) -> Any:
+        """The class that a skeleton stands for."""
+        if key not in self._found:
+            from peerdisco.dataflow.values.program_values import find_loaded
+
+            found = self.known.get(key) or find_loaded(names["__module__"], name)
+            if not isinstance(found, type):
+                if not self._whole.get(key):
+                    raise pickle.UnpicklingError(
+                        f"this program has no class {names['__module__']}.{name}, and it could not "
+                        "be sent with the result: define or import it here"
+                    )
+                found = _ClassUnpickler(self._whole[key], self.known).load()
+            self._found[key] = found
+        return self._found[key]
+
+
+class _ResultUnpickler(pickle.Unpickler):
+    classes: _Classes
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        if name == "_make_skeleton_class" and module == _CLOUDPICKLE:
+            return self.classes.find
+        return super().find_class(module, name)
+
+
+class _ClassUnpickler(pickle.Unpickler):
+    """cloudpickle would replace the methods of known classes by copies with other globals."""
+
+    def __init__(self, data: bytes, known: dict[str, type]) -> None:
+        super().__init__(io.BytesIO(data))
+        self._known = {id(kind): kind for kind in list(known.values())}
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        found = super().find_class(module, name)
+        if (module, name) != (_CLOUDPICKLE, "_class_setstate"):
+            return found
+        return lambda kind, state: kind if id(kind) in self._known else found(kind, state)

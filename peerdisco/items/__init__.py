@@ -1,0 +1,6 @@
+"""How the items of `peerdisco.map` and the calls of an Executor are pickled. No I/O happens here.
+
+`blocks.py` puts items into blocks, and makes the job's pack. `sharing.py` pickles one item, and
+takes out what others may share; `parcels.py` has the format of such a value. Next:
+`peerdisco/worker/items.py`, which calls the function, and `peerdisco/client/items/item_job.py`.
+"""

@@ -1,0 +1,317 @@
+"""Blocks of items, and the pack of a job over them.
+
+A block has groups of items, and the table of the parcels that these refer to. An item is a tuple of
+arguments if these are numbers and short texts: a group pickles thousands of them at once. Any other
+is a pickle of (function, arguments, keywords), made as soon as the item is read, so that it fails
+alone and nothing can change it later. A task unpickles only the groups of its batch.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice, repeat
+from typing import Any, NamedTuple
+
+import zstandard
+
+from peerdisco import jobpack
+from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Table, with_needs
+from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, Sharer
+from peerdisco.job_options import Destination, sent_to
+from peerdisco.limits import OverLimit
+from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Stage
+from peerdisco.program.pickling import Unpicklable, culprit_in
+
+ITEMS_WIRE = 3
+STAGES = (Stage("map", Grouping.SPLIT),)
+
+GROUP_ITEMS_MAX = 2048
+GROUP_BYTES_MAX = 64 << 10
+BLOCK_BYTES_MAX = 2 << 20
+"""Before compression. Its last group may exceed it, and its first item's parcels do not count."""
+
+BLOCK_BLOBS_MAX = 64
+BLOCK_BLOB_BYTES_MAX = 32 << 20
+"""The blobs of a block, beyond those of its first item: a node fetches all for any batch of it."""
+
+LOGGED_BYTES_MAX = 1 << 20
+"""Of the blocks of one submission; further ones are blobs, however small."""
+
+ITEMS_MAX = 50_000_000
+BLOBS_MAX = 20_000
+"""Of one map. The job's spec lists its blobs, once for each block that needs them."""
+
+NAMED_BYTES_MAX = 16 << 10
+"""How much of the first block's parcels is repeated in the pack."""
+
+_INERT = (list, tuple, type(iter([0])), type(iter((0,))), type(iter(range(0))), repeat)
+"""Iterables that cannot change their items."""
+
+Function = Callable[..., Any]
+Call = tuple[Function, tuple[Any, ...], Mapping[str, Any]]
+Entry = tuple[Any, ...] | bytes
+Store = Callable[[Sequence[Part]], str]
+"""Makes a blob of these bytes, which are valid only until it returns; its URL."""
+
+
+class Setup(NamedTuple):
+    """What a pack has for all items, as a plain tuple under the name `items`.
+
+    Attributes:
+        function: That of a map; None for calls.
+        preparation: Of (initializer, its arguments), which a process loads and calls first.
+        table: The parcels of these. Each block lists their blobs, too.
+        retries: How often an item is retried; None if the job's options do not say.
+        named: Only for nodes, which load the libraries that a pack names for all its processes.
+    """
+
+    function: Reference | None
+    preparation: Reference | None
+    table: Table
+    retries: int | None
+    named: bytes
+
+
+class Content(NamedTuple):
+    """What is in a block: its parcels, and each group's number of items and pickle."""
+
+    table: Table
+    groups: list[tuple[int, bytes]]
+
+    @classmethod
+    def of(cls, data: bytes) -> Content:
+        """Decode a block's bytes, in a worker."""
+        return cls(*pickle.loads(zstandard.decompress(data)))  # noqa: S301 - it runs them anyway
+
+    def entries(self, skip: int, count: int) -> Iterator[Entry]:
+        """So many items, after the first `skip`."""
+        first = 0
+        while skip >= self.groups[first][0]:
+            skip, first = skip - self.groups[first][0], first + 1
+        loaded = (pickle.loads(data) for _, data in self.groups[first:])  # noqa: S301 - as above
+        return islice(chain.from_iterable(loaded), skip, skip + count)
+
+
+class BlockMaker:
+    """Pickles the items of one job: those of a map once, or calls again and again.
+
+    Args:
+        store: Gets each block and parcel that becomes a blob, once.
+        values: The job's checked options.
+
+    Attributes:
+        count: The items that it has taken.
+    """
+
+    def __init__(
+        self, store: Store, values: Mapping[str, Any], sharer: Sharer | None = None
+    ) -> None:
+        self._store = store
+        self._values = values
+        self._sharer = sharer or Sharer()
+        self._stored: dict[bytes, str] = {}
+        self._function: Reference | None = None
+        self._preparation: Reference | None = None
+        self._initializer: tuple[Function | None, tuple[Any, ...]] = None, ()
+        self._common: Table = {}
+        self._named = b""
+        self._begin()
+        self.count = 0
+
+    def _begin(self) -> None:
+        self._blocks: list[Block] = []
+        self._blobs = self._logged_bytes = 0
+        self._begin_block()
+
+    def _begin_block(self) -> None:
+        self._table: Table = {}
+        self._groups: list[tuple[int, bytes]] = []
+        self._group: list[Entry] = []
+        self._blob_sizes: list[int] = []
+        self._block_bytes = self._group_bytes = 0
+
+    def prepare(self, initializer: Function | None, arguments: Sequence[Any] = ()) -> None:
+        """Set what each process calls first. It is pickled with the first calls."""
+        self._initializer = initializer, tuple(arguments)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it is for calls."""
+        return self._function is None
+
+    def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
+        """All blocks of a map. Raises Unpicklable, Changed, OverLimit and what `items` raises."""
+        self._pin_preparation()
+        self._function = self._pin("function", function, function)
+        left = iter(items)
+        while self._take_group(function, left):
+            if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
+                raise OverLimit(
+                    f"a map takes at most {ITEMS_MAX:,} items and {BLOBS_MAX:,} blobs, of "
+                    f"{BLOCK_BYTES_MAX >> 20} MiB or one large value each, and this one has more: "
+                    "is its iterable endless? Else make several maps, or pass ranges or the names "
+                    "of files as items"
+                )
+        if _runs_code(items):
+            self._sharer.check_unchanged()
+        return self._finish()
+
+    def of_calls(self, calls: Sequence[Call]) -> tuple[list[Block], list[int | Exception]]:
+        """The blocks of further calls; and for each its number, or why it cannot be pickled."""
+        self._pin_preparation()
+        numbers: list[int | Exception] = []
+        try:
+            for call in calls:
+                try:
+                    data, parcels = self._sharer.pickled(call)
+                except Exception as error:
+                    error.add_note(f"The call cannot be sent to the nodes{culprit_in(call[0])}.")
+                    numbers.append(error.with_traceback(None))
+                    continue
+                numbers.append(self.count + len(self._group))
+                self._add(data, parcels)
+                if len(self._group) >= GROUP_ITEMS_MAX or self._group_bytes >= GROUP_BYTES_MAX:
+                    self._end_group()
+            return self._finish(), numbers
+        finally:
+            self._sharer.forget()
+
+    def pack(self, name: str, blocks: Sequence[Block], **fields: Any) -> bytes:
+        """The job pack, with further fields of its spec. Raises Unpicklable and BadPack."""
+        values, is_open = self._values, self.is_open
+        spec = jobpack.new_spec(
+            name, STAGES, values, blocks=tuple(blocks), is_open=is_open, wire=ITEMS_WIRE, **fields
+        )
+        options = sent_to(Destination.WORKER, values)
+        options.pop("required_modules", None)  # they are in the preparation
+        retries = values.get("retries")
+        setup = Setup(self._function, self._preparation, self._common, retries, self._named)
+        return jobpack.build(spec, {**options, "items": tuple(setup)})
+
+    def _pin_preparation(self) -> None:
+        initializer, modules = self._initializer[0], self._values.get("required_modules", ())
+        if self._preparation is None and (initializer is not None or modules):
+            self._preparation = self._pin("initializer", initializer, self._initializer, modules)
+
+    def _pin(
+        self, what: str, function: object, value: object, modules: Sequence[str] = ()
+    ) -> Reference:
+        try:
+            reference, parcel = self._sharer.pin(value, modules)
+        except Exception as error:
+            raise Unpicklable(
+                f"the {what} cannot be sent to the nodes{culprit_in(function)}: {error}. Open "
+                "files, sockets, threads and connections cannot leave this machine: create them "
+                f"inside the {what}"
+            ) from error
+        self._common.update((one.key, self._place(one)) for one in with_needs([parcel]))
+        return reference
+
+    def _take_group(self, function: Function, items: Iterator[tuple[Any, ...]]) -> bool:
+        """Read items until a group is full; False if there were no more."""
+        append, size, is_over = self._group.append, 0, False
+        before = self.count
+        for item in islice(items, GROUP_ITEMS_MAX):
+            for one in item:
+                if (kind := type(one)) in SCALARS:
+                    continue
+                if (kind is str or kind is bytes) and len(one) < SHARED_BYTES_MIN:
+                    size += len(one)
+                    continue
+                self._add_item(function, item)
+                append, is_over = self._group.append, self._group_bytes >= GROUP_BYTES_MAX
+                break
+            else:
+                append(tuple(item))
+            if is_over or size >= GROUP_BYTES_MAX:
+                break
+        self._end_group()
+        return self.count > before
+
+    def _add_item(self, function: Function, item: tuple[Any, ...]) -> None:
+        try:
+            data, parcels = self._sharer.pickled((function, item, None))
+        except Exception as error:
+            raise Unpicklable(
+                f"item {self.count + len(self._group)} cannot be sent to the nodes: {error}. Pass "
+                "what the function needs to open it there, such as a name"
+            ) from error
+        self._add(data, parcels)
+
+    def _add(self, data: bytes, parcels: Sequence[Parcel]) -> None:
+        if any(one.key not in self._table and one.key not in self._common for one in parcels):
+            self._add_parcels([one for one in with_needs(parcels) if one.key not in self._common])
+        self._group.append(data)
+        self._group_bytes += len(data)
+
+    def _add_parcels(self, parcels: Sequence[Parcel]) -> None:
+        """Put those of the next item into the table, of a new block if they are too much."""
+        new = {one.key: one.size for one in parcels if one.key not in self._table}
+        sizes = [size for size in new.values() if size >= BLOB_BYTES_MIN]
+        if sizes and (self._groups or self._group):
+            self._blob_sizes += sizes
+            if (
+                len(self._blob_sizes) > BLOCK_BLOBS_MAX
+                or sum(self._blob_sizes) > BLOCK_BLOB_BYTES_MAX
+            ):
+                self._end_group()
+                self._end_block()
+        for one in parcels:
+            if one.key not in self._table:
+                place = self._table[one.key] = self._place(one)
+                if self._groups or self._group:  # else each block might have only one item
+                    self._group_bytes += len(place)
+                    self._block_bytes += len(place)
+
+    def _place(self, parcel: Parcel) -> bytes | str:
+        if not parcel.place:
+            if parcel.size < BLOB_BYTES_MIN:
+                parcel.place = b"".join(parcel.parts)
+            else:
+                if parcel.key not in self._stored:
+                    self._stored[parcel.key] = self._store(parcel.parts)
+                parcel.place = self._stored[parcel.key]
+            parcel.parts = ()
+        return parcel.place
+
+    def _end_group(self) -> None:
+        if self._group:
+            data = pickle.dumps(self._group, 5)
+            self._groups.append((len(self._group), data))
+            self.count += len(self._group)
+            self._block_bytes += len(data)
+            self._group, self._group_bytes = [], 0
+        if self._block_bytes >= BLOCK_BYTES_MAX:
+            self._end_block()
+
+    def _end_block(self) -> None:
+        if not self._groups:
+            return
+        places = [*self._common.values(), *self._table.values()]
+        if not self._blocks and not self._named:
+            small = (one for one in self._table.values() if isinstance(one, bytes))
+            self._named = b"".join(small)[:NAMED_BYTES_MAX]
+        urls = tuple(dict.fromkeys(one for one in places if isinstance(one, str)))
+        data = zstandard.compress(pickle.dumps((self._table, self._groups), 5), 1)
+        count = sum(count for count, _ in self._groups)
+        if len(data) < BLOCK_LOGGED_BYTES_MAX and self._logged_bytes < LOGGED_BYTES_MAX:
+            self._logged_bytes += len(data)
+            self._blocks.append(Block(count, data=data, values=urls))
+        else:
+            self._blocks.append(Block(count, self._store([data]), values=urls))
+        self._blobs += 1 + len(urls)
+        self._begin_block()
+
+    def _finish(self) -> list[Block]:
+        self._end_group()
+        self._end_block()
+        blocks = self._blocks
+        self._begin()
+        return blocks
+
+
+def _runs_code(items: Iterable[object]) -> bool:
+    """Whether the program's own code may have run while they were read."""
+    sources = items.__reduce__()[1] if type(items) is zip else [items]
+    return not all(type(one) in _INERT for one in sources)

@@ -1,0 +1,124 @@
+"""A *parcel*: a function, a class or a large value that is pickled once for all items that use it.
+
+    pickle    protocol 5; its persistent ids are `Reference`s to further parcels
+    buffers   the contents of large arrays, aligned, so that a worker can map them
+    trailer   CBOR
+    4 bytes   length of the trailer
+
+It is named by the hash of these bytes. A small one is in the block of its items, a large one is a
+blob. Next: `sharing.py`, which decides what becomes one.
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from blake3 import blake3
+from msgspec.structs import replace
+
+from peerdisco.program.files import Package
+from peerdisco_common.codec import Message, decode, encode
+
+BLOB_BYTES_MIN = 256 << 10
+"""A smaller parcel is in each block that needs it, and is never taken out of another parcel."""
+
+KEY_BYTES = 16
+ALIGNMENT = 64
+"""Of buffers: enough for the vector instructions of any processor."""
+
+VALUE = "value"
+"""A parcel's pickle is a dictionary, which has the value under this key, and perhaps extras."""
+
+Part = bytes | memoryview
+
+Reference = tuple[bytes, int, int]
+"""The parcel's key, its `Role`, and a number that tells apart equal objects within one pickle."""
+
+Table = dict[bytes, bytes | str]
+"""Parcels by their keys: the bytes of a small one, and the URL of a blob."""
+
+_LENGTH = struct.Struct("<I")
+
+
+class Role(enum.IntFlag):
+    """What kind of value is in a parcel."""
+
+    DEFINITION = 1
+    """A function, a class or a module. A process loads it once."""
+    ARRAY = 2
+    """An array, a table or a text, whose parts no other object refers to."""
+    COMPOSITE = 4
+    """Any other object."""
+
+
+class Trailer(Message, frozen=True, array_like=True):
+    """The end of a parcel. Its first three fields are those of `jobpack.Payload`.
+
+    Attributes:
+        buffers: The offset and the size of each.
+    """
+
+    modules: tuple[str, ...] = ()
+    sources: bytes = b""
+    packages: tuple[Package, ...] = ()
+    pickle_bytes: int = 0
+    buffers: tuple[tuple[int, int], ...] = ()
+
+
+@dataclass(slots=True, eq=False)
+class Parcel:
+    """A parcel that a client has made.
+
+    Attributes:
+        parts: Its bytes, until it has a `place`. They may be views of the program's own memory.
+        needs: The parcels that it refers to.
+        place: Its entry in a `Table`.
+    """
+
+    key: bytes
+    size: int
+    parts: Sequence[Part]
+    needs: Sequence[Parcel]
+    place: bytes | str = b""
+
+    @classmethod
+    def of(
+        cls,
+        pickle: Sequence[Part],
+        buffers: Iterable[memoryview],
+        trailer: Trailer,
+        needs: Sequence[Parcel],
+    ) -> Parcel:
+        """The parcel with this content, which is not copied."""
+        parts = list(pickle)
+        size = pickle_bytes = sum(map(len, parts))
+        extents = []
+        for buffer in buffers:
+            padding = bytes(-size % ALIGNMENT)
+            parts += padding, buffer
+            extents.append((size + len(padding), len(buffer)))
+            size += len(padding) + len(buffer)
+        end = encode(replace(trailer, pickle_bytes=pickle_bytes, buffers=tuple(extents)))
+        parts.append(end + _LENGTH.pack(len(end)))
+        digest = blake3()
+        for part in parts:
+            digest.update(part)
+        return cls(digest.digest(KEY_BYTES), size + len(parts[-1]), parts, needs)
+
+
+def with_needs(parcels: Iterable[Parcel]) -> Iterator[Parcel]:
+    """These parcels and all that they refer to; some may come twice."""
+    for parcel in parcels:
+        yield from with_needs(parcel.needs)
+        yield parcel
+
+
+def trailer_of(content: Any) -> Trailer:
+    """That of a parcel's bytes."""
+    end = len(content) - _LENGTH.size
+    (length,) = _LENGTH.unpack_from(content, end)
+    return decode(bytes(content[end - length : end]), Trailer)

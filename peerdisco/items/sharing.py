@@ -1,0 +1,466 @@
+"""Pickles one item, and puts what other items may share into parcels, which are pickled once.
+
+These are all functions and classes, values that look large, and values that turn out to be large
+when a second item has them. An item comes back as from a single pickle: if two of its parts have
+an object in common, as a graph and one of its nodes do, neither is taken out. Next: `blocks.py`.
+"""
+
+from __future__ import annotations
+
+import array
+import math
+import pickle
+import sys
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass, field
+from itertools import count
+from types import FunctionType, ModuleType, NoneType
+from typing import Any, TypeVar
+
+from peerdisco.items.parcels import BLOB_BYTES_MIN, VALUE, Parcel, Part, Reference, Role, Trailer
+from peerdisco.jobpack import is_named
+from peerdisco.program.extras import dumped_with_extras
+from peerdisco.program.files import Package, needed_packages, source_lines
+from peerdisco.program.modules import find_own_modules, own_modules_by_value, own_names
+from peerdisco.program.per_process import PerProcess
+from peerdisco.program.pickling import LOCKS, CachedFunction, Contents, new_pickler
+
+SHARED_BYTES_MIN = 16 << 10
+"""A smaller value is pickled with each item that has it."""
+
+LARGE_BYTES = 1 << 20
+LARGE_ELEMENTS = 10_000
+"""An array of that size, and a collection of that length, are taken out at first sight."""
+
+BUFFER_BYTES_MIN = 4 << 10
+"""A smaller array stays within the pickle of its parcel."""
+
+GUESSES_MAX = 64
+"""For each item: how many of the objects that an earlier one had may turn out to be small."""
+
+KNOWN_MAX = 4096
+"""Objects that are recognised without being pickled again."""
+
+HELD_BYTES_MAX = 16 << 20
+"""Whenever this much has been pickled, the objects of earlier items are released."""
+
+SCALARS = frozenset({int, float, bool, complex, NoneType})
+
+DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
+
+_TEXTS = (str, bytes, bytearray)
+_COLLECTIONS = (list, tuple, dict, set, frozenset, deque)
+_ALL = Role.DEFINITION | Role.ARRAY | Role.COMPOSITE
+_WITHIN = {
+    Role.DEFINITION: Role.ARRAY | Role.COMPOSITE,
+    Role.COMPOSITE: _ALL,
+    Role.ARRAY: Role.DEFINITION,
+}
+"""What may be taken out of a parcel. One that is being made never is, so they form no cycle."""
+
+_Kind = tuple[Role, bool, Callable[[Any], int]]
+"""The role of a class's objects, whether their identity matters, and the likely size of one."""
+
+_Objects = dict[int, object]
+"""By their ids, which stay unique while they are held."""
+
+
+class Changed(ValueError):
+    """A value that items share is no longer what was sent."""
+
+
+@dataclass(slots=True, eq=False)
+class _Shared:
+    """An object that was pickled by itself.
+
+    Attributes:
+        parcel: None if it is too small for one.
+        splits: What was taken out of it.
+        mutables: The ids of the objects in it that are more than their values, also its own.
+        inner: What was taken out of it, by id.
+        uses: How many items have it, counted up to 2.
+        apart_from: The `serial` of others, none of which have an object in common.
+        is_library: Whether it is pickled by its name, and so never changes.
+    """
+
+    value: object
+    role: Role
+    parcel: Parcel | None
+    splits: Role
+    mutables: _Objects
+    inner: dict[int, _Shared] = field(default_factory=dict)
+    uses: int = 0
+    serial: int = 0
+    apart_from: list[int] = field(default_factory=list)
+    is_library: bool = False
+
+    def composites(self) -> Iterator[_Shared]:
+        """Itself and those that were taken out of it, as far as they have `mutables`."""
+        if self.role is Role.COMPOSITE:
+            yield from [self] if self.mutables else ()
+            for one in self.inner.values():
+                yield from one.composites()
+
+    def use(self) -> None:
+        if self.uses < 2:
+            self.uses += 1
+            for one in self.inner.values() if self.role is not Role.DEFINITION else ():
+                one.use()
+
+
+class Sharer:
+    """Pickles the items of one job.
+
+    Args:
+        warn: Is told what will differ in the tasks.
+        lock: Held while the program's modules are registered with cloudpickle.
+
+    Attributes:
+        repeated: Objects of recent large items, which may be shared by the next ones.
+    """
+
+    def __init__(
+        self,
+        warn: Callable[[str], None] = lambda _: None,
+        lock: AbstractContextManager[object] | None = None,
+    ) -> None:
+        self._warn = warn
+        self._lock = lock or nullcontext()
+        self._known: OrderedDict[int, _Shared] = OrderedDict()
+        self._pinned: _Shared | None = None
+        self._open: _Objects = {}
+        self._packages: dict[str, Package] = {}
+        self._loaded: list[ModuleType] = []
+        self._own: list[ModuleType] = []
+        self._is_registered = False
+        self._items: _Splitter | None = None
+        self._pickled_bytes = self._released_at = 0
+        self._guesses = 0
+        self._serials = count()
+        self._changed: _Shared | None = None
+        self._checked: _Shared | None = None
+        self.repeated: _Objects = {}
+
+    def pin(self, value: object, required_modules: Sequence[str] = ()) -> tuple[Reference, Parcel]:
+        """Make a parcel of a value of any size, for all items. Raises what pickling raises."""
+        role = Role.DEFINITION if isinstance(value, DEFINITIONS) else Role.COMPOSITE
+        self._guesses, self._pinned = 0, None
+        one = self._pinned = self._share(value, role, _ALL, 0, required_modules)
+        assert one.parcel is not None
+        return (one.parcel.key, role.value, 0), one.parcel
+
+    def pickled(self, item: object) -> tuple[bytes, list[Parcel]]:
+        """The pickle of an item, and the parcels that it refers to. Raises what pickling raises."""
+        if self._pickled_bytes - self._released_at > HELD_BYTES_MAX:
+            self._release()
+        while len(self._known) > KNOWN_MAX:
+            self._check(self._known.popitem(last=False)[1])
+        self._guesses = 0
+        splitter, self._items = self._items or _Splitter(self, _ALL), None
+        before = self._pickled_bytes
+        dumped = splitter.dump(item)
+        data = b"".join(dumped.parts)
+        for _, one in dumped.used.values():
+            one.use()
+        if len(data) >= SHARED_BYTES_MIN or self._pickled_bytes > before:
+            self._note(dumped, len(data), before)
+        if len(data) < BUFFER_BYTES_MIN:  # else its memo has become slow to clear
+            self._items = splitter
+        return data, dumped.parcels()
+
+    def forget(self) -> None:
+        """The program may change its objects from now on, so they will be pickled anew."""
+        for key in [key for key, one in self._known.items() if not one.is_library]:
+            del self._known[key]
+        self._items = self._pinned = None
+        self.repeated = dict.fromkeys(self.repeated)  # a wrong guess only costs time
+
+    def check_unchanged(self) -> None:
+        """Raises Changed if a value that several items have is not what it was for the first."""
+        for one in list(self._known.values()):
+            self._check(one)
+        if self._changed is not None:
+            raise Changed(
+                f"a large {type(self._changed.value).__name__} that several items share was "
+                "changed while the items were read, but it is sent only once: yield a copy each "
+                "time it has changed"
+            )
+
+    def shared(self, value: object, role: Role, splits: int, is_large: bool) -> _Shared | None:
+        """What stands for an object in a pickle from which `splits` are taken out, if anything."""
+        key = id(value)
+        if key in self._open:
+            return None
+        if self._checked is not None and not is_large and key not in self._checked.inner:
+            return None  # as it was at first
+        if self._pinned is not None and self._pinned.value is value:
+            return self._pinned
+        if key in self._known:
+            self._known.move_to_end(key)
+            one = self._known[key]
+        else:
+            is_guess = not is_large and key in self.repeated and self._guesses < GUESSES_MAX
+            if not (is_large or is_guess):
+                return None
+            size_min = 0 if role is Role.DEFINITION else SHARED_BYTES_MIN
+            one = self._share(value, role, Role(splits), size_min)
+            self._guesses += one.parcel is None
+            self._known[key] = one
+        if one.parcel is None:
+            return None
+        is_nested = bool(self._open) and role is not Role.DEFINITION
+        return None if is_nested and one.parcel.size < BLOB_BYTES_MIN else one
+
+    def _share(
+        self, value: object, role: Role, splits: Role, size_min: int, required: Sequence[str] = ()
+    ) -> _Shared:
+        splits &= _WITHIN[role]
+        before = self._pickled_bytes
+        parcel, dumped = self._parcel(value, splits, required)
+        mutables = dumped.mutables if role is Role.COMPOSITE else {}
+        if id(value) in mutables:
+            mutables[id(value)] = None  # `_release` counts its references
+        one = _Shared(value, role, None, splits, {}, serial=next(self._serials))
+        if parcel.size >= size_min:
+            one.parcel, one.mutables, one.inner = parcel, mutables, dumped.shared()
+        if role is Role.DEFINITION:
+            one.is_library = len(parcel.parts) == 2 and b"cloudpickle" not in bytes(parcel.parts[0])
+            self._note(dumped, parcel.size, before)
+        elif one.parcel is not None:
+            self._pickled_bytes += parcel.size
+        return one
+
+    def _parcel(
+        self, value: object, splits: Role, required: Sequence[str] = ()
+    ) -> tuple[Parcel, _Dumped]:
+        self._open[id(value)] = value
+        try:
+            dumped, trailer = self._dump(value, splits, required)
+        finally:
+            del self._open[id(value)]
+        return Parcel.of(dumped.parts, dumped.buffers, trailer, dumped.parcels()), dumped
+
+    def _dump(
+        self, value: object, splits: Role, required: Sequence[str]
+    ) -> tuple[_Dumped, Trailer]:
+        named: dict[str, object] = {VALUE: value}
+        if required:
+            named["required_modules"] = required
+        if splits & Role.DEFINITION and not required:
+            dumped, trailer = _Splitter(self, splits, has_buffers=True).dump(named), Trailer()
+        else:
+            with self._by_value():
+                contents = Contents()
+                splitter = _Splitter(self, splits & ~Role.DEFINITION, contents, has_buffers=True)
+                dumped = dumped_with_extras(named, contents, self._warn, splitter.dump)
+                trailer = self._trailer(contents, dumped.parts)
+                contents.definitions.clear()  # the pickler's class holds it until it is collected
+        return dumped, trailer
+
+    def _trailer(self, contents: Contents, parts: Sequence[Part]) -> Trailer:
+        """What a pack has beside the pickles of its functions."""
+        if contents.generators:
+            self._warn(contents.about_generators())
+        frames = tuple(one for one in parts if isinstance(one, bytes) and len(one) < LARGE_BYTES)
+        functions = contents.own_functions()
+        return Trailer(
+            tuple(name for name in sorted(own_names()) if is_named(name, frames)),
+            source_lines(functions),
+            needed_packages(functions, self._warn, self._packages),
+        )
+
+    @contextmanager
+    def _by_value(self) -> Iterator[None]:
+        """Never while the program's iterable runs, which may submit a job itself."""
+        if self._is_registered:
+            yield
+            return
+        if (loaded := list(sys.modules.values())) != self._loaded:  # finding them takes long
+            self._loaded, self._own = loaded, find_own_modules()
+        with self._lock, own_modules_by_value(self._own):
+            self._is_registered = True
+            try:
+                yield
+            finally:
+                self._is_registered = False
+
+    def _note(self, dumped: _Dumped, size: int, before: int) -> None:
+        """Remember the objects of a pickle that took long, with the parcels made for it."""
+        self._pickled_bytes += size
+        if self._pickled_bytes - before >= SHARED_BYTES_MIN:
+            self.repeated.update(dumped.mutables)
+            self.repeated.update(dumped.others)
+
+    def _release(self) -> None:
+        """Drop the objects that nothing else refers to, since no further item can have them."""
+        self.repeated, self._released_at = {}, self._pickled_bytes
+        unused = _Shared(object(), Role.ARRAY, None, _ALL, {})
+        for key in list(reversed(self._known)):  # one that holds others is newer than these
+            if sys.getrefcount(self._known[key].value) <= sys.getrefcount(unused.value):
+                self._check(self._known.pop(key))
+
+    def _check(self, one: _Shared) -> None:
+        if one.uses < 2 or one.role is Role.DEFINITION or isinstance(one.value, str | bytes):
+            return
+        assert one.parcel is not None
+        self._checked = one
+        try:
+            is_same = self._parcel(one.value, one.splits)[0].key == one.parcel.key
+        except Exception:
+            is_same = False
+        self._checked = None
+        self._changed = self._changed if is_same else one
+
+
+class _Dumped:
+    """A pickle.
+
+    Attributes:
+        buffers: Those that are out of band.
+        used: What it refers to, by the id of the object.
+        equals: How many objects it has taken out as each parcel.
+        mutables: Its own objects that are more than their values.
+        others: Its other arrays and objects, which might be worth sharing, too.
+    """
+
+    __slots__ = ("buffers", "equals", "mutables", "others", "parts", "used")
+
+    def __init__(self) -> None:
+        self.parts: list[Part] = []
+        self.buffers: list[memoryview] = []
+        self.used: dict[int, tuple[Reference, _Shared]] = {}
+        self.equals: dict[bytes, int] = {}
+        self.mutables: _Objects = {}
+        self.others: _Objects = {}
+
+    def parcels(self) -> list[Parcel]:
+        return [one.parcel for _, one in self.used.values() if one.parcel is not None]
+
+    def shared(self) -> dict[int, _Shared]:
+        return {key: one for key, (_, one) in self.used.items()}
+
+    def refer_to(self, one: _Shared) -> Reference:
+        assert one.parcel is not None
+        number = self.equals[one.parcel.key] = self.equals.get(one.parcel.key, -1) + 1
+        reference = one.parcel.key, one.role._value_, number
+        self.used[id(one.value)] = reference, one
+        return reference
+
+    def is_entangled(self) -> bool:
+        """Whether an object would be loaded twice: from two parcels, or from one and from here."""
+        holders = [held for _, one in self.used.values() for held in one.composites()]
+        if not holders:
+            return False
+        if any(not one.mutables.keys().isdisjoint(self.mutables.keys()) for one in holders):
+            return True
+        *others, largest = sorted(holders, key=lambda one: len(one.mutables))
+        company = [one.serial for one in others]
+        if largest.apart_from != company:  # the next item is likely to have the same
+            ids = [key for one in others for key in one.mutables]
+            if len(set(ids)) < len(ids) or not largest.mutables.keys().isdisjoint(ids):
+                return True
+            largest.apart_from = company
+        return False
+
+
+class _Splitter:
+    """A pickler that takes out what is shared, as far as `splits` allows."""
+
+    def __init__(
+        self,
+        sharer: Sharer,
+        splits: Role,
+        contents: Contents | None = None,
+        *,
+        has_buffers: bool = False,
+    ) -> None:
+        self._sharer = sharer
+        self._allowed = self._splits = int(splits)
+        self._kinds: dict[type, _Kind] = {}
+        self._dumped = _NOTHING
+        self._pickler = new_pickler(
+            self, contents or Contents(), self._reference, self._is_in_band if has_buffers else None
+        )
+
+    def dump(self, value: object) -> _Dumped:
+        self._splits = self._allowed
+        dumped = self._dump(value)
+        if dumped.used and dumped.is_entangled():
+            self._splits &= ~int(Role.COMPOSITE)
+            dumped = self._dump(value)
+        return dumped
+
+    def _dump(self, value: object) -> _Dumped:
+        dumped = self._dumped = _Dumped()
+        try:
+            self._pickler.dump(value)
+        finally:  # this object is in a cycle with its pickler, and must hold nothing
+            self._pickler.clear_memo()
+            self._dumped = _NOTHING
+        return dumped
+
+    def write(self, part: Any) -> None:
+        """The pickler passes large texts as they are, so nothing is copied."""
+        self._dumped.parts.append(part if type(part) is bytes else pickle.PickleBuffer(part).raw())
+
+    def _is_in_band(self, buffer: pickle.PickleBuffer) -> bool:
+        view = buffer.raw()
+        if len(view) >= BUFFER_BYTES_MIN:
+            self._dumped.buffers.append(view)
+        return len(view) < BUFFER_BYTES_MIN
+
+    def _reference(self, value: Any) -> Reference | None:
+        """The persistent id of an object. This is called for each one, also for numbers."""
+        kind = type(value)
+        if kind in SCALARS or (kind is str and len(value) < SHARED_BYTES_MIN):
+            return None
+        key, dumped = id(value), self._dumped
+        if key in dumped.used:
+            return dumped.used[key][0]
+        if key in dumped.mutables or key in dumped.others:
+            return None
+        role, is_mutable, size_of = self._kinds.get(kind) or self._classify(kind)
+        size = size_of(value)
+        if role is Role.ARRAY and size < SHARED_BYTES_MIN:
+            return None
+        if self._splits & role._value_:
+            one = self._sharer.shared(value, role, self._splits, size >= LARGE_BYTES)
+            if one is not None:
+                return dumped.refer_to(one)
+        (dumped.mutables if is_mutable else dumped.others)[key] = value
+        return None
+
+    def _classify(self, kind: type) -> _Kind:
+        if kind in LOCKS and self._splits & Role.DEFINITION:
+            raise TypeError("cannot pickle a lock: it would not exclude the other processes")
+        known: _Kind
+        if issubclass(kind, DEFINITIONS):
+            known = Role.DEFINITION, False, lambda _: LARGE_BYTES
+        elif kind in _TEXTS:
+            known = Role.ARRAY, False, len
+        elif kind is array.array or any("__array__" in vars(one) for one in kind.__mro__):
+            known = Role.ARRAY, False, _array_bytes
+        else:
+            is_mutable = kind.__hash__ in (None, object.__hash__)
+            base = next((one for one in _COLLECTIONS if issubclass(kind, one)), None)
+            if base is None:
+                known = Role.COMPOSITE, is_mutable, lambda _: 0
+            else:
+                length, weight = base.__len__, -(-LARGE_BYTES // LARGE_ELEMENTS)
+                known = Role.COMPOSITE, is_mutable, lambda one: length(one) * weight
+        self._kinds[kind] = known
+        return known
+
+
+_NOTHING = _Dumped()
+
+
+def _array_bytes(value: Any) -> int:
+    try:
+        if isinstance(size := getattr(value, "nbytes", None), int):
+            return size
+        return 8 * math.prod(getattr(value, "shape", None) or (len(value),))
+    except Exception:  # it only resembles an array
+        return 0

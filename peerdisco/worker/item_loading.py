@@ -1,0 +1,312 @@
+"""Unpickles the items of one job in one process, with the parcels that they refer to.
+
+Functions and classes are loaded once. Every parcel of them brings the program's variables that they
+use, but the process has only one of each; `_Variables` decides which value it gets. Arrays are
+mapped from their files, copy-on-write. Next: `items.py`, the task.
+"""
+
+from __future__ import annotations
+
+import errno
+import io
+import mmap
+import pickle
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from types import FunctionType, ModuleType
+from typing import Any
+
+from peerdisco.dataflow.files import Files
+from peerdisco.items.blocks import Content, Entry, Setup
+from peerdisco.items.parcels import VALUE, Reference, Role, Trailer, trailer_of
+from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN
+from peerdisco.messages import Batch
+from peerdisco.program.per_process import PerProcess, built
+from peerdisco.worker.definitions import Definitions, ProgramUnpickler
+from peerdisco.worker.loading import Function, Functions, MissingHere
+from peerdisco.worker.messages import RunTask
+from peerdisco.worker.ranged_file import InputError
+from peerdisco_common.bounded import BoundedDict
+
+DEFINITIONS_MAX = 256
+"""Functions and classes that a process keeps: those that were used last."""
+
+VARIABLES_MAX = 100_000
+"""Globals and attributes of classes whose origins it remembers."""
+
+_Assignment = tuple[Any, str, Any]
+"""A module or a class, the name of a variable, and a value that a parcel has for it."""
+
+
+@dataclass(slots=True)
+class _Loaded:
+    """A parcel, with all those in it.
+
+    Attributes:
+        named: Its value, and extras that must stay alive.
+        is_quick: Whether loading it again takes hardly any time.
+        has_mapping: Whether it has mapped arrays.
+        turn: When its assignments were last made.
+    """
+
+    named: Any = None
+    is_quick: bool = True
+    has_mapping: bool = False
+    assignments: list[_Assignment] = field(default_factory=list)
+    turn: int = -1
+
+
+class ItemLoader:
+    """What a process has loaded of a job over items; it lasts as long as the job's `Functions`.
+
+    Attributes:
+        sources: Those of the recently used functions, for tracebacks, by the parcel's key.
+        loading_s: Seconds that the current task has spent on loading definitions.
+    """
+
+    def __init__(self, functions: Functions, clock: Callable[[], float]) -> None:
+        self.setup = Setup(*functions.options.items)
+        loader = functions.loader
+        self._definitions = loader if isinstance(loader, Definitions) else None
+        self._clock = clock
+        self._variables = _Variables()
+        self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
+        self._of_task: dict[Reference, Any] = {}
+        self._function: _Loaded | None = None
+        self._preparation: _Loaded | None = None
+        self._block: tuple[object, Content] = None, Content({}, [])
+        self._open: Callable[[str], Any] = lambda _: None
+        self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
+        self.loading_s = 0.0
+
+    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry]:
+        """The items of a task. Raises InputError."""
+        self._open = partial(_content_of, files, request)
+        block = batch.block
+        if self._block[0] != block:
+            self._block = block, Content.of(block.data or bytes(self._open(block.url)))
+        self.loading_s = 0.0
+        return self._block[1].entries(batch.skip, batch.count)
+
+    def prepare(self) -> Function | None:
+        """Run the initializer if it has not; the function of a map.
+
+        Raises MissingHere, InputError, and what initializers and constructors raise.
+        """
+        setup = self.setup
+        if setup.preparation is not None and self._preparation is None:
+            preparation = self._for_all("initializer", setup.preparation)
+            initializer, arguments = preparation.named[VALUE]
+            if initializer is not None:
+                initializer(*arguments)
+                self._variables.fix(self._definitions.modules if self._definitions else [])
+            self._preparation = preparation
+        if setup.function is None:
+            self._variables.turn += 1  # the program may have changed them between two blocks
+            return None
+        self._function = self._function or self._for_all("function", setup.function)
+        function = self._of_task[setup.function] = self._function.named[VALUE]
+        return built(function)
+
+    def end(self) -> None:
+        """Drop the task's arrays, so that what it has written to them reaches no other task."""
+        self._of_task.clear()
+        if self._function is not None and _owns_mapping(self._function):
+            self._function = None
+        for reference in [key for key, one in self._kept.items() if _owns_mapping(one)]:
+            del self._kept[reference]
+
+    def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
+        """The function, the arguments and the keywords of an item. Raises anything."""
+        unpickler = _ItemUnpickler(io.BytesIO(data))
+        unpickler.resolve, unpickler.resolved = self._of_item, {}
+        call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
+        return call
+
+    def _for_all(self, what: str, reference: Reference) -> _Loaded:
+        try:
+            return self._load(reference)
+        except InputError:
+            raise
+        except Exception as error:
+            raise MissingHere(
+                f"cannot load the {what} on this node: {type(error).__name__}: {error}. Modules "
+                "that are installed on your machine must also be installed on the nodes"
+            ) from error
+
+    def _of_item(self, reference: Reference) -> Any:
+        """An item gets its own copy, unless it is immutable, or too slow to load for a map."""
+        if reference in self._of_task:
+            return self._of_task[reference]
+        if reference[1] == Role.DEFINITION:
+            value = self._of_task[reference] = self._definition(reference)
+            return value
+        loaded = self._load(reference)
+        value = loaded.named[VALUE]
+        if type(value) in (str, bytes) or not (loaded.is_quick or self.setup.function is None):
+            self._of_task[reference] = value
+        return value
+
+    def _within(self, outer: _Loaded, reference: Reference) -> Any:
+        if reference[1] == Role.DEFINITION:
+            value = self._definition(reference)
+            outer.has_mapping |= _owns_mapping(self._kept[reference])
+            return value
+        inner = self._load(reference)
+        outer.is_quick &= inner.is_quick
+        outer.has_mapping |= inner.has_mapping
+        outer.assignments += inner.assignments
+        return inner.named[VALUE]
+
+    def _definition(self, reference: Reference) -> Any:
+        key = reference[0]
+        if (loaded := self._kept.use(reference)) is None:
+            began = self._clock()
+            loaded = self._kept[reference] = self._load(reference)
+            self.loading_s += self._clock() - began
+        elif loaded.turn != self._variables.turn:
+            self.sources.use(key)
+            for holder, name, value in loaded.assignments:
+                if self._variables.admits(holder, name, value, key):
+                    setattr(holder, name, value)
+        loaded.turn = self._variables.turn
+        return loaded.named[VALUE]
+
+    def _load(self, reference: Reference) -> _Loaded:
+        key = reference[0]
+        place = self.setup.table.get(key) or self._block[1].table[key]
+        content = self._open(place) if isinstance(place, str) else bytearray(place)
+        trailer = trailer_of(content)
+        view = memoryview(content)
+        buffers = [view[offset : offset + size] for offset, size in trailer.buffers]
+        is_mapped = isinstance(content, mmap.mmap)
+        file = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
+        loaded = _Loaded(None, trailer.pickle_bytes < SHARED_BYTES_MIN, bool(buffers))
+        if trailer.sources:
+            self.sources.put(key, trailer.sources)
+        loaded.named = self._unpickle(file, buffers, trailer, key, loaded)
+        return loaded
+
+    def _unpickle(
+        self, file: Any, buffers: list[memoryview], trailer: Trailer, key: bytes, loaded: _Loaded
+    ) -> Any:
+        def admits(holder: Any, name: str, value: Any) -> bool:
+            loaded.assignments.append((holder, name, value))
+            return self._variables.admits(holder, name, value, key)
+
+        unpickler: _ItemUnpickler | _ParcelUnpickler
+        if self._definitions is None or not trailer.modules:
+            unpickler = _ItemUnpickler(file, buffers=buffers)
+            unpickler.resolve, unpickler.resolved = partial(self._within, loaded), {}
+            return unpickler.load()
+        self._definitions.add_packages(trailer.packages)
+        unpickler = _ParcelUnpickler(file, self._definitions, trailer.modules, buffers, admits)
+        unpickler.resolve, unpickler.resolved = partial(self._within, loaded), {}
+        return unpickler.load()
+
+
+def _owns_mapping(loaded: _Loaded) -> bool:
+    """Whether it may have arrays of its own. Those in globals belong to the process."""
+    value = loaded.named[VALUE]
+    if not loaded.has_mapping or isinstance(value, type | ModuleType | PerProcess):
+        return False
+    is_function = isinstance(value, FunctionType)
+    return not is_function or any((value.__closure__, value.__defaults__, value.__kwdefaults__))
+
+
+def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:
+    """A private, writable copy of a blob, which costs nothing until it is read if it is a file."""
+    try:
+        with files.open_read(request.blob_paths[url]) as file:
+            try:
+                descriptor = file.fileno()
+            except (AttributeError, io.UnsupportedOperation):
+                return bytearray(file.read())
+            return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY)
+    except OSError as error:
+        if error.errno == errno.ENOMEM:
+            raise MemoryError("a large value does not fit into the job's `memory`") from None
+        if error.errno == errno.EMFILE:  # the function keeps the arrays of earlier items
+            raise
+        raise InputError(f"cannot read {url}: {error}") from error
+
+
+class _Resolving:
+    """Loads each parcel once for a pickle."""
+
+    resolve: Callable[[Reference], Any]
+    resolved: dict[Reference, Any]
+
+    def persistent_load(self, reference: Reference, /) -> Any:
+        if reference not in self.resolved:
+            self.resolved[reference] = self.resolve(reference)
+        return self.resolved[reference]
+
+
+class _ItemUnpickler(_Resolving, pickle.Unpickler):
+    pass
+
+
+class _ParcelUnpickler(_Resolving, ProgramUnpickler):
+    pass
+
+
+@dataclass(slots=True)
+class _Origin:
+    """Where the value of a variable came from; it holds the module or class for its id's sake."""
+
+    holder: Any
+    value: Any
+    parcel: bytes
+    turn: int
+
+
+class _Variables:
+    """Decides whether the value that a parcel brings replaces that of a global or class attribute.
+
+    What the process has made of a variable stays, unless the program may have changed it since. So
+    the first parcel in a turn decides, and the same parcel or an equal number changes nothing.
+    Variables that the initializer has had are never replaced.
+
+    Attributes:
+        turn: All parcels that are used in one turn were pickled at the same time.
+    """
+
+    def __init__(self) -> None:
+        self._origins: BoundedDict[tuple[int, str], _Origin] = BoundedDict(VARIABLES_MAX)
+        self._fixed: dict[tuple[int, str], Any] = {}
+        self.turn = 0
+
+    def admits(self, holder: Any, name: str, value: Any, parcel: bytes) -> bool:
+        """Whether the variable is to get this value."""
+        place = id(holder), name
+        if place in self._fixed:
+            return False
+        last = self._origins.use(place)
+        if last is not None and (
+            last.turn == self.turn or last.parcel == parcel or _is_same_constant(last.value, value)
+        ):
+            last.turn = self.turn
+            return False
+        self._origins[place] = _Origin(holder, value, parcel, self.turn)
+        return True
+
+    def fix(self, modules: list[ModuleType]) -> None:
+        """After the initializer: keep all variables, but for definitions that it has not set."""
+        holders = {id(one.holder): one.holder for one in self._origins.values()}
+        for holder in (*modules, *holders.values()):
+            for name, value in vars(holder).items():
+                origin = self._origins.get((id(holder), name))
+                is_sent = origin is not None and origin.value is value
+                is_own_name = origin is None and getattr(value, "__qualname__", None) == name
+                is_definition = isinstance(value, type | FunctionType | ModuleType)
+                if not (is_definition and (is_sent or is_own_name)):
+                    self._fixed[id(holder), name] = holder
+
+
+def _is_same_constant(one: object, other: object) -> bool:
+    kind = type(one)
+    if kind is not type(other) or not (kind in SCALARS or kind in (str, bytes)):
+        return False
+    return one == other if kind not in (float, complex) else repr(one) == repr(other)

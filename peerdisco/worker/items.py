@@ -1,0 +1,171 @@
+"""The task for a batch of items: it calls the function for each, until its time is used up.
+
+Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
+fails only if the initializer, the function of a map or the node does. Next: `item_loading.py`,
+`item_results.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import islice
+from typing import Any, NamedTuple
+
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.segments import Segment
+from peerdisco.items.blocks import Entry
+from peerdisco.items.sharing import SCALARS
+from peerdisco.worker.failure import is_transient, last_line, traceback_of
+from peerdisco.worker.item_loading import ItemLoader
+from peerdisco.worker.item_results import ResultWriter
+from peerdisco.worker.loading import Function, Functions
+from peerdisco.worker.messages import RunTask
+from peerdisco.worker.ranged_file import InputError
+from peerdisco.worker.tasks import Task
+
+STEP_ITEMS_MAX = 1 << 15
+STEP_S = 0.25
+"""After this the task pauses, so that its progress can be reported."""
+
+RESULTS_BYTES_MAX = 16 << 20
+"""With more, a task begins no further item: clients read the results of a batch at once."""
+
+RETRIES = 5
+"""Of an item, if the job has `retry_on` but no `retries`."""
+
+RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
+"""Before the retries of an item; the last one repeats."""
+
+
+class Clock(NamedTuple):
+    """The time of a task: monotonic seconds, and a way to wait."""
+
+    now: Callable[[], float]
+    sleep: Callable[[float], object]
+
+
+class ItemsTask(Task):
+    """One attempt of a batch."""
+
+    def __init__(self, request: RunTask, functions: Functions, files: Files, clock: Clock) -> None:
+        super().__init__(request, functions, files)
+        assert request.assignment.batch is not None
+        self._batch = request.assignment.batch
+        self._clock = clock
+        if ItemLoader not in functions.kept:
+            functions.kept[ItemLoader] = ItemLoader(functions, clock.now)
+        self._loader: ItemLoader = functions.kept[ItemLoader]
+        retries = self._loader.setup.retries
+        self._retries = (RETRIES if self._options.retry_on else 0) if retries is None else retries
+        self._function: Any = None
+        self._done = 0
+
+    @property
+    def records_in(self) -> int:
+        """Items that are done."""
+        return self._done
+
+    @property
+    def sources(self) -> Iterable[bytes]:
+        """The lines of the functions that were used last."""
+        return self._loader.sources.values()
+
+    def run(self) -> Generator[None, None, list[Segment]]:
+        """Call the function for the first items of the batch, at least for one."""
+        batch, loader, now = self._batch, self._loader, self._clock.now
+        path = f"{self._request.output_directory}/0"
+        try:
+            entries = loader.begin(self._request, batch, self._files)
+            self._function = loader.prepare()
+            loader.loading_s, began = 0.0, now()
+            with self._files.open_write(path) as file:
+                results = ResultWriter(file, batch.first)
+                while True:
+                    until = min(began + batch.slice_s, now() + STEP_S)
+                    self._call_some(islice(entries, STEP_ITEMS_MAX), results, until)
+                    results.flush()
+                    self._done, self.records_out = results.count, results.count - results.failures
+                    is_over = now() >= began + batch.slice_s or results.size >= RESULTS_BYTES_MAX
+                    if is_over or self._done == batch.count:
+                        break
+                    yield
+                self.work_s = max(0.0, now() - began - loader.loading_s)
+                return [Segment(0, path, results.finish(), self._done)]
+        finally:
+            self._function = None
+            loader.end()
+
+    def _call_some(self, entries: Iterator[Entry], results: ResultWriter, until: float) -> None:
+        """Go on until that time, or until a frame of results is full."""
+        function: Function = self._function
+        append, now = results.values.append, self._clock.now
+        for entry in entries:
+            try:
+                value = function(*entry) if type(entry) is tuple else self._call(entry)
+            except BaseException as error:
+                value = _Raised(error)
+            if type(value) in SCALARS:
+                append(value)
+            elif self._add(entry, value, results):
+                return
+            value = None  # the next item may need its memory
+            if now() >= until:
+                return
+
+    def _call(self, entry: Entry) -> Any:
+        if isinstance(entry, tuple):
+            return self._function(*entry)
+        try:
+            function, arguments, keywords = self._loader.call_in(entry)
+        except InputError as error:
+            return _Raised(error, is_of_node=True)
+        except BaseException as error:
+            _note(error, "The item cannot be unpickled on the node.")
+            raise
+        return function(*arguments, **keywords) if keywords else function(*arguments)
+
+    def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
+        """Add any outcome of a call to the results; whether their frame is full."""
+        if type(value) is _Raised:
+            value = self._retried(entry, value)
+        if type(value) is _Raised:
+            if value.is_of_node:
+                raise value.error
+            return self._add_failure(value.error, results)
+        try:
+            return results.add(value)
+        except BaseException as error:
+            _note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
+            return self._add_failure(error, results)
+
+    def _retried(self, entry: Entry, value: Any) -> Any:
+        for retry in range(self._retries):
+            if type(value) is not _Raised or not is_transient(value.error, self._options.retry_on):
+                break
+            self._clock.sleep(RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)])
+            try:
+                value = self._call(entry)
+            except BaseException as error:
+                value = _Raised(error)
+        return value
+
+    def _add_failure(self, error: BaseException, results: ResultWriter) -> bool:
+        trace = traceback_of(error, self.sources) or f"{last_line(error)}\n"
+        where = f"item {self._batch.first + results.count} of job {self._assignment.job}"
+        is_full = results.add_failure(error, f"{trace}  ({where}, on node {self._request.node})\n")
+        BaseException.with_traceback(error, None)  # its frames hold the item, in a cycle
+        return is_full
+
+
+class _Raised:
+    """Stands for the value of a call that has raised."""
+
+    def __init__(self, error: BaseException, *, is_of_node: bool = False) -> None:
+        self.error = error
+        self.is_of_node = is_of_node
+
+
+def _note(error: BaseException, note: str) -> None:
+    notes = vars(error).setdefault("__notes__", [])  # its class may be frozen
+    if isinstance(notes, list):
+        notes.append(note)
