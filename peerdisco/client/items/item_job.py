@@ -246,6 +246,9 @@ class ItemJob:
         except Refused as error:
             self._may_exist = error.status not in REFUSALS
             raise
+        except BadJob:  # no node fits
+            self._may_exist = False
+            raise
         self.count, self._exists = maker.count, True
         warn_within_task()
 

@@ -16,6 +16,7 @@ from urllib.request import urlopen
 import pytest
 
 from peerdisco import Command, Job, Stage, result_iterator
+from peerdisco import map as map_items
 from peerdisco.client.errors import BadJob, StillRunning
 from tests.peerdisco.end_to_end.conftest import Nodes, client
 
@@ -144,6 +145,21 @@ def test_a_job_that_the_node_does_not_fit_is_refused(start):
     lack = "stage 'map' needs gpus=3.* the closest is ada, with 4 slots, 2 GPUs and the labels"
     with pytest.raises(BadJob, match=lack):
         start(map=lambda line, params: [], gpus=3)
+
+
+def test_a_map_is_placed_and_refused_like_any_job(node):
+    def device(_item):
+        time.sleep(0.05)
+        return os.environ[CUDA]
+
+    cluster = client(node)
+    try:
+        found = map_items(device, range(20), peer=cluster, show=False, gpus=1)
+        assert {"5", "GPU-ab12"} == set(found)
+        with pytest.raises(BadJob, match="needs cpus=5"):
+            map_items(device, range(20), peer=cluster, cpus=5)
+    finally:
+        cluster.session.close()
 
 
 def test_a_waiting_client_is_told_that_the_fitting_node_is_paused(start, node, until, capsys):
