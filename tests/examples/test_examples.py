@@ -30,6 +30,23 @@ def test_wordcount(run, tmp_path):
     assert "and 1\ncat 1\ndog 1\nthe 2\n" == run(EXAMPLES / "wordcount.py", "text")
 
 
+def test_sweep(run):
+    example = parts_of("sweep.py")
+    expected = []
+    for drag in example["DRAGS"]:
+        metres, angle = max((example["distance"](drag, one), one) for one in example["ANGLES"])
+        expected.append(f"drag {drag}: {metres:.1f} m at {angle} degrees")
+    assert expected == run(EXAMPLES / "sweep.py").splitlines()
+    assert expected[0].endswith("45 degrees")
+
+
+def test_the_readme_shows_the_word_count_and_then_a_map_with_its_result(run):
+    readme = (EXAMPLES.parent / "README.md").read_text(encoding="utf-8")
+    wordcount, mapping = re.findall(r"^```python\n(.*?)^```", readme, re.DOTALL | re.MULTILINE)
+    assert wordcount in (EXAMPLES / "wordcount.py").read_text()
+    assert mapping.rpartition("# ")[2] == run("-", stdin=mapping)
+
+
 def test_join(run, tmp_path):
     example = parts_of("join.py")
     example["make_orders"](tmp_path / "orders.csv", 10_000)

@@ -209,3 +209,14 @@ async def test_a_page_without_tasks_says_why(job, web, path, words):
 @pytest.mark.parametrize("stage", ["2", "x", "99999999999999999999", "0000000009"])
 async def test_a_stage_that_a_job_does_not_have_is_not_found(job, web, stage):
     assert "has no stage" in await read(web, f"/jobs/j/stages/{stage}", 404)
+
+
+async def test_a_job_over_items_is_shown_in_items(web, job):
+    job.view = msgspec.structs.replace(
+        JOB, stages=JOB.stages[:1], items=100_000, items_done=25_000, items_failed=1
+    )
+    for path in ("/jobs/j", "/jobs/j/stages/0"):
+        page = await read(web, path)
+        assert "25,000 of 100,000 items done, 1 of them failed" in page
+        pieces = re.findall(r'<rect class="(\w+)" x="\d+" y="0" width="(\d+)"', page)
+        assert [("done", "242"), ("failed", "8")] == pieces

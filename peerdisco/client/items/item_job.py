@@ -33,6 +33,7 @@ from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import did_you_mean, warn
+from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure as Failure
 from peerdisco.items.blocks import BlockMaker, Call, Function
@@ -168,22 +169,22 @@ class ItemJob:
             with suppress(Refused):  # it has ended, or was purged
                 self.job.cluster.add_items(self.job.name, self.count, (), close=True)
 
-    def poll(self, wait_s: float) -> DoneBatches:
-        """The batches that were done since the last call, as soon as there are any.
+    def poll(self, wait_s: float, *, after: int | None = None) -> DoneBatches:
+        """The batches that were done since the last call or `after` so many, once there are any.
 
         Raises NotFound; and NoCluster or Unavailable only before the job was ever seen.
         """
-        name, after = self.job.name, self._after
+        name, skipped = self.job.name, self._after if after is None else after
         done = self._patiently(
-            lambda: self.job.cluster.done_batches(name, after=after, wait_s=wait_s)
+            lambda: self.job.cluster.done_batches(name, after=skipped, wait_s=wait_s)
         )
         self._after, self._exists = done.next, True
         return done
 
-    def read(self, batch: DoneBatch) -> list[Any]:
+    def read(self, batch: DoneBatch, blob: bytes | None = None) -> list[Any]:
         """The results of a batch: values, and a `Failure` for each item that has failed.
 
-        Raises PeerdiscoError if they are gone or damaged.
+        `blob` has them, if it was read ahead. Raises PeerdiscoError if they are gone or damaged.
         """
         name = self.job.name
         if (error := batch.error) is not None:
@@ -193,7 +194,12 @@ class ItemJob:
         def load(file: Any, _size: int, _url: str) -> Iterator[list[Any]]:
             yield item_results(file, trusted=self._is_trusted)
 
-        (values,) = self._patiently(lambda: list(read_any(self.job.cluster, [batch.url], load)))
+        values = None
+        if blob is not None:
+            with suppress(CorruptRecords):  # it is read again, and explained if it stays so
+                values = item_results(io.BytesIO(blob), trusted=self._is_trusted)
+        if values is None:
+            (values,) = self._patiently(lambda: list(read_any(self.job.cluster, [batch.url], load)))
         if len(values) != batch.count:
             raise PeerdiscoError(
                 f"job {name} has {len(values)} results for {batch.count} items from {batch.first}"

@@ -10,8 +10,10 @@ import operator
 import threading
 import time
 from bisect import bisect_right, insort
+from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, contextmanager
+from concurrent.futures import Future
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, NoReturn, SupportsIndex, TypeVar, overload
 
@@ -30,6 +32,7 @@ from peerdisco.client.jobs.progress import Show, is_interactive, new_display, sh
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.terminal import escape_text
 from peerdisco_common.plural import plural
+from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_webui.present import moment
 from peerdisco_webui.rest.jobs import DoneBatch, JobView
 
@@ -39,8 +42,10 @@ FRAME_S = 0.2
 """Minimum time between two updates of the progress."""
 STATUS_TIMEOUT_S = 2.0
 """A status is only for show, so results do not wait long for one."""
-READ_AHEAD_MAX = 4
-"""Batches whose results are downloaded at the same time, while the program uses earlier ones."""
+READ_AHEAD_MAX = 8
+"""Batches that are downloaded at the same time, since a large cluster ends many in a round trip."""
+READ_AHEAD_BYTES_MAX = 4 << 20
+"""A larger batch is read only when the program wants it."""
 NAMES_LISTED_MAX = 5
 
 T = TypeVar("T")
@@ -63,7 +68,7 @@ def map(  # noqa: A001 - it stands for the builtin
     Args:
         function: Takes one argument from each iterable.
         iterables: Of any values that can be pickled. They are read now, until the shortest ends.
-        name: The prefix of the job's name. Default: the function's name.
+        name: The prefix of the job's name. Default: `map`.
         peer: `host:port` of any node, or a client string; see `connect`.
         return_exceptions: As of `Map`.
         show: As of `Map`.
@@ -73,8 +78,8 @@ def map(  # noqa: A001 - it stands for the builtin
         BadInput, BadJob, TypeError: Nothing was submitted.
         NoCluster, Unavailable, Refused: Submitting failed.
     """
-    if not iterables:
-        raise TypeError("map() needs a function and at least one iterable of its arguments")
+    if not (callable(function) and iterables):
+        raise TypeError("map() takes a callable, and then at least one iterable of its arguments")
     items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options)
     results: Map[T] = Map.__new__(Map)
     results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
@@ -113,7 +118,8 @@ class Map(Generic[T]):
     ) -> None:
         cluster = connect(peer)
         items = ItemJob.named(name if "@" in name else _only_map(cluster, name), cluster, trusted)
-        self._begin(items, items.job.status().items, trusted, return_exceptions, show)
+        count = items.poll(0.0, after=0).items  # it refuses a job of another kind
+        self._begin(items, count, trusted, return_exceptions, show)
 
     def _begin(
         self, items: ItemJob, count: int, trusted: bool, return_exceptions: bool, show: Show
@@ -122,7 +128,7 @@ class Map(Generic[T]):
         self.return_exceptions = return_exceptions
         self._items, self._count, self._is_trusted = items, count, trusted
         self._progress = _Progress(items.job, show)
-        self._polling = threading.Lock()
+        self._lock = threading.Lock()
         self._done: list[DoneBatch] = []
         """In the order of their ends."""
         self._sorted: list[DoneBatch] = []
@@ -176,9 +182,10 @@ class Map(Generic[T]):
         failed are left out.
         """
         with self._waiting():
-            while self._poll(0.0):
+            while self._missing and not self._has_ended and self._poll(len(self._done), 0.0):
                 pass
-        for first, results in self._read(iter(self._sorted[:])):
+        done = [batch for batch in self._done if batch.first < self._count]
+        for first, results in self._read(iter(sorted(done, key=_FIRST))):
             for index, result in enumerate(results, first):
                 if type(result) is not Failure:
                     yield index, result
@@ -234,41 +241,47 @@ class Map(Generic[T]):
 
         While its next batch is not done, `batches` yields the number of those that it has seen.
         """
+        ahead: deque[tuple[DoneBatch, Future[bytes | None]]] = deque()
         while True:
             with self._waiting():
-                while isinstance(batch := next(batches, None), int):
-                    self._wait(batch)
-                if batch is None:
+                if ahead:
+                    batch, download = ahead.popleft()
+                elif (awaited := self._await_next(batches)) is not None:
+                    batch, download = awaited, None
+                else:
                     return
-                results = self._items.read(batch)
+                while len(ahead) < READ_AHEAD_MAX and type(more := next(batches, 0)) is DoneBatch:
+                    ahead.append((more, _download(self.job.cluster, more)))
+                results = self._items.read(batch, download.result() if download else None)
             yield batch.first, results
-            del results  # else two batches would be in memory
 
-    def _wait(self, seen: int) -> None:
-        """Wait until more than so many batches are known to be done. Raises if none will be."""
-        while len(self._done) == seen:
-            if self._has_ended:
+    def _await_next(self, batches: Iterator[DoneBatch | int]) -> DoneBatch | None:
+        """None at their end. Raises if the job has ended without the next one."""
+        while isinstance(batch := next(batches, None), int):
+            has_ended = self._has_ended  # first, since another thread may be adding batches
+            if batch < len(self._done):
+                continue
+            if has_ended:
                 self._raise_end()
             with self._progress.frame():
-                has_news = self._poll(POLL_S)
+                has_news = self._poll(batch, POLL_S)
                 if self._has_ended or not self._missing:
                     self._progress.finish()
             if not has_news:
                 self._progress.warn()
+        return batch
 
-    def _poll(self, wait_s: float) -> bool:
-        """Learn of further batches that are done; whether there were any."""
-        with self._polling:
-            if self._has_ended or not self._missing:
-                return False
-            page = self._items.poll(wait_s)
-            for batch in page.batches:
+    def _poll(self, seen: int, wait_s: float) -> bool:
+        """Learn of the batches that are done after the first so many; whether there are any."""
+        page = self._items.poll(wait_s, after=seen)
+        with self._lock:
+            for batch in page.batches[len(self._done) - seen :]:
                 if batch.first < self._count:
                     insort(self._sorted, batch, key=_FIRST)
                     self._missing -= batch.count
                 self._done.append(batch)
-            self._has_ended = page.is_last
-            return bool(page.batches)
+            self._has_ended |= page.is_last
+        return bool(page.batches)
 
     @contextmanager
     def _waiting(self) -> Iterator[None]:
@@ -377,6 +390,28 @@ class _Progress:
         except (NoCluster, Unavailable):
             return None
         return self._status
+
+
+def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
+    """The blob of a batch; None if it is large or fails, and so is left to `ItemJob.read`.
+
+    It is not unpickled yet: that may import a module which is waiting for these results. The thread
+    is in no pool, since the program's exit would wait for one.
+    """
+    data: Future[bytes | None] = Future()
+
+    def download() -> None:
+        found = None
+        with suppress(Exception), cluster.open_blob(blob_id(batch.url)) as blob:
+            found = blob.read() if len(blob) <= READ_AHEAD_BYTES_MAX else None
+        data.set_result(found)
+
+    if batch.url.startswith(BLOB):
+        with suppress(RuntimeError):  # no thread starts while the program exits
+            threading.Thread(target=download, name="peerdisco-read", daemon=True).start()
+            return data
+    data.set_result(None)
+    return data
 
 
 def _only_map(cluster: Cluster, name: str) -> str:

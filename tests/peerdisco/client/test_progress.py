@@ -5,8 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from peerdisco.client.jobs import progress
 from peerdisco.client.jobs.progress import display
-from peerdisco_webui.rest.jobs import JobState, JobView, StageView
+from peerdisco_webui.rest.jobs import AttemptView, JobState, JobView, StageView
 
 
 @pytest.fixture
@@ -47,3 +48,21 @@ def test_lines_show_sampling_and_a_stage_that_runs_again(capsys):
     _, first, second = capsys.readouterr().err.splitlines()
     assert first.startswith("Status: [sample] 0 pending, 0 waiting, 4 running")
     assert "; waits for [map] 0 pending, 0 waiting, 2 running" in second
+
+
+def test_the_time_left_follows_from_the_rate_since_the_job_began_to_run(notebook, monkeypatch):
+    running = (AttemptView(stage="map", task=0, attempt=0, node="ada"),)
+    with display(True) as bars:
+        for now, done, attempts in (
+            (0, 0, ()),
+            (900, 0, ()),
+            (910, 0, running),
+            (1500, 20, running),
+        ):
+            monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda now=now: now))
+            items = {"items": 100, "items_done": done, "items_failed": done // 10}
+            bars.update(
+                JobView(name="j", owner="", state=JobState.ACTIVE, attempts=attempts, **items)
+            )
+    assert "<td>0/100</td>" in notebook[-2]["text/html"]
+    assert "<td>20/100, 2 failed, 2.0/min, 40 min 0 s left</td>" in notebook[-1]["text/html"]
