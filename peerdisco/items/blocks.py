@@ -2,8 +2,9 @@
 
 A block has groups of items, and the table of the parcels that these refer to. An item is a tuple of
 arguments if these are numbers and short texts: a group pickles thousands of them at once. Any other
-is a pickle of (function, arguments, keywords), made as soon as the item is read, so that it fails
-alone and nothing can change it later. A task unpickles only the groups of its batch.
+is pickled as soon as it is read, so that it fails alone and nothing can change it later: a
+bytearray has small arguments of plain data, and bytes have (function, arguments, keywords). A task
+unpickles only the groups of its batch.
 """
 
 from __future__ import annotations
@@ -16,14 +17,13 @@ from typing import Any, NamedTuple
 import zstandard
 
 from peerdisco import jobpack
-from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Table, with_needs
+from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Role, Table, with_needs
 from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, Sharer
 from peerdisco.job_options import Destination, sent_to
 from peerdisco.limits import OverLimit
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Stage
 from peerdisco.program.pickling import Unpicklable, culprit_in
 
-ITEMS_WIRE = 3
 STAGES = (Stage("map", Grouping.SPLIT),)
 
 GROUP_ITEMS_MAX = 2048
@@ -42,6 +42,9 @@ ITEMS_MAX = 50_000_000
 BLOBS_MAX = 20_000
 """Of one map. The job's spec lists its blobs, once for each block that needs them."""
 
+PLAIN_PAUSE_MAX = 256
+"""Items that are not tried as plain data, after some were none."""
+
 NAMED_BYTES_MAX = 16 << 10
 """How much of the first block's parcels is repeated in the pack."""
 
@@ -50,7 +53,7 @@ _INERT = (list, tuple, type(iter([0])), type(iter((0,))), type(iter(range(0))), 
 
 Function = Callable[..., Any]
 Call = tuple[Function, tuple[Any, ...], Mapping[str, Any]]
-Entry = tuple[Any, ...] | bytes
+Entry = tuple[Any, ...] | bytearray | bytes
 Store = Callable[[Sequence[Part]], str]
 """Makes a blob of these bytes, which are valid only until it returns; its URL."""
 
@@ -116,6 +119,7 @@ class BlockMaker:
         self._initializer: tuple[Function | None, tuple[Any, ...]] = None, ()
         self._common: Table = {}
         self._named = b""
+        self._plain: _PlainPickler | None = None
         self._begin()
         self.count = 0
 
@@ -144,6 +148,8 @@ class BlockMaker:
         """All blocks of a map. Raises Unpicklable, Changed, OverLimit and what `items` raises."""
         self._pin_preparation()
         self._function = self._pin("function", function, function)
+        if self._function[1] == Role.DEFINITION:  # else items may have objects in common with it
+            self._plain = _PlainPickler()
         left = iter(items)
         while self._take_group(function, left):
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
@@ -181,7 +187,13 @@ class BlockMaker:
         """The job pack, with further fields of its spec. Raises Unpicklable and BadPack."""
         values, is_open = self._values, self.is_open
         spec = jobpack.new_spec(
-            name, STAGES, values, blocks=tuple(blocks), is_open=is_open, wire=ITEMS_WIRE, **fields
+            name,
+            STAGES,
+            values,
+            blocks=tuple(blocks),
+            is_open=is_open,
+            wire=jobpack.ITEMS_WIRE,
+            **fields,
         )
         options = sent_to(Destination.WORKER, values)
         options.pop("required_modules", None)  # they are in the preparation
@@ -230,6 +242,10 @@ class BlockMaker:
         return self.count > before
 
     def _add_item(self, function: Function, item: tuple[Any, ...]) -> None:
+        if self._plain is not None and (plain := self._plain.pickled(item)):
+            self._group.append(plain)
+            self._group_bytes += len(plain)
+            return
         try:
             data, parcels = self._sharer.pickled((function, item, None))
         except Exception as error:
@@ -309,6 +325,40 @@ class BlockMaker:
         blocks = self._blocks
         self._begin()
         return blocks
+
+
+class _PlainPickler(pickle.Pickler):
+    """Pickles small lists, dictionaries and the like, without a Python call for each object."""
+
+    def __init__(self) -> None:
+        self._data = bytearray()
+        self._pause = self._skipped = 0
+        super().__init__(self, 5)
+
+    def pickled(self, item: object) -> bytearray | None:
+        """None if the item is large, or has other objects."""
+        if self._skipped < self._pause:
+            self._skipped += 1
+            return None
+        try:
+            self.dump(item)
+        except Exception:
+            self._pause, self._skipped = min(2 * self._pause + 1, PLAIN_PAUSE_MAX), 0
+            self.memo = {}
+            return None
+        self.clear_memo()
+        self._pause = 0
+        return self._data
+
+    def write(self, data: Any) -> None:
+        """A small pickle comes in one piece; of any other, one piece is large."""
+        if memoryview(data).nbytes >= SHARED_BYTES_MIN:
+            raise ValueError("items may share a part of it")
+        self._data = bytearray(data)
+
+    def reducer_override(self, _: object, /) -> Any:
+        """Only objects that are not plain data get here."""
+        raise TypeError("no plain data")
 
 
 def _runs_code(items: Iterable[object]) -> bool:

@@ -1,6 +1,6 @@
 """A *parcel*: a function, a class or a large value that is pickled once for all items that use it.
 
-    pickle    protocol 5; its persistent ids are `Reference`s to further parcels
+    pickle    protocol 5; its persistent ids refer to further parcels, or `Member`s of them
     buffers   the contents of large arrays, aligned, so that a worker can map them
     trailer   CBOR
     4 bytes   length of the trailer
@@ -37,6 +37,12 @@ Part = bytes | memoryview
 
 Reference = tuple[bytes, int, int]
 """The parcel's key, its `Role`, and a number that tells apart equal objects within one pickle."""
+
+Member = tuple[tuple[Reference, ...], int]
+"""An object within a parcel: the way to that parcel, and its index in the pickle's memo."""
+
+ROOT = -1
+"""In place of such an index: the parcel's value itself."""
 
 Table = dict[bytes, bytes | str]
 """Parcels by their keys: the bytes of a small one, and the URL of a blob."""

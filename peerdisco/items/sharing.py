@@ -1,8 +1,9 @@
 """Pickles one item, and puts what other items may share into parcels, which are pickled once.
 
 These are all functions and classes, values that look large, and values that turn out to be large
-when a second item has them. An item comes back as from a single pickle: if two of its parts have
-an object in common, as a graph and one of its nodes do, neither is taken out. Next: `blocks.py`.
+when a second item has them. An item comes back as from a single pickle: what it has in common with
+a parcel, such as one node of a graph, is taken from there, and two values that have an object in
+common are not taken out. Next: `blocks.py`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,17 @@ from itertools import count
 from types import FunctionType, ModuleType, NoneType
 from typing import Any, TypeVar
 
-from peerdisco.items.parcels import BLOB_BYTES_MIN, VALUE, Parcel, Part, Reference, Role, Trailer
+from peerdisco.items.parcels import (
+    BLOB_BYTES_MIN,
+    ROOT,
+    VALUE,
+    Member,
+    Parcel,
+    Part,
+    Reference,
+    Role,
+    Trailer,
+)
 from peerdisco.jobpack import is_named
 from peerdisco.program.extras import dumped_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
@@ -63,6 +74,8 @@ _WITHIN = {
 _Kind = tuple[Role, bool, Callable[[Any], int]]
 """The role of a class's objects, whether their identity matters, and the likely size of one."""
 
+_Way = tuple[Reference, ...]
+
 _Objects = dict[int, object]
 """By their ids, which stay unique while they are held."""
 
@@ -78,8 +91,8 @@ class _Shared:
     Attributes:
         parcel: None if it is too small for one.
         splits: What was taken out of it.
-        mutables: The ids of the objects in it that are more than their values, also its own.
-        inner: What was taken out of it, by id.
+        mutables: Its objects that are more than their values, by id: the memo's index, the object.
+        inner: What was taken out of it, by id, with the references.
         uses: How many items have it, counted up to 2.
         apart_from: The `serial` of others, none of which have an object in common.
         is_library: Whether it is pickled by its name, and so never changes.
@@ -89,24 +102,25 @@ class _Shared:
     role: Role
     parcel: Parcel | None
     splits: Role
-    mutables: _Objects
-    inner: dict[int, _Shared] = field(default_factory=dict)
+    mutables: dict[int, tuple[int, object]] = field(default_factory=dict)
+    inner: dict[int, tuple[Reference, _Shared]] = field(default_factory=dict)
     uses: int = 0
     serial: int = 0
     apart_from: list[int] = field(default_factory=list)
     is_library: bool = False
 
-    def composites(self) -> Iterator[_Shared]:
-        """Itself and those that were taken out of it, as far as they have `mutables`."""
+    def composites(self, way: _Way = ()) -> Iterator[tuple[_Way, _Shared]]:
+        """Those that were taken out of it and itself, if they have `mutables`, with their ways."""
         if self.role is Role.COMPOSITE:
-            yield from [self] if self.mutables else ()
-            for one in self.inner.values():
-                yield from one.composites()
+            for reference, one in self.inner.values():
+                yield from one.composites((*way, reference))
+            if self.mutables:
+                yield way, self
 
     def use(self) -> None:
         if self.uses < 2:
             self.uses += 1
-            for one in self.inner.values() if self.role is not Role.DEFINITION else ():
+            for _, one in self.inner.values() if self.role is not Role.DEFINITION else ():
                 one.use()
 
 
@@ -219,14 +233,16 @@ class Sharer:
         splits &= _WITHIN[role]
         before = self._pickled_bytes
         parcel, dumped = self._parcel(value, splits, required)
-        mutables = dumped.mutables if role is Role.COMPOSITE else {}
-        if id(value) in mutables:
-            mutables[id(value)] = None  # `_release` counts its references
-        one = _Shared(value, role, None, splits, {}, serial=next(self._serials))
+        one = _Shared(value, role, None, splits, serial=next(self._serials))
         if parcel.size >= size_min:
-            one.parcel, one.mutables, one.inner = parcel, mutables, dumped.shared()
+            one.parcel, one.inner = parcel, dumped.used
+        if one.parcel is not None and role is Role.COMPOSITE:
+            one.mutables = dumped.memo
+            if id(value) in dumped.mutables:
+                one.mutables[id(value)] = ROOT, None  # `_release` counts its references
         if role is Role.DEFINITION:
-            one.is_library = len(parcel.parts) == 2 and b"cloudpickle" not in bytes(parcel.parts[0])
+            is_named_only = len(parcel.parts) == 2 and b"cloudpickle" not in bytes(parcel.parts[0])
+            one.is_library = is_named_only and not isinstance(value, PerProcess)
             self._note(dumped, parcel.size, before)
         elif one.parcel is not None:
             self._pickled_bytes += parcel.size
@@ -296,7 +312,7 @@ class Sharer:
     def _release(self) -> None:
         """Drop the objects that nothing else refers to, since no further item can have them."""
         self.repeated, self._released_at = {}, self._pickled_bytes
-        unused = _Shared(object(), Role.ARRAY, None, _ALL, {})
+        unused = _Shared(object(), Role.ARRAY, None, _ALL)
         for key in list(reversed(self._known)):  # one that holds others is newer than these
             if sys.getrefcount(self._known[key].value) <= sys.getrefcount(unused.value):
                 self._check(self._known.pop(key))
@@ -322,10 +338,11 @@ class _Dumped:
         used: What it refers to, by the id of the object.
         equals: How many objects it has taken out as each parcel.
         mutables: Its own objects that are more than their values.
+        memo: The same as in `_Shared`, if it is the pickle of a parcel.
         others: Its other arrays and objects, which might be worth sharing, too.
     """
 
-    __slots__ = ("buffers", "equals", "mutables", "others", "parts", "used")
+    __slots__ = ("buffers", "equals", "memo", "mutables", "others", "parts", "used")
 
     def __init__(self) -> None:
         self.parts: list[Part] = []
@@ -333,16 +350,16 @@ class _Dumped:
         self.used: dict[int, tuple[Reference, _Shared]] = {}
         self.equals: dict[bytes, int] = {}
         self.mutables: _Objects = {}
+        self.memo: dict[int, tuple[int, object]] = {}
         self.others: _Objects = {}
 
     def parcels(self) -> list[Parcel]:
         return [one.parcel for _, one in self.used.values() if one.parcel is not None]
 
-    def shared(self) -> dict[int, _Shared]:
-        return {key: one for key, (_, one) in self.used.items()}
-
     def refer_to(self, one: _Shared) -> Reference:
         assert one.parcel is not None
+        if (known := self.used.get(id(one.value))) is not None:
+            return known[0]
         number = self.equals[one.parcel.key] = self.equals.get(one.parcel.key, -1) + 1
         reference = one.parcel.key, one.role._value_, number
         self.used[id(one.value)] = reference, one
@@ -350,7 +367,7 @@ class _Dumped:
 
     def is_entangled(self) -> bool:
         """Whether an object would be loaded twice: from two parcels, or from one and from here."""
-        holders = [held for _, one in self.used.values() for held in one.composites()]
+        holders = [held for _, one in self.used.values() for _, held in one.composites()]
         if not holders:
             return False
         if any(not one.mutables.keys().isdisjoint(self.mutables.keys()) for one in holders):
@@ -380,6 +397,8 @@ class _Splitter:
         self._allowed = self._splits = int(splits)
         self._kinds: dict[type, _Kind] = {}
         self._dumped = _NOTHING
+        self._is_for_parcel = has_buffers
+        self._holders: list[tuple[_Shared, _Way, _Shared]] = []
         self._pickler = new_pickler(
             self, contents or Contents(), self._reference, self._is_in_band if has_buffers else None
         )
@@ -388,17 +407,29 @@ class _Splitter:
         self._splits = self._allowed
         dumped = self._dump(value)
         if dumped.used and dumped.is_entangled():
-            self._splits &= ~int(Role.COMPOSITE)
+            outer = [one for _, one in dumped.used.values()]
+            self._holders = [(one, *held) for one in outer for held in one.composites()]
             dumped = self._dump(value)
+            if dumped.is_entangled():
+                self._splits &= ~int(Role.COMPOSITE)
+                dumped = self._dump(value)
         return dumped
 
     def _dump(self, value: object) -> _Dumped:
         dumped = self._dumped = _Dumped()
         try:
             self._pickler.dump(value)
+            # It holds the value in a dictionary, which no item can refer to.
+            if (
+                self._is_for_parcel
+                and dumped.mutables.pop(id(value), None)
+                and _has_members(dumped, value)
+            ):
+                memo = self._pickler.memo.copy()
+                dumped.memo = {key: memo[key] for key in dumped.mutables if key in memo}
         finally:  # this object is in a cycle with its pickler, and must hold nothing
             self._pickler.clear_memo()
-            self._dumped = _NOTHING
+            self._dumped, self._holders = _NOTHING, []
         return dumped
 
     def write(self, part: Any) -> None:
@@ -411,21 +442,22 @@ class _Splitter:
             self._dumped.buffers.append(view)
         return len(view) < BUFFER_BYTES_MIN
 
-    def _reference(self, value: Any) -> Reference | None:
+    def _reference(self, value: Any) -> Reference | Member | None:
         """The persistent id of an object. This is called for each one, also for numbers."""
         kind = type(value)
-        if kind in SCALARS or (kind is str and len(value) < SHARED_BYTES_MIN):
+        if kind in SCALARS or ((kind is str or kind is bytes) and len(value) < SHARED_BYTES_MIN):
             return None
         key, dumped = id(value), self._dumped
+        for outer, way, holder in self._holders:
+            if key in holder.mutables and outer.value is not value:
+                return (dumped.refer_to(outer), *way), holder.mutables[key][0]
         if key in dumped.used:
             return dumped.used[key][0]
         if key in dumped.mutables or key in dumped.others:
             return None
         role, is_mutable, size_of = self._kinds.get(kind) or self._classify(kind)
         size = size_of(value)
-        if role is Role.ARRAY and size < SHARED_BYTES_MIN:
-            return None
-        if self._splits & role._value_:
+        if self._splits & role._value_ and (role is not Role.ARRAY or size >= SHARED_BYTES_MIN):
             one = self._sharer.shared(value, role, self._splits, size >= LARGE_BYTES)
             if one is not None:
                 return dumped.refer_to(one)
@@ -439,9 +471,9 @@ class _Splitter:
         if issubclass(kind, DEFINITIONS):
             known = Role.DEFINITION, False, lambda _: LARGE_BYTES
         elif kind in _TEXTS:
-            known = Role.ARRAY, False, len
+            known = Role.ARRAY, kind is bytearray, len
         elif kind is array.array or any("__array__" in vars(one) for one in kind.__mro__):
-            known = Role.ARRAY, False, _array_bytes
+            known = Role.ARRAY, kind.__hash__ in (None, object.__hash__), _array_bytes
         else:
             is_mutable = kind.__hash__ in (None, object.__hash__)
             base = next((one for one in _COLLECTIONS if issubclass(kind, one)), None)
@@ -455,6 +487,11 @@ class _Splitter:
 
 
 _NOTHING = _Dumped()
+
+
+def _has_members(dumped: _Dumped, named: Any) -> bool:
+    """Whether more than the value itself is mutable; copying the memo takes long."""
+    return len(dumped.mutables) > (id(named[VALUE]) in dumped.mutables)
 
 
 def _array_bytes(value: Any) -> int:

@@ -19,7 +19,7 @@ from typing import Any
 
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
-from peerdisco.items.parcels import VALUE, Reference, Role, Trailer, trailer_of
+from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, trailer_of
 from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN
 from peerdisco.messages import Batch
 from peerdisco.program.per_process import PerProcess, built
@@ -48,6 +48,8 @@ class _Loaded:
         is_quick: Whether loading it again takes hardly any time.
         has_mapping: Whether it has mapped arrays.
         turn: When its assignments were last made.
+        inner: The parcels that it refers to.
+        memo: That of its unpickler, for `Member`s.
     """
 
     named: Any = None
@@ -55,6 +57,15 @@ class _Loaded:
     has_mapping: bool = False
     assignments: list[_Assignment] = field(default_factory=list)
     turn: int = -1
+    inner: dict[Reference, _Loaded] = field(default_factory=dict)
+    memo: Any = None
+
+    def member(self, index: int) -> Any:
+        if index == ROOT:
+            return self.named[VALUE]
+        if not isinstance(self.memo, dict):
+            self.memo = self.memo.copy()
+        return self.memo[index]
 
 
 class ItemLoader:
@@ -72,7 +83,7 @@ class ItemLoader:
         self._clock = clock
         self._variables = _Variables()
         self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
-        self._of_task: dict[Reference, Any] = {}
+        self._of_task: dict[Reference, _Loaded] = {}
         self._function: _Loaded | None = None
         self._preparation: _Loaded | None = None
         self._block: tuple[object, Content] = None, Content({}, [])
@@ -106,8 +117,8 @@ class ItemLoader:
             self._variables.turn += 1  # the program may have changed them between two blocks
             return None
         self._function = self._function or self._for_all("function", setup.function)
-        function = self._of_task[setup.function] = self._function.named[VALUE]
-        return built(function)
+        self._of_task[setup.function] = self._function
+        return built(self._function.named[VALUE])
 
     def end(self) -> None:
         """Drop the task's arrays, so that what it has written to them reaches no other task."""
@@ -135,31 +146,31 @@ class ItemLoader:
                 "that are installed on your machine must also be installed on the nodes"
             ) from error
 
-    def _of_item(self, reference: Reference) -> Any:
+    def _of_item(self, reference: Reference) -> _Loaded:
         """An item gets its own copy, unless it is immutable, or too slow to load for a map."""
         if reference in self._of_task:
             return self._of_task[reference]
         if reference[1] == Role.DEFINITION:
-            value = self._of_task[reference] = self._definition(reference)
-            return value
+            loaded = self._of_task[reference] = self._definition(reference)
+            return loaded
         loaded = self._load(reference)
-        value = loaded.named[VALUE]
-        if type(value) in (str, bytes) or not (loaded.is_quick or self.setup.function is None):
-            self._of_task[reference] = value
-        return value
+        is_text = type(loaded.named[VALUE]) in (str, bytes)
+        if is_text or not (loaded.is_quick or self.setup.function is None):
+            self._of_task[reference] = loaded
+        return loaded
 
-    def _within(self, outer: _Loaded, reference: Reference) -> Any:
+    def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
         if reference[1] == Role.DEFINITION:
-            value = self._definition(reference)
-            outer.has_mapping |= _owns_mapping(self._kept[reference])
-            return value
+            inner = self._definition(reference)
+            outer.has_mapping |= _owns_mapping(inner)
+            return inner
         inner = self._load(reference)
         outer.is_quick &= inner.is_quick
         outer.has_mapping |= inner.has_mapping
         outer.assignments += inner.assignments
-        return inner.named[VALUE]
+        return inner
 
-    def _definition(self, reference: Reference) -> Any:
+    def _definition(self, reference: Reference) -> _Loaded:
         key = reference[0]
         if (loaded := self._kept.use(reference)) is None:
             began = self._clock()
@@ -171,7 +182,7 @@ class ItemLoader:
                 if self._variables.admits(holder, name, value, key):
                     setattr(holder, name, value)
         loaded.turn = self._variables.turn
-        return loaded.named[VALUE]
+        return loaded
 
     def _load(self, reference: Reference) -> _Loaded:
         key = reference[0]
@@ -185,25 +196,34 @@ class ItemLoader:
         loaded = _Loaded(None, trailer.pickle_bytes < SHARED_BYTES_MIN, bool(buffers))
         if trailer.sources:
             self.sources.put(key, trailer.sources)
-        loaded.named = self._unpickle(file, buffers, trailer, key, loaded)
+        self._unpickle(file, buffers, trailer, reference, loaded)
         return loaded
 
     def _unpickle(
-        self, file: Any, buffers: list[memoryview], trailer: Trailer, key: bytes, loaded: _Loaded
-    ) -> Any:
+        self,
+        file: Any,
+        buffers: list[memoryview],
+        trailer: Trailer,
+        reference: Reference,
+        loaded: _Loaded,
+    ) -> None:
         def admits(holder: Any, name: str, value: Any) -> bool:
             loaded.assignments.append((holder, name, value))
-            return self._variables.admits(holder, name, value, key)
+            return self._variables.admits(holder, name, value, reference[0])
 
         unpickler: _ItemUnpickler | _ParcelUnpickler
         if self._definitions is None or not trailer.modules:
             unpickler = _ItemUnpickler(file, buffers=buffers)
-            unpickler.resolve, unpickler.resolved = partial(self._within, loaded), {}
-            return unpickler.load()
-        self._definitions.add_packages(trailer.packages)
-        unpickler = _ParcelUnpickler(file, self._definitions, trailer.modules, buffers, admits)
-        unpickler.resolve, unpickler.resolved = partial(self._within, loaded), {}
-        return unpickler.load()
+        else:
+            self._definitions.add_packages(trailer.packages)
+            unpickler = _ParcelUnpickler(file, self._definitions, trailer.modules, buffers, admits)
+        unpickler.resolve, unpickler.resolved = partial(self._within, loaded), loaded.inner
+        try:
+            loaded.named = unpickler.load()
+        finally:
+            vars(unpickler).clear()  # it would be in a cycle, and keep mappings for too long
+        if reference[1] == Role.COMPOSITE:
+            loaded.memo = unpickler.memo
 
 
 def _owns_mapping(loaded: _Loaded) -> bool:
@@ -235,13 +255,17 @@ def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearr
 class _Resolving:
     """Loads each parcel once for a pickle."""
 
-    resolve: Callable[[Reference], Any]
-    resolved: dict[Reference, Any]
+    resolve: Callable[[Reference], _Loaded]
+    resolved: dict[Reference, _Loaded]
 
-    def persistent_load(self, reference: Reference, /) -> Any:
-        if reference not in self.resolved:
-            self.resolved[reference] = self.resolve(reference)
-        return self.resolved[reference]
+    def persistent_load(self, given: Any, /) -> Any:
+        """The object for a `Reference` or a `Member`."""
+        (reference, *way), index = ((given,), ROOT) if len(given) == 3 else given
+        if (loaded := self.resolved.get(reference)) is None:
+            loaded = self.resolved[reference] = self.resolve(reference)
+        for step in way:
+            loaded = loaded.inner[step]
+        return loaded.member(index)
 
 
 class _ItemUnpickler(_Resolving, pickle.Unpickler):

@@ -25,6 +25,7 @@ from peerdisco.dataflow.record_stream import (
 from peerdisco.dataflow.values.exceptions import builtin_base, rebuilt
 from peerdisco.dataflow.values.item_results import Raised
 from peerdisco.dataflow.values.program_values import find_loaded
+from peerdisco.items.sharing import SCALARS
 from peerdisco.program.pickling import Call
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line
 
@@ -36,6 +37,8 @@ CLASS_BYTES_MAX = 64 << 10
 
 PLAIN_TEXT_MAX = 64 << 10
 """A longer text is pickled by itself, like any object."""
+
+PLAIN_TUPLE_MAX = 16
 
 RENEWED_AFTER_BYTES = 4 << 10
 """After a larger result, a new pickler is faster than clearing the memo for each further one."""
@@ -72,7 +75,9 @@ class ResultWriter:
     def add(self, value: Any) -> bool:
         """Add a value; whether the frame is full. Raises what pickling raises, and adds nothing."""
         kind = type(value)
-        if (kind is str or kind is bytes) and len(value) < PLAIN_TEXT_MAX:
+        if ((kind is str or kind is bytes) and len(value) < PLAIN_TEXT_MAX) or (
+            kind is tuple and len(value) < PLAIN_TUPLE_MAX and SCALARS.issuperset(map(type, value))
+        ):
             self.values.append(value)
         else:
             value = self._pickles[len(self.values)] = self._dumps(value)

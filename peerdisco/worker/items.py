@@ -7,6 +7,7 @@ fails only if the initializer, the function of a map or the node does. Next: `it
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
@@ -115,6 +116,8 @@ class ItemsTask(Task):
     def _call(self, entry: Entry) -> Any:
         if isinstance(entry, tuple):
             return self._function(*entry)
+        if isinstance(entry, bytearray):
+            return self._function(*pickle.loads(entry))  # noqa: S301 - it runs the job's code anyway
         try:
             function, arguments, keywords = self._loader.call_in(entry)
         except InputError as error:

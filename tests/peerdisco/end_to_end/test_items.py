@@ -294,10 +294,22 @@ def test_arrays_can_be_written_and_no_other_call_sees_it(mapped, calls):
     assert np.array_equal(got[2], fortran[:, ::2])
 
 
-def test_objects_that_the_parts_of_an_item_have_in_common_stay_one(mapped):
+def test_objects_that_the_parts_of_an_item_have_in_common_stay_one(cluster, mapped, calls, jobs):
     nodes = [Plain() for _ in range(12_000)]
     assert mapped(lambda every, one: every.index(one), [nodes] * 3, nodes[5:]) == [5, 6, 7]
     assert mapped(nodes.index, nodes[5:8]) == [5, 6, 7]
+    rows = [{"id": os.urandom(30)} for _ in range(12_000)]
+
+    def find(every, row):
+        return next(number for number, one in enumerate(every) if one is row)
+
+    assert mapped(partial(find, rows), rows[:100]) == list(range(100))
+    closures = [(lambda row=row: find(rows, row),) for row in rows[:20]]
+    assert calls()(*closures, (lambda row, every: find(every, row), rows[20], rows)) == [*range(21)]
+    for job in jobs[-2:]:
+        assert sum(cluster.blob_size(url[5:]) for (url,) in blobs(cluster, job)) < 1e6
+    others = rows[::-1]
+    assert mapped(lambda one, other: find(one, other[0]), [rows] * 2, [others] * 2) == [11_999] * 2
 
 
 def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
