@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import JobError, PeerdiscoError
+from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, Unavailable
 from peerdisco.client.items.item_job import Closed, Failure, ItemJob
 from peerdisco.client.items.window import Window, kind_of
 from peerdisco.client.transport.forking import ModuleLock, at_exit, renew_in_children
@@ -94,7 +94,7 @@ class Dispatcher:
         self.broken = ""
         self._cluster, self._new_job, self._count_workers = cluster, new_job, workers
         self._max_workers, self._has_initializer = max_workers, has_initializer
-        self._is_closed = False
+        self._is_closed = self._has_had_job = False
         self.renew()
         renew_in_children(self)
 
@@ -104,7 +104,7 @@ class Dispatcher:
         """Reentrant, since the garbage collector may call `close` in any thread at any time."""
         self._queue: deque[_Waiting] = deque()
         self._refused: deque[_Waiting] = deque()
-        """Calls that count as running, but found their job closed. They go first."""
+        """Calls that count as running, but that their job has not taken. They go first."""
         self._jobs: list[_Job] = []
         self._open: _Job | None = None
         self._threads: list[threading.Thread] = []
@@ -196,9 +196,7 @@ class Dispatcher:
         """Fail all calls, and all later ones."""
         with self._changed:
             self.broken = self.broken or reason
-            waiting = [promise for promise, _, _ in _emptied(self._queue)]
-            promises = [promise for promise in waiting if promise.set_running_or_notify_cancel()]
-            promises += [promise for promise, _, _ in _emptied(self._refused)]
+            promises = self._take_all()
             jobs, self._jobs, self._open = self._jobs, [], None
             for job in jobs:
                 promises += [promise for promise, _, _ in job.adding]
@@ -269,13 +267,7 @@ class Dispatcher:
             job.items = job.items or self._new_job()
             numbers = job.items.add([call for _, _, call in calls])
         except Exception as error:
-            is_refused = isinstance(error, Closed) and job.count > 0
-            with self._changed:
-                self._retire(job)  # the numbers of further calls would be uncertain
-                if is_refused and not self.broken:
-                    self._refused.extendleft(reversed(calls))
-            if not is_refused:
-                _fail((promise for promise, _, _ in calls), error)
+            self._not_sent(job, error)
         accepted = {}
         for (promise, kind, _), number in zip(calls, numbers, strict=False):
             if isinstance(number, int):
@@ -284,8 +276,30 @@ class Dispatcher:
                 _fail([promise], number)
         with self._changed:
             job.owed.update(accepted)
+            self._has_had_job |= bool(accepted)
             job.count, job.adding = max(accepted, default=job.count - 1) + 1, []
             self._changed.notify_all()
+
+    def _not_sent(self, job: _Job, error: Exception) -> None:
+        """Keep the calls for a new job, or fail them. As in `Job.wait`, an outage is waited for."""
+        is_outage = isinstance(error, NoCluster | Unavailable)
+        is_kept = self._has_had_job if is_outage else isinstance(error, Closed) and job.count > 0
+        if is_outage and is_kept:
+            sys.stderr.write(f"peerdisco: still waiting to send calls: {error}\n")
+        with self._changed:
+            self._retire(job)
+            if is_kept and not self.broken:
+                self._refused.extendleft(reversed(job.adding))
+                return
+            # Else each window of them would wait for the cluster in turn.
+            others = self._take_all() if is_outage else []
+        _fail([promise for promise, _, _ in job.adding] + others, error)
+
+    def _take_all(self) -> list[Promise]:
+        """The promises of all calls that wait, and are not cancelled."""
+        promises = [promise for promise, _, _ in _emptied(self._refused)]
+        queued = (promise for promise, _, _ in _emptied(self._queue))
+        return promises + [promise for promise in queued if promise.set_running_or_notify_cancel()]
 
     def _retire(self, job: _Job) -> None:
         """Let the next calls begin a new job."""
@@ -399,7 +413,7 @@ def _fail(promises: Iterable[Promise], error: BaseException) -> None:
 
 def _purge(job: _Job) -> None:
     if job.items is not None:
-        with suppress(PeerdiscoError):  # it was never submitted, or stays until it is purged
+        with suppress(PeerdiscoError):  # it was never submitted, or the cluster is away
             job.items.job.purge()
 
 
