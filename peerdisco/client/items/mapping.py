@@ -292,6 +292,9 @@ class Map(Generic[T]):
             if advice := self._advice():
                 interrupt.add_note(advice)
             raise
+        except NotFound:
+            self.job.status()  # that it was purged says more than that a blob is missing
+            raise
         finally:
             self._progress.hide()
 

@@ -320,4 +320,6 @@ def _new_progress() -> Progress:
     )
     # Else rich would send what other threads print into a file to the terminal.
     is_shared = sys.stdout is not None and sys.stdout.isatty()
-    return Progress(*columns, console=Console(stderr=True), redirect_stdout=is_shared)
+    # While it draws, rich puts its own proxy before an EscapingStream, and sees through only one.
+    console = Console(file=getattr(sys.stderr, "rich_proxied_file", sys.stderr))
+    return Progress(*columns, console=console, redirect_stdout=is_shared)

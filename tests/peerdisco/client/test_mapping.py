@@ -149,8 +149,9 @@ def test_finished_items_of_a_cancelled_map_stay_readable(cluster, tmp_path):
         with pytest.raises(CancelledError):
             list(one.as_completed())
     results.purge()
-    with pytest.raises(NotFound):
-        Map(results.name, cluster)
+    for read in (lambda: Map(results.name, cluster), lambda: results[0]):
+        with pytest.raises(NotFound, match=results.name):
+            read()
 
 
 def test_a_plain_name_finds_a_map_only_if_no_other_job_has_it(cluster):

@@ -1,5 +1,6 @@
 """What a notebook shows of a job."""
 
+import io
 import sys
 from types import SimpleNamespace
 
@@ -7,6 +8,7 @@ import pytest
 
 from peerdisco.client.jobs import progress
 from peerdisco.client.jobs.progress import display
+from peerdisco.terminal import EscapingStream
 from peerdisco_webui.rest.jobs import AttemptView, JobState, JobView, StageView
 
 
@@ -48,6 +50,19 @@ def test_lines_show_sampling_and_a_stage_that_runs_again(capsys):
     _, first, second = capsys.readouterr().err.splitlines()
     assert first.startswith("Status: [sample] 0 pending, 0 waiting, 4 running")
     assert "; waits for [map] 0 pending, 0 waiting, 2 running" in second
+
+
+def test_bars_are_drawn_on_the_guarded_terminal_of_a_command(monkeypatch):
+    terminal = io.StringIO()
+    terminal.isatty = lambda: True
+    monkeypatch.setattr(sys, "stderr", EscapingStream(terminal))
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    with display(True) as bars:
+        bars.update(JobView(name="job", owner="", state=JobState.ACTIVE, items=7))
+    assert "0/7" in terminal.getvalue()
+    assert "\x1b[" in terminal.getvalue()
+    assert r"\x1b" not in terminal.getvalue()
 
 
 def test_the_time_left_follows_from_the_rate_since_the_job_began_to_run(notebook, monkeypatch):
