@@ -174,7 +174,7 @@ def test_whatever_goes_wrong_belongs_to_its_item(mapped):
     assert (str(errors[0]), errors[0].code, errors[2].args) == ("404: gone", 404, ("k",))
     assert "# a line to be shown" in str(errors[0].__cause__)
     assert "item 0 of job map@" in str(errors[0].__cause__)
-    assert "cannot be pickled" in errors[3].__notes__[0]
+    assert "cannot be pickled" in errors[3].__notes__[-1]
 
 
 def test_an_item_that_ends_its_process_fails_alone(mapped):
@@ -203,7 +203,7 @@ def test_a_call_that_cannot_be_pickled_fails_alone(calls):
         given = [(abs, -1), (id, threading.Lock()), (lambda: file,), (abs, Unloadable()), (abs, -2)]
         first, lock, closure, unloadable, last = calls()(*given)
     assert (first, last, type(lock), type(unloadable.exception)) == (1, 2, TypeError, ValueError)
-    assert "closure variable 'file'" in closure.__notes__[0]
+    assert "closure variable 'file'" in closure.__notes__[-1]
 
 
 def test_a_closed_job_takes_no_calls(calls, jobs):
