@@ -132,6 +132,13 @@ class Executor(futures.Executor):
         if wait:
             self._dispatcher.join()
 
+    def kill_workers(self) -> None:
+        """Shut down at once: cancel the calls that wait, and stop those that were sent.
+
+        The futures of these raise BrokenExecutor. Python 3.14's process pools have this, too.
+        """
+        self._dispatcher.interrupt()
+
     def __exit__(
         self,
         kind: type[BaseException] | None,
