@@ -103,6 +103,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/demo/**/*.py",
     "peerdisco/disco/**/*.py",
     "peerdisco/host/**/*.py",
+    "peerdisco/joblib.py",
     "peerdisco/native/build.py",
     "peerdisco/socket_owner.py",
     "peerdisco/worker/__main__.py",

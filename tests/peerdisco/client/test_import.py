@@ -30,7 +30,7 @@ def test_the_package_itself_loads_nothing():
 def test_the_client_needs_no_web_server_and_no_cryptography():
     loaded = loaded_by("from peerdisco import Job, DDFS, result_iterator")
     assert "peerdisco.client.job" in loaded
-    assert not loaded & {"aiohttp", "asyncio", "jinja2", "cryptography", "rich", "click"}
+    assert not loaded & {"aiohttp", "asyncio", "jinja2", "cryptography", "rich", "click", "joblib"}
 
 
 def test_the_version_command_loads_only_click():

@@ -1,0 +1,167 @@
+"""The joblib backend `peerdisco`, on `peerdisco.Executor`. Importing this module registers it.
+
+    import peerdisco.joblib
+
+    with joblib.parallel_config(backend="peerdisco"):
+        search.fit(X, y)
+
+joblib does not look for plugins, so that import is needed. No other module imports joblib.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from joblib._parallel_backends import FallbackToBackend, ThreadingBackend
+from joblib.parallel import (
+    AutoBatchingMixin,
+    ParallelBackendBase,
+    default_parallel_config,
+    register_parallel_backend,
+)
+
+import peerdisco  # its names are imported when they are used, so tasks load no client
+from peerdisco.worker.process.main_shim import PACK_VARIABLE
+
+NAME = "peerdisco"
+LOCAL_SETTINGS = frozenset({*default_parallel_config, "context", "idle_worker_timeout"})
+"""What joblib passes to every backend, and what only its own processes have a use for."""
+NOT_COMPARABLE = frozenset({"initializer", "initargs", "required_files"})
+"""Settings that may mean something else the next time, although they look the same."""
+
+_spare: deque[tuple[peerdisco.Executor, dict[str, Any]]] = deque(maxlen=1)
+"""The executor that was used last, with its arguments: its processes serve the next loop."""
+
+
+class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]  # untyped
+    """Runs the batches of `joblib.Parallel` on a cluster.
+
+    Its keyword arguments, and further ones of `Parallel`, are those of `peerdisco.Executor`.
+    """
+
+    default_n_jobs = -1
+    supports_retrieve_callback = True
+    supports_inner_max_num_threads = True
+    MAX_IDEAL_BATCH_DURATION = 5.0
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self.parallel: Any = None
+        self._workers: peerdisco.Executor | None = None
+        self._arguments: dict[str, Any] = {}
+        """Those of the executor."""
+        self._work_s = 0.0
+        """How long the calls of the latest batch took."""
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        """Negative numbers count back from the calls that fit into the cluster's slots."""
+        if n_jobs == 0:
+            raise ValueError("n_jobs == 0 in Parallel has no meaning")
+        if _is_task():
+            return int(ThreadingBackend().effective_n_jobs(n_jobs))
+        if n_jobs is not None and n_jobs > 0:
+            return n_jobs
+        return max(2, self._fitting(n_jobs or -1))  # with 1, joblib would run the calls itself
+
+    def configure(self, n_jobs: int = 1, parallel: Any = None, **given: Any) -> int:
+        """Get ready for the calls of a `Parallel`; returns how many may run at a time."""
+        if n_jobs == 1 or _is_task():  # tasks that wait for other tasks may take all slots
+            raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
+        if self.parallel is not parallel:
+            # `parallel_config` gives one backend to all of them, and does not say which one aborts.
+            raise FallbackToBackend(self._copy_for(parallel, given))
+        effective = self.effective_n_jobs(n_jobs)
+        limit = None if n_jobs == -1 else n_jobs if n_jobs > 0 else max(1, self._fitting(n_jobs))
+        peer = peerdisco.connect(self.backend_kwargs.get("peer"))
+        self._arguments = {"max_workers": limit, **self._settings(), "peer": peer}
+        self._workers = _executor(self._arguments)
+        return effective
+
+    def submit(self, func: Callable[[], Any], callback: Any = None) -> Future[Any]:
+        try:
+            if self._workers is None:
+                raise RuntimeError("the calls of this Parallel were aborted")  # noqa: TRY301
+            future = self._workers.submit(_call, func)
+        except Exception as error:  # in a callback it would get lost, and `Parallel` would wait
+            future = Future()
+            future.set_exception(error)
+        if callback is not None:
+            future.add_done_callback(callback)
+        return future
+
+    def retrieve_result_callback(self, out: Future[Any]) -> Any:
+        results, self._work_s = out.result()
+        return results
+
+    def batch_completed(self, batch_size: int, duration: float) -> None:
+        """Size batches by their work, since a round trip alone may take as long as they should.
+
+        A very long one counts, though: it keeps batches of quick calls with large values small.
+        """
+        is_long = duration > self.MAX_IDEAL_BATCH_DURATION
+        super().batch_completed(batch_size, duration if is_long else self._work_s)
+
+    def terminate(self) -> None:
+        workers, self._workers = self._workers, None
+        if workers is not None and self._arguments.keys().isdisjoint(NOT_COMPARABLE):
+            _spare.append((workers, self._arguments))
+        self.reset_batch_stats()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        workers, self._workers = self._workers, None
+        if workers is not None:
+            workers.kill_workers()
+        if ensure_ready:
+            self._workers = peerdisco.Executor(**self._arguments)
+
+    def _copy_for(self, parallel: Any, given: dict[str, Any]) -> PeerdiscoBackend:
+        own = {name: value for name, value in given.items() if name not in LOCAL_SETTINGS}
+        copy = type(self)(
+            nesting_level=self.nesting_level,
+            inner_max_num_threads=self.inner_max_num_threads,
+            **{**self.backend_kwargs, **own},
+        )
+        copy.parallel = parallel
+        return copy
+
+    def _settings(self) -> dict[str, Any]:
+        """The keyword arguments, with `cpus` for joblib's number of threads."""
+        settings, threads = dict(self.backend_kwargs), self.inner_max_num_threads
+        if threads is not None and settings.setdefault("cpus", threads) != threads:
+            raise ValueError("cpus and inner_max_num_threads both set the threads: pass only one")
+        return settings
+
+    def _fitting(self, n_jobs: int) -> int:
+        slots = peerdisco.connect(self.backend_kwargs.get("peer")).slots()
+        cpus = self._settings().get("cpus")
+        if isinstance(cpus, int) and cpus > 0:  # the executor refuses other values
+            slots //= cpus
+        return slots + 1 + n_jobs
+
+
+def _executor(arguments: dict[str, Any]) -> peerdisco.Executor:
+    """The spare one if it has these arguments. Else that is dropped, which ends it."""
+    with suppress(IndexError):
+        spare, own = _spare.pop()
+        if arguments.keys().isdisjoint(NOT_COMPARABLE) and arguments == own:
+            return spare
+    return peerdisco.Executor(**arguments)
+
+
+def _call(batch: Callable[[], Any]) -> tuple[Any, float]:
+    """The results of a batch, and its seconds. Loading this registers the backend in the task."""
+    began = time.perf_counter()
+    return batch(), time.perf_counter() - began
+
+
+def _is_task() -> bool:
+    return PACK_VARIABLE in os.environ
+
+
+register_parallel_backend(NAME, PeerdiscoBackend)
