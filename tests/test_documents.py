@@ -7,6 +7,7 @@ from importlib import import_module
 import pytest
 
 from docs.reference import generate
+from peerdisco.cli.map import SET_FOR_TASKS
 from peerdisco.client import resolve
 from peerdisco.daemon.capacity import EMBEDDED_OPTIONS
 from peerdisco.daemon.settings import known_settings
@@ -18,6 +19,7 @@ from tests.test_architecture import PACKAGES, ROOT
 
 COMPUTED = {
     "peerdisco.cli.configuration": [resolve.VARIABLE],
+    "peerdisco.cli.map": SET_FOR_TASKS,
     "peerdisco.disco.settings": DEFAULTS,
     "peerdisco.worker.process.subprocesses": INHERITED,
     "peerdisco.daemon.capacity": EMBEDDED_OPTIONS.values(),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from ast import literal_eval
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -43,26 +43,39 @@ def _function(_context: click.Context, _option: click.Parameter, text: str | Non
     return None if text is None else load_function(text)
 
 
-def _job_flags(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the flags in the table of job options to a command."""
-    for option in reversed(OPTIONS.values()):
-        if (flag := option.flag) is not None:
-            command = click.option(
-                *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
-                _PARAMETER + option.name,
-                type=flag.kind,
-                metavar=flag.metavar,
-                callback=_function if option.is_function else None,
-                help=flag.help,
-            )(command)
-    return command
+def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Adds the flags that these job options have in their table to a command."""
+
+    def add(command: Callable[..., None]) -> Callable[..., None]:
+        for option in reversed(OPTIONS.values()):
+            if option.name in names and (flag := option.flag) is not None:
+                command = click.option(
+                    *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
+                    _PARAMETER + option.name,
+                    type=flag.kind,
+                    metavar=flag.metavar,
+                    callback=_function if option.is_function else None,
+                    help=flag.help,
+                )(command)
+        return command
+
+    return add
+
+
+def given_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
+    """The job options among a command's parameters whose flags were given."""
+    return {
+        key.removeprefix(_PARAMETER): value
+        for key, value in parameters.items()
+        if key.startswith(_PARAMETER) and value is not None
+    }
 
 
 @job.command()
 @click.argument("program", metavar="[PROGRAM]", default="-")
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("-n", "--name", help="Prefix of the job's name.")
-@_job_flags
+@job_flags(OPTIONS)
 @click.option("-S", "scheduler", type=(str, str), multiple=True, hidden=True)  # as in Disco
 @click.option(
     "-P",
@@ -105,8 +118,7 @@ def submit(
         packed = Disco(cluster).submit(pack)
         output.value({"name": packed}, packed)
         return
-    given = {key.removeprefix(_PARAMETER): one for key, one in options.items() if one is not None}
-    given.pop("scheduler")
+    given = given_options(options)
     new, arguments = load(program, name, cluster, {*given, *dict(settings)})
     if limit := dict(options.pop("scheduler")).get("max_cores"):  # its only effective key
         arguments["max_cores"] = _value("max_cores", limit)

@@ -45,7 +45,12 @@ class Group(click.Group):
         rest = args
         while len(rest) > 2 and rest[0] in LEADING:
             rest = rest[2:]
-        return super().parse_args(ctx, [*rest, *args[: len(args) - len(rest)]])
+        leading = args[: len(args) - len(rest)]
+        command = self.get_command(ctx, rest[0]) if leading else None
+        # After the first argument of such a command, they would be taken for further arguments.
+        is_verbatim = command and command.context_settings.get("allow_interspersed_args") is False
+        place = 1 if is_verbatim else len(rest)
+        return super().parse_args(ctx, [*rest[:place], *leading, *rest[place:]])
 
 
 class LazyGroup(Group):

@@ -150,6 +150,19 @@ def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
 def client_command(function: Callable[..., None]) -> Callable[..., None]:
     """Adds `--peer` and `--json`; the function gets `cluster` and `output` instead."""
 
+    @peer_command
+    @wraps(function)
+    def command(*args: Any, peer: str | None, **options: Any) -> None:
+        from peerdisco.client.resolve import find
+
+        function(*args, cluster=find(peer), **options)
+
+    return command
+
+
+def peer_command(function: Callable[..., None]) -> Callable[..., None]:
+    """Like `client_command`, for a function that gets `peer` and finds the cluster itself."""
+
     @click.option(
         "--peer",
         metavar="PEER",
@@ -161,10 +174,7 @@ def client_command(function: Callable[..., None]) -> Callable[..., None]:
     def command(
         peer: str | None, master: str | None, as_json: bool, *args: Any, **options: Any
     ) -> None:
-        from peerdisco.client.resolve import find
-
-        options.update(cluster=find(peer or master), output=Output(json=as_json))
         with exit_on_signals():
-            function(*args, **options)
+            function(*args, peer=peer or master, output=Output(json=as_json), **options)
 
     return command

@@ -20,6 +20,7 @@ COMMANDS = {
         "List the nodes of the cluster, pause and resume them.",
     ),
     "job": ("peerdisco.cli.job:job", "Submit, watch and stop jobs."),
+    "map": ("peerdisco.cli.map:map_command", "Run a shell command for each argument."),
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),

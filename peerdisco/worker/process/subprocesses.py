@@ -73,6 +73,7 @@ def start_shell(
     stderr: int,
     user: WorkerUser | None = None,
     own_group: bool = False,
+    directory: str | None = None,
 ) -> subprocess.Popen[bytes]:
     """Start a shell command with pipes to it. Raises ProgramFailed if it is too long."""
     try:
@@ -82,6 +83,7 @@ def start_shell(
             stdout=subprocess.PIPE,
             stderr=stderr,
             bufsize=0,
+            cwd=directory,
             env=dict(variables),
             user=user and user.user,
             group=user and user.group,
@@ -104,9 +106,7 @@ def pipe(
 
     Raises ProgramFailed.
     """
-    programs = _own_programs(line)
-    for program in map(Path, programs):  # file modes are not sent
-        program.chmod(program.stat().st_mode | stat.S_IXUSR)
+    programs = make_runnable(line)
     process = start_shell(line, environment(variables), stderr=subprocess.PIPE)
     assert process.stdin
     assert process.stdout
@@ -153,10 +153,13 @@ def pipe(
         raise ProgramFailed(_failure_message(line, status, stderr_tail))
 
 
-def _own_programs(line: str) -> list[str]:
-    """The files that a command names as `./NAME`."""
+def make_runnable(line: str) -> list[str]:
+    """Make the files that a command names as `./NAME` executable, since modes are not sent."""
     names = dict.fromkeys(_HERE.findall(line))
-    return [name for name in names if os.path.isfile(name) and ".." not in Path(name).parts]
+    programs = [name for name in names if os.path.isfile(name) and ".." not in Path(name).parts]
+    for program in map(Path, programs):
+        program.chmod(program.stat().st_mode | stat.S_IXUSR)
+    return programs
 
 
 def interpreter_problem(program: str) -> str:

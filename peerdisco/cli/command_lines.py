@@ -1,0 +1,188 @@
+"""The command lines of `peerdisco map`: its arguments, and how they are put into a command.
+
+The syntax is that of GNU parallel, but an argument is always text for the shell: also within the
+command's own quotes, and as its first word. Where that cannot be promised, it is refused.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from itertools import product
+from pathlib import Path
+from typing import NamedTuple
+
+from peerdisco.client.errors import BadInput
+
+ARGUMENTS, FILES = ":::", "::::"
+LINE_BYTES_MAX = (128 << 10) - 1
+"""Linux passes no longer argument to the shell."""
+
+_REPLACEMENT = re.compile(r"\{(?:#|(?P<source>-?[0-9]+)?(?P<part>|\.|/|//|/\.))\}")
+_UNSUPPORTED = re.compile(r"\{%\}|\{-?[0-9]*=.*=\}")
+_PLAIN = re.compile(r"[A-Za-z0-9_.+/-]+")
+"""Text that means nothing to a shell."""
+
+_UNQUOTED = r"""\\.|\$\(\(|\$[({']|['"`(]|<<|(?<![^\s;&|()])#"""
+_OPENERS = {
+    "": re.compile(_UNQUOTED, re.DOTALL),
+    "(": re.compile(rf"{_UNQUOTED}|\bcase\s", re.DOTALL),  # its patterns end with `)`
+    '"': re.compile(r"\\.|\$\(\(|\$[({]|`", re.DOTALL),
+    "'": re.compile("(?!)"),
+    "`": re.compile(r"\\.", re.DOTALL),
+}
+"""What has a meaning to the shell at first, within brackets, and within each kind of quotes."""
+_CLOSERS = {"'": "'", '"': '"', "`": "`", "(": ")", "$(": ")", "$((": "))", "${": "}"}
+"""The end of any other construct takes a whole parser to find, so it counts as never ending."""
+_QUOTABLE = {"'", '"', "(", "$("}
+
+
+def _directory(path: str) -> str:
+    """As `dirname` has it."""
+    head = os.path.dirname(path.rstrip("/") or path[:1])
+    return head.rstrip("/") or head[:1] or "."
+
+
+def _without_extension(path: str) -> str:
+    return re.sub(r"\.[^/.]*\Z", "", path)
+
+
+_PARTS: dict[str, Callable[[str], str]] = {
+    "": str,
+    ".": _without_extension,
+    "/": os.path.basename,
+    "//": _directory,
+    "/.": lambda path: _without_extension(os.path.basename(path)),
+}
+
+
+def command_lines(
+    words: Sequence[str], files: Sequence[str], *, null: bool, quote: bool
+) -> Iterator[bytes]:
+    """A line for `sh -c` for each combination of arguments. Raises BadInput, also when iterated.
+
+    Args:
+        words: The command, then its sources of arguments.
+        files: Further sources, which come first; with no source at all, standard input is one.
+        null: Whether the arguments in files end with NUL.
+        quote: Whether the command's words are text, too.
+    """
+    groups: list[list[str]] = [[]]
+    for word in words:
+        if word in (f"{ARGUMENTS}+", f"{FILES}+"):
+            raise BadInput(f"{word} of GNU parallel is not supported; {ARGUMENTS} combines all")
+        if word in (ARGUMENTS, FILES):
+            groups.append([])
+        groups[-1].append(word)
+    command = " ".join(map(_quoted, groups[0]) if quote else groups[0])
+    if not command.strip():
+        raise BadInput(
+            "no command: use `peerdisco map COMMAND ::: ARGUMENT...`, or `peerdisco map sh -c` if "
+            "the arguments are commands"
+        )
+    sources = [_read(file, null=null) for file in files]
+    for mark, *rest in groups[1:]:
+        sources += [rest] if mark == ARGUMENTS else [_read(file, null=null) for file in rest]
+    if not (files or groups[1:]):
+        if sys.stdin.isatty():
+            raise BadInput("no arguments: add `::: ARGUMENT...`, or pipe them in, one on each line")
+        sources = [_read("-", null=null)]
+    if not sources:
+        raise BadInput(f"name a file of arguments after {FILES}")
+    pieces = _parse(command, len(sources))
+    return (_line(pieces, *numbered) for numbered in enumerate(product(*sources), 1))
+
+
+def _read(file: str, *, null: bool) -> list[str]:
+    """The arguments in a file, with the exact bytes that it has."""
+    data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    if not null:
+        if b"\0" in data:
+            name = "standard input" if file == "-" else file
+            raise BadInput(f"{name} has NUL bytes: pass --null if they separate the arguments")
+        data = data.removeprefix(codecs.BOM_UTF8).replace(b"\r\n", b"\n")
+    *arguments, last = os.fsdecode(data).split("\0" if null else "\n")
+    return [*arguments, last] if last else arguments
+
+
+class _Replacement(NamedTuple):
+    """A replacement string in a command.
+
+    Attributes:
+        within: The constructs of the shell that are open there, outermost first.
+    """
+
+    found: re.Match[str]
+    within: tuple[str, ...]
+
+    def text(self, number: int, arguments: Sequence[str]) -> str:
+        """What stands in its place."""
+        if self.found[0] == "{#}":
+            return str(number)
+        if source := int(self.found["source"] or 0):
+            arguments = [arguments[source - (source > 0)]]
+        values = list(map(_PARTS[self.found["part"]], arguments))
+        if _QUOTABLE.issuperset(self.within):
+            if self.within and (mark := self.within[-1]) in "'\"":
+                return mark + _quoted(" ".join(values)) + mark
+            return " ".join(map(_quoted, values))
+        for value in values:
+            if not _PLAIN.fullmatch(value):
+                construct = next(one for one in self.within if one not in _QUOTABLE)
+                raise BadInput(
+                    f"the argument {value!r:.100} cannot be quoted where {self.found[0]} follows "
+                    f"{construct}: begin the command with `x={self.found[0]};` and use $x there"
+                )
+        return " ".join(values)
+
+
+def _parse(command: str, sources: int) -> list[str | _Replacement]:
+    """Split a command at its replacement strings; one that has none gets the arguments last."""
+    if unsupported := _UNSUPPORTED.search(command):
+        raise BadInput(f"{unsupported[0]} of GNU parallel is not supported")
+    pieces: list[str | _Replacement] = []
+    within: list[str] = []
+    start = position = 0
+    while position < len(command):
+        inner = within[-1] if within else ""
+        if found := _REPLACEMENT.match(command, position):
+            if abs(int(found["source"] or 0)) > sources:
+                raise BadInput(
+                    f"{found[0]} names a source of arguments, but there are only {sources}; if it "
+                    "is meant as text, put the command into a script"
+                )
+            pieces += [command[start:position], _Replacement(found, tuple(within))]
+            start = position = found.end()
+        elif inner in _CLOSERS and command.startswith(_CLOSERS[inner], position):
+            position += len(_CLOSERS[within.pop()])
+        elif found := _OPENERS.get(inner, _OPENERS["("]).match(command, position):
+            within += [] if found[0].startswith("\\") else [found[0].strip()]
+            position = found.end()
+        else:
+            position += 1
+    if pieces:
+        return [*pieces, command[start:]]
+    if within and within[-1] in _CLOSERS:
+        raise BadInput(
+            f"the command has an unmatched {within[-1]}; with --quote its words are text"
+        )
+    return _parse(f"{command} {{}}", sources)
+
+
+def _line(pieces: Sequence[str | _Replacement], number: int, arguments: Sequence[str]) -> bytes:
+    texts = (one if isinstance(one, str) else one.text(number, arguments) for one in pieces)
+    line = os.fsencode("".join(texts))
+    if len(line) > LINE_BYTES_MAX:
+        raise BadInput(
+            f"command {number} has {len(line):,} bytes, and a shell takes {LINE_BYTES_MAX:,}: "
+            "pass so much data in a file"
+        )
+    return line
+
+
+def _quoted(text: str) -> str:
+    """Plain text is quoted too: `2` would join the `>` after it, and `x` the `$name` before it."""
+    return "'" + text.replace("'", "'\\''") + "'"

@@ -1,0 +1,263 @@
+"""`peerdisco map`: one shell command for each argument, as with GNU parallel.
+
+It is `peerdisco.map` of a `Shell` over the lines of `command_lines.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, cast
+
+import click
+
+from peerdisco.cli.command_lines import command_lines
+from peerdisco.cli.job import given_options, job_flags, resolve_job
+from peerdisco.cli.lazy import Failure
+from peerdisco.cli.output import peer_command, warnings_printed
+from peerdisco.cli.stream import contents
+from peerdisco.cli.values import as_json
+from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.client.items import mapping
+from peerdisco.client.items.item_job import ITEM_OPTIONS
+from peerdisco.client.resolve import connect, find
+from peerdisco.sizes import parse_size
+from peerdisco.terminal import escape_line
+from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
+
+if TYPE_CHECKING:
+    from peerdisco.cli.output import Output
+
+FAILURES_COUNTED_MAX = 101
+OWN_ERROR = 255
+"""With the number of failed commands, these are the exit codes of GNU parallel."""
+SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED")
+"""An embedded node changes these variables for its own Python; commands get the user's."""
+
+
+class _Command(click.Command):
+    """A command whose small exit codes are taken, so that its own errors need others."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _own_exit_codes():
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        with _own_exit_codes():
+            return super().invoke(ctx)
+
+
+@contextmanager
+def _own_exit_codes() -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        sys.exit(SIGNALLED + signal.SIGINT)
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for the last flush
+        sys.exit(SIGNALLED + signal.SIGPIPE)
+    except (PeerdiscoError, OSError, click.ClickException) as error:
+        (error if isinstance(error, click.ClickException) else Failure.of(error)).show()
+        sys.exit(OWN_ERROR)
+
+
+def _size(text: str) -> int:
+    if not (size := parse_size(text)):
+        raise ValueError(f"{text!r} is not a size such as 100M")
+    return size
+
+
+@click.command("map", cls=_Command, context_settings={"allow_interspersed_args": False})
+@click.argument("words", nargs=-1, metavar="COMMAND [::: ARGUMENT...]... [:::: FILE...]")
+@click.option(
+    "-a",
+    "--arg-file",
+    "arg_files",
+    multiple=True,
+    metavar="FILE",
+    help="File with one argument on each line; repeatable.  [default: standard input]",
+)
+@click.option("-0", "--null", is_flag=True, help="Arguments end with NUL, as from find -print0.")
+@click.option("-q", "--quote", is_flag=True, help="Quote the words of COMMAND, too.")
+@click.option("-k", "--keep-order", is_flag=True, help="Print in the order of the arguments.")
+@click.option("--dry-run", is_flag=True, help="Print the commands, and run nothing.")
+@click.option(
+    "--workdir",
+    metavar="DIRECTORY",
+    help="Where the commands run, on each node.  [default: the current directory]",
+)
+@click.option("--scratch", is_flag=True, help="Run the commands in a temporary directory.")
+@click.option(
+    "--file",
+    "files",
+    multiple=True,
+    type=click.Path(exists=True, dir_okay=False),
+    help="File to copy into that temporary directory; implies --scratch; repeatable.",
+)
+@click.option(
+    "--env",
+    "variables",
+    multiple=True,
+    metavar="NAME",
+    help="Variable of this environment that the commands get; repeatable.",
+)
+@click.option(
+    "--max-output",
+    type=_size,
+    metavar="SIZE",
+    default="16M",
+    show_default=True,
+    help="A command that prints more is stopped and fails.",
+)
+@click.option(
+    "--progress/--no-progress",
+    default=None,
+    help="Show progress on standard error.  [default: on a terminal]",
+)
+@click.option("-n", "--name", default="map", help="Prefix of the job's name.")
+@click.option("--detach", is_flag=True, help="Print the job's name instead of the output.")
+@click.option("--attach", metavar="JOB", help="Print the output of an earlier map instead.")
+@click.option("-j", "--jobs", type=int, help="Another name for --max-cores.")
+@job_flags(ITEM_OPTIONS)
+@peer_command
+def map_command(
+    words: tuple[str, ...],
+    arg_files: tuple[str, ...],
+    null: bool,
+    quote: bool,
+    keep_order: bool,
+    dry_run: bool,
+    progress: bool | None,
+    detach: bool,
+    attach: str | None,
+    peer: str | None,
+    output: Output,
+    **settings: Any,
+) -> None:
+    """Run a shell command for each argument, as GNU parallel does.
+
+    peerdisco map gzip -t {} ::: a.gz b.gz
+
+    Options come before COMMAND. In it, {} is the argument, {.} that without its extension, {/} its
+    last part, {//} its directory, {/.} the last part without extension, and {#} the command's
+    number. Several sources give all combinations, whose arguments are {1}, {2} and so on.
+
+    The exit code is the number of failed commands, at most 101, or 255 after any other error.
+    """
+    show = sys.stderr.isatty() if progress is None else progress
+    if attach is not None:
+        if words or arg_files or dry_run or detach:
+            raise click.UsageError("--attach runs nothing new: leave out the command")
+        cluster = find(peer)
+        found = mapping.Map[Outcome](
+            resolve_job(cluster, attach), cluster, return_exceptions=True, show=show
+        )
+        sys.exit(_print_outcomes(found, output, keep_order=keep_order))
+    lines = command_lines(words, arg_files, null=null, quote=quote)
+    if dry_run:
+        for number, line in enumerate(lines, 1):
+            shown = {"number": number, "command": os.fsdecode(line)}
+            sys.stdout.buffer.write((as_json(shown) if output.json else line) + b"\n")
+        sys.stdout.buffer.flush()
+        return
+    cluster = find(peer) if detach else connect(peer)  # an embedded node would end with us
+    shell = _shell(settings, is_embedded=cluster.ends_with_us)
+    options = given_options(settings)
+    if settings["jobs"] is not None:
+        options["max_cores"] = settings["jobs"]
+    options |= {"name": settings["name"], "required_files": contents(settings["files"])}
+    with warnings_printed():
+        new = mapping.map(shell, lines, peer=cluster, return_exceptions=True, show=show, **options)
+    if detach:
+        output.value({"name": new.name}, new.name)
+        return
+    with _stopped_with_us(new, is_embedded=cluster.ends_with_us):
+        exit_code = _print_outcomes(new, output, keep_order=keep_order)
+    sys.exit(exit_code)
+
+
+def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
+    """Where and how the commands run."""
+    is_scratch = settings["scratch"] or settings["files"]
+    if is_scratch and settings["workdir"] is not None:
+        raise click.UsageError("with --scratch or --file, commands cannot have a --workdir")
+    names: Sequence[str] = settings["variables"]
+    if unset := [name for name in names if name not in os.environ]:
+        raise click.UsageError(f"--env takes the name of an exported variable; got {unset[0]!r}")
+    return Shell(
+        directory=None if is_scratch else os.path.abspath(settings["workdir"] or "."),
+        variables={
+            name: os.environ.get(name) for name in (SET_FOR_TASKS if is_embedded else names)
+        },
+        inherits=is_embedded,
+        output_bytes_max=settings["max_output"],
+    )
+
+
+@contextmanager
+def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> Iterator[None]:
+    """Stop the commands if the user stops this program; not if it only loses its terminal."""
+    try:
+        yield
+    except (KeyboardInterrupt, SystemExit, BrokenPipeError, BadInput) as reason:
+        if getattr(reason, "code", None) != SIGNALLED + signal.SIGHUP:
+            commands.cancel()
+            if isinstance(reason, KeyboardInterrupt) and not is_embedded:
+                again = f"peerdisco map --attach {commands.name}"
+                click.echo(f"\npeerdisco: stopped; `{again}` prints what has finished", err=True)
+        raise
+
+
+def _print_outcomes(commands: mapping.Map[Outcome], output: Output, *, keep_order: bool) -> int:
+    """Print what each command has written, whole; returns the exit code."""
+    failures, first = 0, ""
+    for index, value in enumerate(commands) if keep_order else commands.as_completed():
+        outcome = _outcome(value, commands.name)
+        if output.json:
+            texts = {k: os.fsdecode(v) if type(v) is bytes else v for k, v in outcome.items()}
+            _write(sys.stdout, as_json({"number": index + 1, **texts}) + b"\n")
+        else:
+            _write(sys.stdout, outcome["stdout"])
+            _write(sys.stderr, outcome["stderr"])
+        if outcome["exit_code"] != 0:
+            line = escape_line(outcome["command"].decode(errors="backslashreplace"))
+            which = f"command {index + 1}" + (f" (`{line:.200}`)" if line else "")
+            if outcome["error"]:
+                click.echo(f"peerdisco: {which} failed: {outcome['error']}", err=True)
+            elif not first:
+                first = f"; {which} exited with {outcome['exit_code']} on node {outcome['node']}"
+            failures += 1
+    if failures:
+        click.echo(f"peerdisco: {failures} of {len(commands)} commands failed{first}", err=True)
+    return min(failures, FAILURES_COUNTED_MAX)
+
+
+def _outcome(value: Any, name: str) -> Outcome:
+    """The result of an item. Raises BadInput if all others would be as useless."""
+    if isinstance(value, NotADirectoryError):
+        raise BadInput(
+            f"{value}: name a directory that all nodes have with --workdir, or pass --scratch for "
+            "a temporary one"
+        )
+    if isinstance(value, BaseException):  # it timed out, or its task's process died
+        return Outcome(
+            command=b"",
+            exit_code=None,
+            stdout=b"",
+            stderr=b"",
+            error=str(value),
+            node="",
+            seconds=0,
+        )
+    if not isinstance(value, dict) or not value.keys() >= Outcome.__required_keys__:
+        raise BadInput(f"job {name} did not run shell commands: read it with peerdisco.Map")
+    return cast("Outcome", value)
+
+
+def _write(stream: Any, data: bytes) -> None:
+    if data:
+        stream.buffer.write(data)
+        stream.buffer.flush()

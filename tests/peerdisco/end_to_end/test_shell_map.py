@@ -1,0 +1,140 @@
+"""`peerdisco map` on three real nodes, and on an embedded one."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from peerdisco.client.resolve import is_node
+from peerdisco.client.target import LOCAL
+from tests.peerdisco.cli.conftest import command
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def run(three, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return lambda *words, **more: command("map", "--peer", three[0].http, *words, **more)
+
+
+@pytest.mark.needs_extra("parallel")
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["cat {}; echo {#} >&2; test -s {}", ":::", "a b", "empty", "\udcff'", "absent"],
+        ["echo {}; test {} = 1 || kill -9 $$", ":::", "1", "2"],
+        ["exit", ":::", *map(str, range(104))],
+        ["echo", ":::"],
+    ],
+    ids=["files", "signal", "many-fail", "none"],
+)
+def test_output_and_exit_code_are_those_of_gnu_parallel(run, tmp_path, words):
+    for name, content in {"a b": b"\0\xff\r\n", "empty": b"", "\udcff'": b"no line end"}.items():
+        (tmp_path / name).write_bytes(content)
+    gnu = subprocess.run(
+        ["parallel", "--will-cite", "--plain", "-k", *words],
+        capture_output=True,
+        stdin=subprocess.DEVNULL,
+        env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "SHELL": "/bin/sh"},
+        check=False,
+    )
+    done = run("-k", *words)
+    lines = done.stderr_bytes.splitlines()
+    assert (gnu.returncode, gnu.stdout) == (done.exit_code, done.stdout_bytes)
+    assert gnu.stderr.splitlines() == [line for line in lines if b"peerdisco:" not in line]
+
+
+def test_outputs_come_as_commands_end_and_are_not_mixed(run):
+    # The first command ends only after the second one's output could be printed.
+    first = "until test -e 2; do sleep 0.1; done; sleep 1"
+    done = run(
+        f"seq 30000 | sed s/^/{{}}/; test {{}} = 2 || {{ {first}; }}; touch {{}} ", ":::", "1", "2"
+    )
+    assert [f"{one}{n}" for one in "21" for n in range(1, 30001)] == done.stdout.split()
+
+
+def test_json_tells_how_each_command_ended_also_one_that_prints_too_much(run):
+    line = "test {} = b && yes; printf '\\377'; cat; exit {#}"
+    done = run("-k", "--json", "--max-output", "1M", line, ":::", "a", "b")
+    first, second = map(json.loads, done.stdout.splitlines())
+    assert (1, 1, "\udcff") == (first["number"], first["exit_code"], first["stdout"])
+    assert (None, "") == (second["exit_code"], second["stdout"])
+    assert "more than 1.0 MB" in second["error"]
+    assert "--max-output" in done.stderr
+    assert "2 of 2 commands failed" in done.stderr
+    assert done.exit_code == 2
+
+
+def test_a_command_that_takes_too_long_fails_alone(run):
+    done = run("--timeout", "1", "--retries", "0", "sleep {}; echo {}", ":::", "600", "0")
+    assert (1, "0\n") == (done.exit_code, done.stdout)
+    assert "command 1 failed" in done.stderr
+
+
+def test_files_and_variables_reach_the_commands_only_if_named(run, tmp_path, monkeypatch):
+    (tmp_path / "greet").write_text('#!/bin/sh\necho "$GREETING $1$OTHER" *\n')
+    (tmp_path / "other").touch()
+    monkeypatch.setenv("GREETING", "hello")
+    monkeypatch.setenv("OTHER", "!")
+    done = run("--file", "greet", "--env", "GREETING", "-j", "1", "./greet", input="ada\n")
+    assert (0, "hello ada greet\n") == (done.exit_code, done.stdout)
+
+
+def test_a_directory_that_nodes_lack_is_one_error(run):
+    done = run("--workdir", "absent", "echo", ":::", *"abcdef")
+    assert (255, "") == (done.exit_code, done.stdout)
+    assert 1 == done.stderr.count("cannot enter") == done.stderr.count("--scratch")
+
+
+def test_nothing_runs_if_a_later_argument_is_refused(run, tmp_path):
+    done = run("touch `echo {}`", ":::", "a", "b c")
+    assert (255, []) == (done.exit_code, os.listdir(tmp_path))
+
+
+def test_a_detached_map_is_found_by_its_name(run):
+    name = run("--detach", "-n", "later", "echo {}; exit {}", ":::", "0", "7").stdout.strip()
+    assert name.startswith("later@")
+    done = run("-k", "--progress", "--attach", name)
+    assert (1, "0\n7\n") == (done.exit_code, done.stdout)
+    assert name in done.stderr
+    assert "exited with 7" in done.stderr
+
+
+def test_ctrl_c_stops_the_commands_and_keeps_what_has_finished(run, three, tmp_path, until):
+    line = "echo {}; test {} = a || { echo $$ > new; mv new pid; exec sleep 600; }"
+    words = ["map", "--peer", three[0].http, line, ":::", "a", "b"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "peerdisco", *words],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+    ) as process:
+        assert "a\n" == process.stdout.readline()
+        until((tmp_path / "pid").exists, "the second command runs")
+        process.send_signal(signal.SIGINT)
+        name = process.stderr.read().split("--attach ")[1].split("`")[0]
+    assert process.returncode == 130
+    asked = ["ps", "-o", "stat=", "-p", (tmp_path / "pid").read_text().strip()]
+    until(
+        lambda: subprocess.run(asked, capture_output=True, check=False).stdout[:1] in b"Z",
+        "the command has ended",
+    )
+    done = run("--attach", name)
+    assert (255, "a\n") == (done.exit_code, done.stdout)
+
+
+def test_without_a_cluster_commands_run_here_with_this_environment(
+    peerdisco, tmp_path, monkeypatch
+):
+    if is_node(LOCAL):
+        pytest.skip("this machine runs a node")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GREETING", "hello")
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    peerdisco("map", "echo $GREETING $HOME $PYTHONHASHSEED > {}", ":::", "a")
+    assert f"hello {os.environ['HOME']}\n" == (tmp_path / "a").read_text()
