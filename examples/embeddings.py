@@ -1,8 +1,8 @@
 """Semantic search: embed texts with a model that each process loads once.
 
-The program and the nodes need `pip install onnxruntime tokenizers huggingface_hub`. Each node
-downloads the model (90 MB) at its first run. A file as the argument gives the texts, one in each
-line.
+The program and the nodes need `pip install onnxruntime "tokenizers>=1" huggingface_hub`. Each
+node downloads the model (90 MB) at its first run. A file as the argument gives the texts, one in
+each line.
 """
 
 import sys
@@ -35,11 +35,11 @@ class Embedder:
     def __init__(self, model: str) -> None:
         import onnxruntime
         from huggingface_hub import hf_hub_download
-        from tokenizers import Tokenizer
+        from tokenizers import Tokenizer, Truncation
 
-        self.tokenizer = Tokenizer.from_file(hf_hub_download(model, "tokenizer.json"))
-        self.tokenizer.no_padding()
-        self.tokenizer.enable_truncation(TOKENS_MAX)
+        tokenizer = Tokenizer.from_file(hf_hub_download(model, "tokenizer.json"))
+        tokenizer.padding, tokenizer.truncation = None, Truncation(max_length=TOKENS_MAX)
+        self.tokenizer = tokenizer.compile()
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # a task has one slot
         path = hf_hub_download(model, "onnx/model.onnx")
