@@ -12,10 +12,12 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from types import FunctionType
+from itertools import count
+from types import FunctionType, SimpleNamespace
 from typing import Any, ClassVar, ParamSpec
+from weakref import WeakKeyDictionary
 
-from peerdisco.program.pickling import dumps
+from peerdisco.program.pickling import Contents, new_pickler
 from peerdisco_common.bounded import BoundedDict
 
 P = ParamSpec("P")
@@ -118,14 +120,17 @@ class PerProcess:
         """Equal for equal constructors and arguments, so that all copies find the same object."""
         if self._digest is None:
             with self._naming:
-                if self._is_naming:  # its class refers to it
+                if self._is_naming:  # its function refers to it
                     return b""
-                self._is_naming = True
+                self._is_naming, digest = True, hashlib.sha256()
                 try:
-                    recipe = dumps((self._kind, self._arguments, self._keywords))
+                    pickler = new_pickler(
+                        SimpleNamespace(write=digest.update), Contents(), _class_name
+                    )
+                    pickler.dump((self._kind, self._arguments, self._keywords))
                 finally:
                     self._is_naming = False
-                self._digest = self._digest or hashlib.sha256(recipe).digest()
+                self._digest = self._digest or digest.digest()
         return self._digest
 
     def _build(self) -> Function:
@@ -136,6 +141,18 @@ class PerProcess:
                 "a class with a method __call__"
             )
         return made
+
+
+_class_numbers: WeakKeyDictionary[type, int] = WeakKeyDictionary()
+_numbers = count()
+
+
+def _class_name(value: object) -> str | None:
+    """Classes count by identity: their pickles change, even by reading `__annotations__`."""
+    if not isinstance(value, type):
+        return None
+    number = _class_numbers.setdefault(value, next(_numbers))
+    return f"{value.__module__}.{value.__qualname__} {number}"
 
 
 class Objects:

@@ -87,12 +87,27 @@ def test_a_process_keeps_the_objects_that_were_used_last():
 
 
 @pytest.mark.usefixtures("in_a_task")
-def test_its_class_may_refer_to_it():
-    class Factorial:
-        def __call__(self, number):
-            return number * factorial(number - 1) if number else 1
+def test_classes_count_by_identity():
+    def new_class(value):
+        class Local:
+            def __call__(self):
+                return value
 
-    factorial = per_process(Factorial)
+        return Local
+
+    kind = new_class(1)
+    first = built(per_process(kind))
+    assert {} == kind.__annotations__  # this adds an attribute
+    assert first is built(per_process(kind))
+    assert [2, 3] == [per_process(new_class(value))() for value in (2, 3)]
+
+
+@pytest.mark.usefixtures("in_a_task")
+def test_its_function_may_refer_to_it():
+    def load():
+        return lambda number: number * factorial(number - 1) if number else 1
+
+    factorial = per_process(load)
     assert 120 == pickle.loads(dumps(factorial))(5)
 
 
