@@ -37,6 +37,7 @@ class Definitions:
         self._modules: dict[str, ModuleType] = {}
         self._defined: list[tuple[str, Any]] = []
         self._folders: dict[str, Path] = {}
+        self._last: bytes | None = None
         self.unpack: Callable[[Package], Path] | None = None
         """Returns the folder of a package on this node."""
         self.functions: list[FunctionType] = []
@@ -44,6 +45,9 @@ class Definitions:
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
         """Unpickle; `modules` names the program's own ones beside `__main__`."""
+        if data is self._last:  # `params` for a lasting process, whose variables must stay
+            return ProgramUnpickler(io.BytesIO(data), self, modules, admits=_is_unset).load()
+        self._last = data
         return ProgramUnpickler(io.BytesIO(data), self, modules).load()
 
     @property
@@ -95,6 +99,10 @@ class Definitions:
     def defined(self, module: str, one: Any) -> None:
         """Remember a function or class for its module."""
         self._defined.append((module, one))
+
+
+def _is_unset(holder: Any, name: str, _value: Any) -> bool:
+    return name not in vars(holder)
 
 
 def _locate(module: ModuleType, path: Path) -> None:

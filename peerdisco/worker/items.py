@@ -1,8 +1,8 @@
 """The task for a batch of items: it calls the function for each, until its time is used up.
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
-fails only if the initializer, the function of a map or the node does. Next: `item_loading.py`,
-`item_results.py`.
+fails only if the node does, the initializer, a constructor of `per_process`, or loading the
+function of a map. Next: `item_loading.py`, `item_results.py`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
 from peerdisco.items.blocks import Entry
 from peerdisco.items.sharing import SCALARS
+from peerdisco.program.per_process import built
 from peerdisco.worker.failure import is_transient, last_line, traceback_of
 from peerdisco.worker.item_loading import ItemLoader
 from peerdisco.worker.item_results import ResultWriter
@@ -121,10 +122,16 @@ class ItemsTask(Task):
         try:
             function, arguments, keywords = self._loader.call_in(entry)
         except InputError as error:
-            return _Raised(error, is_of_node=True)
+            return _Raised(error, fails_task=True)
         except BaseException as error:
             _note(error, "The item cannot be unpickled on the node.")
             raise
+        began = self._clock.now()
+        try:
+            function = built(function)
+        except BaseException as error:
+            return _Raised(error, fails_task=True)
+        self._loader.loading_s += self._clock.now() - began
         return function(*arguments, **keywords) if keywords else function(*arguments)
 
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
@@ -132,7 +139,7 @@ class ItemsTask(Task):
         if type(value) is _Raised:
             value = self._retried(entry, value)
         if type(value) is _Raised:
-            if value.is_of_node:
+            if value.fails_task:
                 raise value.error
             return self._add_failure(value.error, results)
         try:
@@ -143,7 +150,8 @@ class ItemsTask(Task):
 
     def _retried(self, entry: Entry, value: Any) -> Any:
         for retry in range(self._retries):
-            if type(value) is not _Raised or not is_transient(value.error, self._options.retry_on):
+            is_own = type(value) is _Raised and not value.fails_task  # else the task is retried
+            if not is_own or not is_transient(value.error, self._options.retry_on):
                 break
             self._clock.sleep(RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)])
             try:
@@ -163,9 +171,9 @@ class ItemsTask(Task):
 class _Raised:
     """Stands for the value of a call that has raised."""
 
-    def __init__(self, error: BaseException, *, is_of_node: bool = False) -> None:
+    def __init__(self, error: BaseException, *, fails_task: bool = False) -> None:
         self.error = error
-        self.is_of_node = is_of_node
+        self.fails_task = fails_task
 
 
 def _note(error: BaseException, note: str) -> None:

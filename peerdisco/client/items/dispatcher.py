@@ -377,7 +377,9 @@ class Dispatcher:
         error = JobError(job.items.job.name, cause.message if cause else "it was killed", cause)
         if cause and cause.kind == "user" and self._has_initializer and not self.broken:
             logger.critical("Exception in initializer:", exc_info=error)
-            self._break(f"the executor's initializer failed: {cause.message}", error)
+            self._break(
+                f"the executor's initializer or a constructor failed: {cause.message}", error
+            )
         else:
             self._fail_rest(job, error)
 

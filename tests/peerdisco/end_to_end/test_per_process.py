@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco import Job, Stage, per_process
+import peerdisco
+from peerdisco import Executor, Job, JobError, Stage, per_process
+from peerdisco.demo.nodes import daemons
 from peerdisco.functions import Params, this_host
 
 pytestmark = pytest.mark.slow
@@ -57,6 +59,19 @@ def runner(request):
     return "inline" if request.param == "inline" else None
 
 
+@pytest.fixture(scope="module")
+def single(tmp_path_factory):
+    options = ("--slots", "1", "--gpus", "1", "--set", "execution.worker_idle_s=0.1")
+    with daemons(tmp_path_factory.mktemp("single"), 1, options) as (node,):
+        yield node
+
+
+@pytest.fixture
+def one(single, connect_to):
+    """A cluster with one slot and one declared GPU."""
+    return connect_to(single)
+
+
 def result(job):
     return list(job.result(timeout=WAIT_S))
 
@@ -95,8 +110,8 @@ class Counting(Logged):
         yield self.calls, this_host()
 
 
-def test_one_process_takes_any_number_of_tasks_and_none_of_another_job(nodes, connect_to, log):
-    one, function = connect_to(nodes("one", "--slots", "1")), per_process(Counting, log)
+def test_one_process_takes_any_number_of_tasks_and_none_of_another_job(one, log):
+    function = per_process(Counting, log)
     inputs = [f"raw://{number}" for number in range(100)]
     jobs = [Job("same", one).run(input=inputs, map=function) for _ in range(2)]
     for job in jobs:
@@ -281,14 +296,13 @@ def test_a_constructor_is_tried_again_after_a_transient_failure(cluster, log):
     assert 2 == len(loads(log))
 
 
-def test_a_crash_in_a_lasting_process_counts_as_an_attempt(nodes, connect_to, log):
+def test_a_crash_in_a_lasting_process_counts_as_an_attempt(one, log):
     class Crashing(Counting):
         def __call__(self, word, params):
             if self.calls:
                 os.kill(os.getpid(), signal.SIGKILL)
             return super().__call__(word, params)
 
-    one = connect_to(nodes("one", "--slots", "1"))
     job = Job("crash", one).run(input=INPUTS[:2], map=per_process(Crashing, log), retries=0)
     assert "SIGKILL" in str(job.exception(timeout=WAIT_S))
 
@@ -341,6 +355,69 @@ def test_inline_jobs_share_no_object_with_each_other_or_with_the_program(log):
     for _ in range(2):
         job = Job("inline").run(input=INPUTS[:3], map=function, runner="inline")
         assert [1, 2, 3] == [calls for calls, _ in result(job)]
+
+
+def test_new_params_leave_the_variables_that_a_constructor_has_set(cluster):
+    class Settings:
+        model = None
+
+    class Loading:
+        def __init__(self):
+            Settings.model = "loaded"
+
+        def __call__(self, word, params):
+            yield params.model, None
+
+    job = Job("kept", cluster).run(input=INPUTS, map=per_process(Loading), params=Settings())
+    assert [("loaded", None)] * len(WORDS) == result(job)
+
+
+class Doubling(Logged):
+    def __call__(self, number):
+        time.sleep(0.03)
+        return 2 * number
+
+
+def test_a_map_loads_once_in_each_process(cluster, log, until):
+    doubled = peerdisco.map(per_process(Doubling, log), range(200), peer=cluster)
+    assert list(range(0, 400, 2)) == list(doubled)
+    assert len(set(loads(log))) == len(loads(log)) <= SLOTS
+    until(lambda: not any(map(is_alive, loads(log))), "the processes end with the map")
+
+
+def test_the_calls_of_an_executor_share_objects_across_a_pause(one, log, until):
+    with Executor(peer=one) as executor:
+        for number in range(5):
+            assert 2 * number == executor.submit(per_process(Doubling, log), number).result()
+            time.sleep(2.5 if number == 2 else 0)  # longer than the time between heartbeats
+    assert 1 == len(loads(log))
+    until(lambda: not any(map(is_alive, loads(log))), "the process ends with the executor")
+
+
+def test_the_exception_of_a_constructor_is_no_result_of_an_item(cluster, log):
+    function = per_process(Broken, log)
+    with pytest.raises(LookupError, match="no such model"):
+        list(peerdisco.map(function, range(100), peer=cluster, return_exceptions=True))
+    with Executor(peer=cluster) as executor:
+        with pytest.raises(JobError, match="no such model") as caught:
+            executor.submit(function, 1).result()
+        assert 'raise LookupError("no such model")' in str(caught.value)
+        assert 1 == executor.submit(abs, -1).result()
+
+
+def test_a_gpu_is_free_before_the_next_job_gets_it(one, log):
+    class OnDevice(Logged):
+        def __init__(self, log):
+            self.others = [pid for pid in loads(log) if is_alive(pid)]
+            super().__init__(log)
+
+        def __call__(self):
+            return self.others
+
+    with Executor(peer=one, gpus=1) as first, Executor(peer=one, gpus=1) as second:
+        for executor in (first, first, second, first):
+            assert [] == executor.submit(per_process(OnDevice, log)).result()
+    assert 3 == len(loads(log))
 
 
 def test_a_bare_class_is_called_for_each_entry(cluster):
