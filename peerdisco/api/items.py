@@ -60,6 +60,7 @@ class ItemsApi:
                 count=one.count,
                 url=one.url,
                 error=error_view(one.error) if one.error else None,
+                work_s=one.work_s,
             )
             for one in found.batches
         )

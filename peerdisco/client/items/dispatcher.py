@@ -252,7 +252,7 @@ class Dispatcher:
             return [self._refused.popleft() for _ in range(int(min(room, len(self._refused))))]
         taken: list[_Waiting] = []
         queue, window = self._queue, self._window
-        if not window.needs_refill(queue[0][1], sent, time.monotonic()):
+        if not window.needs_refill(queue[0][1], sent):
             return taken
         while queue and len(taken) < room and sent + len(taken) < window.size(queue[0][1]):
             waiting = queue.popleft()
@@ -358,7 +358,8 @@ class Dispatcher:
             values = [Failure(error)] * batch.count
         # Before the results: whoever waits for them may at once submit calls of another length.
         with self._changed:
-            self._window.record((one[1] for one in owed if one), time.monotonic())
+            if batch.error is None:
+                self._window.record([one[1] for one in owed if one], batch.work_s)
             if not self._has_waiting():
                 self._window.reset()
         values.reverse()

@@ -1,14 +1,14 @@
 """How many calls of an Executor may be in the cluster at a time.
 
 A call that was sent cannot be cancelled, so the window is as small as keeps the slots busy: two
-calls for each. Short calls need more, to form batches. They get as many more as have just ended,
-which doubles the window with each round trip until it holds `AHEAD_S` of work.
+calls for each. Short calls need more, to form batches. As in TCP's slow start, each one that ends
+widens the window, until that holds `AHEAD_S` of work; a slow batch narrows it at once.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Hashable, Iterable
+from collections import Counter
+from collections.abc import Hashable, Sequence
 from functools import partial
 
 CALLS_PER_WORKER = 2
@@ -16,41 +16,39 @@ CALLS_PER_WORKER = 2
 AHEAD_S = 0.5
 """For how long the calls that were sent should keep the slots busy."""
 AHEAD_CALLS_MAX = 50_000
+GROWTH = 8
+"""A short call lets so many more be sent: a few of them say little of those that follow."""
+KINDS_MAX = 1000
+CALL_MIN_S = 1e-7
 
 
 class Window:
-    """Measures how fast calls end, for each function: short calls say nothing of other ones."""
+    """Has a size for each kind of call, since one function says nothing of another."""
 
     def __init__(self) -> None:
         self.workers = 1
-        self._ended = Counter[Hashable]()
-        """The calls that have ended within `AHEAD_S`, by their kind."""
-        self._history: deque[tuple[float, Counter[Hashable]]] = deque()
+        self._ahead: dict[Hashable, int] = {}
 
-    def record(self, kinds: Iterable[Hashable], now: float) -> None:
-        """Note calls that have ended."""
-        ended = Counter(kinds)
-        self._history.append((now, ended))
-        self._ended.update(ended)
-        self._expire(now)
+    def record(self, kinds: Sequence[Hashable], work_s: float) -> None:
+        """Note a batch that has ended: the kind of each call, and their time together."""
+        if len(self._ahead) > KINDS_MAX:
+            self.reset()
+        for kind, count in Counter(kinds).items():
+            enough = int(AHEAD_S * self.workers / max(work_s / len(kinds), CALL_MIN_S))
+            grown = self._ahead.get(kind, 0) + GROWTH * count
+            self._ahead[kind] = min(grown, enough, AHEAD_CALLS_MAX)
 
     def reset(self) -> None:
         """Forget the measurements: after a pause, the same function may get other work."""
-        self._ended.clear()
-        self._history.clear()
+        self._ahead.clear()
 
     def size(self, kind: Hashable) -> int:
         """A call of this kind may join those that are sent while there are fewer than this."""
-        return CALLS_PER_WORKER * self.workers + min(self._ended[kind], AHEAD_CALLS_MAX)
+        return CALLS_PER_WORKER * self.workers + self._ahead.get(kind, 0)
 
-    def needs_refill(self, kind: Hashable, sent: int, now: float) -> bool:
+    def needs_refill(self, kind: Hashable, sent: int) -> bool:
         """Whether to send again. A batch is cut from what is sent at once, so that must be much."""
-        self._expire(now)
         return 2 * sent < CALLS_PER_WORKER * self.workers + self.size(kind)
-
-    def _expire(self, now: float) -> None:
-        while self._history and self._history[0][0] < now - AHEAD_S:
-            self._ended -= self._history.popleft()[1]
 
 
 def kind_of(function: object) -> Hashable:

@@ -170,12 +170,17 @@ class JobStatus(Message, frozen=True, array_like=True):
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
-    """Items that are done, with the blob of their results; or one whose worker was lost."""
+    """Items that are done, with the blob of their results; or one whose worker was lost.
+
+    Attributes:
+        work_s: How long they took, without loading.
+    """
 
     first: int
     count: int
     url: str = ""
     error: TaskError | None = None
+    work_s: float = 0.0
 
 
 class DoneBatches(Message, frozen=True, array_like=True):

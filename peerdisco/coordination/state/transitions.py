@@ -361,7 +361,8 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     state.logged_results += outcome.logged_results
     if state.items is not None:
         first, _ = state.item_range(attempt.task)
-        state.items.done.append(DoneBatch(first, outcome.records_in, outcome.outputs[0].url))
+        url, work_s = outcome.outputs[0].url, outcome.work_s
+        state.items.done.append(DoneBatch(first, outcome.records_in, url, work_s=work_s))
     # If only lost outputs are back, the earlier attempt counts: others have read what it put.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results

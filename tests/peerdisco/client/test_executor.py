@@ -112,8 +112,9 @@ def test_calls_share_one_job_that_is_purged(cluster, packs):
     assert (len(packs), job_names(cluster), threads()) == (1, [], [])
 
 
-def test_map_gives_many_results_in_order(executor):
-    assert list(range(0, -50_000, -1)) == list(executor.map(int.__neg__, range(50_000)))
+def test_map_gives_many_results_in_order_from_few_tasks(executor, cluster, packs):
+    assert list(range(0, -20_000, -1)) == list(executor.map(int.__neg__, range(20_000)))
+    assert len(cluster.done_batches(*packs).batches) < 200
 
 
 def test_each_fault_belongs_to_its_call(cluster):

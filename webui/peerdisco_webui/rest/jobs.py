@@ -178,12 +178,17 @@ class NewItems(View, frozen=True, kw_only=True):
 
 
 class DoneBatch(View, frozen=True, kw_only=True):
-    """Items that are done, with the `url` of their results; or one whose worker was lost."""
+    """Items that are done, with the `url` of their results; or one whose worker was lost.
+
+    Attributes:
+        work_s: How long they took, without loading.
+    """
 
     first: int
     count: int
     url: str = ""
     error: ErrorView | None = None
+    work_s: float = 0.0
 
 
 class DoneBatches(View, frozen=True, kw_only=True):
