@@ -12,6 +12,7 @@ NOT_APPLICABLE = {
     "test_dispatch_multiprocessing": MANAGER,
     "test_initializer_context": MANAGER,
     "test_initializer_parallel": MANAGER,
+    "test_nested_loop[peerdisco-loky]": "it passes, but loky in a task leaves files in /dev/shm",
 }
 
 
@@ -26,7 +27,7 @@ def pytest_collection():
 def pytest_collection_modifyitems(items):
     items[:] = filter(takes_our_backend, items)
     for item in items:
-        if reason := NOT_APPLICABLE.get(item.originalname):
+        if reason := NOT_APPLICABLE.get(item.name) or NOT_APPLICABLE.get(item.originalname):
             item.add_marker(pytest.mark.skip(reason))
 
 
