@@ -145,7 +145,12 @@ def classic_stages(*, maps: bool, reduces: bool, partitions: int | str) -> tuple
 
 
 def new_spec(
-    name: str, stages: tuple[Stage, ...], values: Mapping[str, Any], **fields: Any
+    name: str,
+    stages: tuple[Stage, ...],
+    values: Mapping[str, Any],
+    *,
+    is_nested: bool = False,
+    **fields: Any,
 ) -> JobSpec:
     """The spec of a new job with these checked option values.
 
@@ -158,7 +163,7 @@ def new_spec(
         "output": shown(values.get("output", "")),
         "output_format": values.get("output_format", ""),
         **sent_to(Destination.SPEC, values),
-        "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values)),
+        "options": RunOptions(**sent_to(Destination.RUN_OPTIONS, values), is_nested=is_nested),
     }
     wire = max(wire_version(values), wire_of_stages(stages), fields.pop("wire", 1))
     if derived["partitions"] == AUTO:

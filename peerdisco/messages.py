@@ -39,7 +39,7 @@ class Resources(Message, frozen=True, array_like=True):
     Attributes:
         cpus: Its slots, and the threads of its numeric libraries. With 0 it has one slot, and the
             libraries are left as they are.
-        memory_bytes: Reserved for it, and the limit of its process; 0 for neither.
+        memory_bytes: Reserved for it.
         gpus: Thousandths: a share of one device, or a multiple of `GPU` for whole ones.
         labels: `name` or `name=value`; its node must have all of them.
     """
@@ -113,6 +113,8 @@ class RunOptions(Message, frozen=True, array_like=True):
         priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
         cpus: As in `Resources`, and so are `gpus` and `labels`; a stage may have its own.
         backups: Whether slow attempts get speculative copies; None leaves it to each stage.
+        is_nested: Whether a task has submitted the job; see `resources_of`, also for the next.
+        has_default_memory: Whether `memory_bytes` is the cluster's default.
     """
 
     retries: int | None = None
@@ -125,6 +127,8 @@ class RunOptions(Message, frozen=True, array_like=True):
     gpus: int = 0
     labels: tuple[str, ...] = ()
     backups: bool | None = None
+    is_nested: bool = False
+    has_default_memory: bool = False
 
 
 KEYS_APART = "rows that a join should match may never meet"
@@ -368,7 +372,7 @@ class Assignment(Message, frozen=True, array_like=True):
         final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
         wire: The job's wire version, which also says how keys are partitioned.
         timeout_s: As in the job's RunOptions.
-        memory_bytes: As in `resources`, which earlier releases do not read.
+        memory_bytes: The limit of its process; 0 for none.
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
         logged_bytes_max: Results whose total size is smaller are reported with their bytes.
         indexed: Whether the outputs get an index (`output_index.py`). Results need none: they

@@ -55,6 +55,19 @@ def reserved(need: Resources, capacity: Capacity) -> Resources:
     return Resources(slots, capacity.memory_bytes, need.gpus, need.labels)
 
 
+def tasks_at_once(need: Resources, capacity: Capacity) -> int:
+    """How many such tasks an idle node can run side by side."""
+    if missing_labels(need.labels, capacity.labels):
+        return 0
+    need = reserved(need, capacity)
+    counts = [capacity.slots // need.slots]
+    if need.memory_bytes:
+        counts.append(capacity.memory_bytes // need.memory_bytes)
+    if need.gpus:
+        counts.append(capacity.gpus * max(1, GPU // need.gpus) // max(1, need.gpus // GPU))
+    return min(counts)
+
+
 def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacity) -> Taken:
     """The sum of these tasks' resources; each comes with the numbers of its devices."""
     slots, memory_bytes, gpus = 0, 0, [0] * capacity.gpus
@@ -67,14 +80,25 @@ def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacit
 
 
 def resources_of(spec: JobSpec, stage: int) -> Resources:
-    """What each task of a stage asks for: the stage's own values, else those of the job."""
+    """What each task of a stage asks for: the stage's own values, else those of the job.
+
+    The cluster's default for memory is a limit, and says nothing of what a task needs. A job that
+    a task has submitted reserves none either, or it could wait for that of the task for ever.
+    """
     own, job = spec.stages[stage], spec.options
+    is_only_limit = job.is_nested or (job.has_default_memory and own.memory_bytes is None)
     return Resources(
         cpus=job.cpus if own.cpus is None else own.cpus,
-        memory_bytes=(job.memory_bytes or 0) if own.memory_bytes is None else own.memory_bytes,
+        memory_bytes=0 if is_only_limit else memory_limit(spec, stage),
         gpus=job.gpus if own.gpus is None else own.gpus,
         labels=job.labels if own.labels is None else own.labels,
     )
+
+
+def memory_limit(spec: JobSpec, stage: int) -> int:
+    """That of the processes of a stage's tasks; 0 for none."""
+    own = spec.stages[stage].memory_bytes
+    return (spec.options.memory_bytes or 0) if own is None else own
 
 
 def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:

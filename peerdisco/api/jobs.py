@@ -23,7 +23,6 @@ from peerdisco.coordination import (
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered
-from peerdisco.coordination.state.placement import LACKING
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import KEYS_APART, TaskError
 from peerdisco_common.urls import SEGMENT
@@ -60,7 +59,6 @@ WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 
 _DOUBT = f"WARNING: {KEYS_APART}"
-_WAITING = f"WARNING: {LACKING}"
 STATES = {
     JobPhase.ACTIVE: JobState.ACTIVE,
     JobPhase.READY: JobState.READY,
@@ -287,8 +285,9 @@ class JobsApi:
 
 def _warnings(job: JobStatus) -> tuple[str, ...]:
     """The warnings that clients always show."""
-    shown = (_DOUBT, _WAITING) if job.status is JobPhase.ACTIVE else _DOUBT
-    return tuple(one.message for one in job.events if one.message.startswith(shown))
+    doubts = (one.message for one in job.events if one.message.startswith(_DOUBT))
+    lacks = job.lacks if job.status is JobPhase.ACTIVE else ()
+    return (*doubts, *(f"WARNING: {lack}" for lack in lacks))
 
 
 def _left_out(after: int, number: int, at: float) -> EventView:

@@ -134,10 +134,7 @@ class _Job:
         """Its coordinator has tasks with just these needs for this node."""
         for need in needs:
             if need not in self.claims:
-                like = self.claim
-                self.claims[need] = Claim(
-                    name=like.name, submitted=like.submitted, priority=like.priority, need=need
-                )
+                self.claims[need] = self.claim.for_need(need)
         for need, claim in self.claims.items():
             claim.has_work = need in needs
 
@@ -244,7 +241,12 @@ class Agent:
                 return
             now = asyncio.get_running_loop().time()
             route = Route(offer.leader, offer.voters)
-            claim = Claim(name=offer.job, submitted=offer.submitted, priority=offer.priority)
+            claim = Claim(
+                name=offer.job,
+                submitted=offer.submitted,
+                priority=offer.priority,
+                is_nested=offer.is_nested,
+            )
             job = self._jobs[offer.job] = _Job(
                 name=offer.job, route=route, heard_at=now, claims={ONE_SLOT: claim}, claim=claim
             )
@@ -489,6 +491,7 @@ class Agent:
                 began = loop.time()
                 if devices is None:
                     outcome = RETURNED
+                    self._narrow()
                 else:
                     claim.running[number] = devices
                     outcome = await self._outputs.run(assignment, devices)
@@ -515,6 +518,14 @@ class Agent:
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
         may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
         claim.width = max(1, min(2 * claim.width, int(fitting))) if may_queue else 1
+
+    def _narrow(self) -> None:
+        """An attempt could not begin, so some that count as short are long: count each in full."""
+        for job in self._jobs.values():
+            for claim in job.claims.values():
+                if claim.width > 1 and claim.running:
+                    claim.width = 1
+                    self._shares.update(claim)
 
     def _back_off(self, job: _Job, outcome: Outcome) -> None:
         """After a failure of this node, request no work of the job for a while, with backoff.

@@ -494,7 +494,8 @@ class Coordinator:
     async def _offer(self, node: str, voters: tuple[str, ...], core: CoordinatorCore) -> None:
         """Offer work to a node, or request a missing heartbeat. Lost offers are repeated."""
         me = self._ports.me
-        offer = Offer(self._job, me, voters, core.submitted_at, core.priority, core.wire)
+        is_nested = core.spec is not None and core.spec.options.is_nested
+        offer = Offer(self._job, me, voters, core.submitted_at, core.priority, core.wire, is_nested)
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
     async def _report_fault(self, node: str) -> None:

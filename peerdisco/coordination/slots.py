@@ -3,7 +3,8 @@
 `SlotQueue` guarantees that the attempts which run never take more slots, memory or GPUs than the
 node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
 In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
-all that it needs at once, so tasks cannot block each other with parts.
+all that it needs at once, so tasks cannot block each other with parts. While a job waits that a
+task has submitted, others hold nothing: they may be waiting for the end of that very task.
 
 Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
 free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
@@ -43,13 +44,16 @@ class Claim:
     Attributes:
         submitted: Wall time of its submission.
         need: What each of these tasks asks for.
+        is_nested: Whether a task has submitted the job, and may wait for it.
         running: Its attempts on this node, with the devices of those that have begun.
+        begun: How many of them have begun.
         recent: The devices that its attempts have had, the last to be released first.
         asking: Attempts that the heartbeat in transit has asked for.
         width: How many attempts one slot takes, to run them one after the other.
         has_work: Whether its coordinator may have tasks for another slot.
         may_ask: Whether it may have slots; else other jobs could have them.
         counted: How many of its tasks `Shares` counts as running at the same time.
+        seated: How many of these fit the node, or have begun all the same.
         rank: Its place among the jobs that wait for slots; None when it does not.
         ticket: Higher for a claim that began to wait later.
     """
@@ -58,13 +62,16 @@ class Claim:
     submitted: float
     priority: int = 0
     need: Resources = ONE_SLOT
+    is_nested: bool = False
     running: dict[int, Devices] = field(default_factory=dict)
+    begun: int = 0
     recent: Devices = ()
     asking: int = 0
     width: int = 1
     has_work: bool = True
     may_ask: bool = True
     counted: int = 0
+    seated: int = 0
     rank: Rank | None = None
     ticket: int = 0
 
@@ -72,6 +79,16 @@ class Claim:
     def tasks(self) -> int:
         """How many it runs or has asked for at a time; a half empty slot counts as free."""
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
+
+    def for_need(self, need: Resources) -> Claim:
+        """A new claim of the same job."""
+        return Claim(
+            name=self.name,
+            submitted=self.submitted,
+            priority=self.priority,
+            need=need,
+            is_nested=self.is_nested,
+        )
 
 
 class _Line:
@@ -131,6 +148,8 @@ class Shares:
         """How many claims have more attempts here than fit into all slots."""
         self._lines: dict[Resources, _Line] = {}
         self._tickets = 0
+        self._nested = 0
+        """How many claims of nested jobs wait."""
         self._holding: list[Claim] = []
 
     def update(self, claim: Claim) -> None:
@@ -149,7 +168,7 @@ class Shares:
         self._slots_taken = self._memory_taken = self._crowding = 0
         self._on_gpus.clear()
         for claim in claims:
-            claim.counted = 0
+            claim.counted = claim.seated = 0
             self.update(claim)
 
     def free_for(self, claim: Claim) -> int:
@@ -205,8 +224,9 @@ class Shares:
                 break
             (place, *_), first = line.first()
             if not (fitting := free.count(need)):
-                free.hold(need)
-                self._holding.append(first)
+                if first.is_nested or not self._nested:
+                    free.hold(need)
+                    self._holding.append(first)
                 continue
             rivals = zip(lines[number:], needs[number:], strict=True)
             waiting = sum(one.equals[place] for one, its in rivals if free.count(its))
@@ -239,15 +259,15 @@ class Shares:
         return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
 
     def _count(self, claim: Claim, tasks: int) -> None:
-        if tasks == claim.counted:
+        if tasks == claim.counted == claim.seated:
             return
         need, slots = reserved(claim.need, self._capacity), self._capacity.slots
-        most = max(1, slots // need.slots)
-        more = min(tasks, most) - min(claim.counted, most)
-        self._crowding += (tasks > most) - (claim.counted > most)
+        seated = min(tasks, max(1, slots // need.slots, claim.begun))
+        more = seated - claim.seated
+        self._crowding += (tasks > seated) - (claim.counted > claim.seated)
         self._slots_taken += more * need.slots
         self._memory_taken += more * need.memory_bytes
-        claim.counted = tasks
+        claim.counted, claim.seated = tasks, seated
         if need.gpus and tasks:
             self._on_gpus[claim] = None
         elif need.gpus:
@@ -257,6 +277,8 @@ class Shares:
         rank = self._rank(claim) if is_waiting else None
         if rank == claim.rank:
             return
+        if claim.is_nested:
+            self._nested += (rank is not None) - (claim.rank is not None)
         if claim.rank is None:
             claim.ticket = self._tickets = self._tickets + 1
         line = self._lines.get(claim.need) or self._lines.setdefault(claim.need, _Line())
@@ -307,9 +329,11 @@ class SlotQueue:
             grant = ONE_SLOT, self._free.take(ONE_SLOT)
         else:
             grant = await self._wait(claim, wait_s)
+        claim.begun += grant is not None
         try:
             yield None if grant is None else grant[1]
         finally:
+            claim.begun -= grant is not None
             if grant is not None and grant[1]:
                 claim.recent = tuple(dict.fromkeys((*grant[1], *claim.recent)))
             self._release(grant)

@@ -23,10 +23,12 @@ class Hold:
     resources: Resources
     devices: tuple[int, ...]
     variables: Variables = ()
+    memory_limit: int = 0
 
     def is_like(self, other: Hold) -> bool:
         """Whether one process will do for both: its variables and its memory limit stay."""
-        return (self.resources, self.devices) == (other.resources, other.devices)
+        has_same = (self.resources, self.devices) == (other.resources, other.devices)
+        return has_same and self.memory_limit == other.memory_limit
 
     @property
     def is_exclusive(self) -> bool:

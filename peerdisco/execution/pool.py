@@ -125,7 +125,9 @@ class Pool:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
         try:
             task = request.assignment
-            hold = Hold(task.job, task.stage, task.resources, devices, request.variables)
+            hold = Hold(
+                task.job, task.stage, task.resources, devices, request.variables, task.memory_bytes
+            )
             return await self._execute(request, hold, output, respond)
         finally:
             self._slots.release()

@@ -20,6 +20,9 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.items.dispatcher import Dispatcher
 from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.client.submitting.stages import RESOURCES, checked_resources
+from peerdisco.messages import Capacity, Resources
+from peerdisco.resources import tasks_at_once
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -60,15 +63,15 @@ class Executor(futures.Executor):
             raise TypeError("initializer must be a callable")
         self._limit: int | None = options.get("max_cores")
         self._cluster = cluster = connect(peer)
-        self._cpus: int = options.get("cpus") or 1
         new_job = partial(
             ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options
         )
         new_job()  # refuses bad options now; a job is submitted only with its first calls
+        self._need = _need(options)
         self._dispatcher = Dispatcher(
             cluster,
             new_job,
-            partial(_workers, cluster, self._limit, self._cpus),
+            partial(_workers, cluster, self._limit, self._need),
             max_workers=self._limit,
             has_initializer=initializer is not None,
         )
@@ -77,7 +80,7 @@ class Executor(futures.Executor):
     @property
     def _max_workers(self) -> int:
         """How many calls to keep going. Dask and others read this name of Python's executors."""
-        return self._limit or _workers(self._cluster, None, self._cpus)
+        return self._limit or _workers(self._cluster, None, self._need)
 
     @property
     def _broken(self) -> str:
@@ -153,10 +156,20 @@ class Executor(futures.Executor):
         return False
 
 
-def _workers(cluster: Cluster, limit: int | None, cpus: int) -> int:
+def _need(options: dict[str, Any]) -> Resources:
+    given = {name: value for name in RESOURCES if (value := options.get(name)) is not None}
+    return Resources(**checked_resources(given))
+
+
+def _workers(cluster: Cluster, limit: int | None, need: Resources) -> int:
     """How many calls can run at a time."""
-    fitting = max(1, cluster.slots() // cpus)
-    return min(fitting, limit or fitting)
+    if need == Resources():
+        fitting = cluster.slots()
+    else:
+        nodes = (one for one in cluster.members() if one.state == "alive" and not one.paused)
+        has = [Capacity(one.slots, one.memory_bytes, one.gpus, one.labels) for one in nodes]
+        fitting = sum(tasks_at_once(need, capacity) for capacity in has)
+    return max(1, min(fitting, limit or fitting))
 
 
 class _Results:

@@ -43,6 +43,7 @@ from peerdisco.job_options import OPTIONS, BadOption, check_not_async, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.limits import OverLimit
 from peerdisco.messages import Block
+from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
 T = TypeVar("T")
@@ -241,7 +242,13 @@ class ItemJob:
             # The calls of an open job may need the tag later.
             has_tag = self._has_tag or bool(self._unlisted) or maker.is_open
             tag = input_tag(name) if has_tag else ""
-            pack = maker.pack(name, blocks, submitted_at=now, temporary_tag=tag)
+            pack = maker.pack(
+                name,
+                blocks,
+                is_nested=PACK_VARIABLE in os.environ,
+                submitted_at=now,
+                temporary_tag=tag,
+            )
         if len(pack) > PACK_BYTES_MAX:
             raise BadJob(f"the required_files take more than {PACK_BYTES_MAX >> 20} MiB")
         self._show_warnings()

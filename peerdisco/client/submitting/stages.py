@@ -160,8 +160,13 @@ def _resources(name: str, stage: Stage) -> dict[str, Any]:
     for key in ("cpus", "gpus"):
         if key not in asked and isinstance(getattr_static(stage, key, None), int | float):
             warn(f"the attribute {key} of stage {name!r} reserves nothing: use Stage({key}=...)")
+    return checked_resources(asked, f" of stage {name!r}")
+
+
+def checked_resources(asked: Mapping[str, Any], whose: str = "") -> dict[str, Any]:
+    """These options as fields of `Resources`. Raises BadOption."""
     return {
-        OPTIONS[key].field or key: RESOURCES[key](f"{key} of stage {name!r}", value)
+        OPTIONS[key].field or key: RESOURCES[key](key + whose, value)
         for key, value in asked.items()
     }
 

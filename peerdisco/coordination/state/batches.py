@@ -17,7 +17,17 @@ from typing import NamedTuple
 
 from peerdisco.coordination.state.log_events import InputsListed
 from peerdisco.coordination.state.state import JobState
-from peerdisco.messages import Batch, ErrorKind, Failed, Finished, Input, Outcome, TaskError
+from peerdisco.messages import (
+    Batch,
+    ErrorKind,
+    Failed,
+    Finished,
+    Input,
+    Outcome,
+    Resources,
+    TaskError,
+)
+from peerdisco.resources import resources_of
 from peerdisco_common.codec import encode
 
 BATCH_S = 1.0
@@ -91,9 +101,11 @@ class BatchCutter:
             heappush(self._gaps, gap)
             self._uncut += gap.items
 
-    def has_slots(self, node: str, slots: int) -> None:
-        """A node runs or requests so many attempts."""
-        self._slots[node] = max(slots, self._slots.get(node, 0))
+    def has_slots(self, node: str, slots: int, need: Resources) -> None:
+        """A node runs or requests so many attempts. At first it does not know what they need."""
+        assert self._draft.spec is not None
+        if need == resources_of(self._draft.spec, 0):
+            self._slots[node] = max(slots, self._slots.get(node, 0))
 
     def done(self, task: int, outcome: Outcome, able: Collection[str]) -> None:
         """A task has just become done, by a success or because its batch was given up."""

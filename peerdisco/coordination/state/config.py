@@ -40,6 +40,7 @@ class JobDefaults:
         timeout_s: Default of `timeout`: an attempt that takes longer is ended and counts as failed;
             0 for no limit.
         memory_bytes: Default of `memory`: the memory limit of a task's process; 0 for no limit.
+            It reserves nothing.
         max_failed_inputs: Default of `max_failed_inputs`: the share of the inputs whose tasks may
             fail permanently.
     """
@@ -53,7 +54,8 @@ class JobDefaults:
         """The options of a job, with these defaults for those that it does not set."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         missing = {name: value for name, value in values.items() if getattr(options, name) is None}
-        return replace(options, **missing)
+        is_default = bool(missing.get("memory_bytes"))
+        return replace(options, **missing, has_default_memory=is_default)
 
 
 @dataclass(frozen=True, slots=True)

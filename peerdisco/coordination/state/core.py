@@ -86,7 +86,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
-from peerdisco.resources import resources_of
+from peerdisco.resources import memory_limit, resources_of
 from peerdisco.sampling import keys_per_task
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
@@ -352,7 +352,7 @@ class CoordinatorCore:
         self._heartbeats.pop(node, None)
         self._heartbeats[node] = request
         if self._cutter is not None:
-            self._cutter.has_slots(node, request.slots + len(request.running))
+            self._cutter.has_slots(node, request.slots + len(request.running), request.need)
         self._disks.reported(node, request.room_bytes)
         return True
 
@@ -393,9 +393,8 @@ class CoordinatorCore:
             is_refused = len(pull.assignments) < pull.request.slots
             refused = pull.request.need if is_refused else None
             pull.needs = self._offers.next_needs(pull.node, refused, self._able, now)
-        opened = self._draft.stages
-        for text in self._placement.new_lacks(lambda n: n < len(opened) and opened[n].complete):
-            self._record(NodesLacking(text, self._wall))
+        if (lacks := self._placement.lacks(self._draft.idle)) != self._draft.lacks:
+            self._record(NodesLacking(lacks, self._wall))
 
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
         """End a job that all nodes keep failing, unless another node or an attempt may succeed."""
@@ -696,7 +695,6 @@ class CoordinatorCore:
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
         sample_keys = keys_per_task(draft.partitions, len(draft.stages[0].tasks))
-        resources = resources_of(draft.spec, stage)
         return Assignment(
             job=self._job,
             pack=draft.pack,
@@ -710,7 +708,7 @@ class CoordinatorCore:
             final=draft.is_final(stage),
             wire=draft.wire,
             timeout_s=draft.spec.options.timeout_s or 0.0,
-            memory_bytes=resources.memory_bytes,
+            memory_bytes=memory_limit(draft.spec, stage),
             missing=given.missing,
             logged_bytes_max=draft.logged_bytes_max(stage),
             indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
@@ -719,7 +717,7 @@ class CoordinatorCore:
             bundled=draft.bundled(key),
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
             batch=None if self._cutter is None else self._cutter.batch(task),
-            resources=resources,
+            resources=resources_of(draft.spec, stage),
             queued_s_max=self._queued_s_max(stage),
         )
 

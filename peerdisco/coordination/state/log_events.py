@@ -222,9 +222,9 @@ class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
 
 
 class NodesLacking(Message, frozen=True, array_like=True, tag="nodes_lacking"):
-    """No node that may run the job has what a stage needs; the text is for its user."""
+    """A text for the user for each stage whose tasks no node can take now; none when that ends."""
 
-    text: str
+    texts: tuple[str, ...]
     at: float
 
 

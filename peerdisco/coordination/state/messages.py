@@ -141,6 +141,7 @@ class JobStatus(Message, frozen=True, array_like=True):
         sampling: The stages that find the ranges of its keys, until they have.
         ranges: Then the URL of these.
         items: How many a job over items has; -1 for other jobs.
+        lacks: As in the latest `NodesLacking`.
     """
 
     name: str
@@ -167,6 +168,7 @@ class JobStatus(Message, frozen=True, array_like=True):
     sampling: tuple[StageStatus, ...] = ()
     ranges: str = ""
     items: int = -1
+    lacks: tuple[str, ...] = ()
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -351,6 +353,7 @@ class Offer(Message, frozen=True, array_like=True):
         voters: The nodes to call if it does not respond.
         submitted: Wall time of the submission, by which `first-come` orders jobs.
         wire: The job's wire version; coordinators of releases before version 3 leave it out.
+        is_nested: As in `RunOptions`.
     """
 
     job: str
@@ -359,6 +362,7 @@ class Offer(Message, frozen=True, array_like=True):
     submitted: float
     priority: int = 0
     wire: int = 1
+    is_nested: bool = False
 
 
 class InputsRequest(JobRequest, frozen=True, array_like=True):

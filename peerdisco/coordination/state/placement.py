@@ -6,7 +6,7 @@ need at a time, and the response says which needs the job's next tasks for it ha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence, Sized
 from dataclasses import dataclass
 
 from peerdisco.messages import GPU, Capacity, JobSpec, Resources
@@ -16,8 +16,6 @@ ONE_SLOT = Resources()
 """What a task needs that asks for nothing."""
 NEARLY_LARGEST = 0.9
 """A node with this share of the largest memory counts as equal: alike machines differ a little."""
-LACKING = "the job waits: "
-"""Begins the warning that no node fits a stage, which a waiting client shows at once."""
 
 Capacities = Mapping[str, Capacity]
 """Of the nodes that have announced theirs."""
@@ -45,7 +43,6 @@ class Placement:
 
     def __init__(self) -> None:
         self.stages: Sequence[StageFit] = ()
-        self._warned: dict[int, None] = {}
 
     def nodes(self, stage: int, able: Collection[str]) -> Collection[str]:
         """Those of the nodes that may run the job which fit a stage."""
@@ -62,12 +59,10 @@ class Placement:
         """The distinct needs of the stages that a node fits."""
         return list(dict.fromkeys(fit.need for fit in self.stages if node in fit.nodes))
 
-    def new_lacks(self, is_complete: Callable[[int], bool]) -> list[str]:
-        """The warnings of stages that still have to run and have just lost their last node."""
-        lacking = [n for n, fit in enumerate(self.stages) if fit.lack and not is_complete(n)]
-        new = [self.stages[number].lack for number in lacking if number not in self._warned]
-        self._warned = dict.fromkeys(lacking)
-        return new
+    def lacks(self, idle: Sequence[Sized]) -> tuple[str, ...]:
+        """The warnings of the stages that are not opened yet, or have `idle` tasks."""
+        fits = enumerate(self.stages)
+        return tuple(fit.lack for n, fit in fits if fit.lack and (n >= len(idle) or idle[n]))
 
 
 def needs_of(spec: JobSpec) -> list[Resources]:
@@ -96,9 +91,9 @@ def fit_stages(
         nodes, lack = _with_memory(need, suitable(need, able, capacities), capacities), ""
         if not nodes and _is_choosy(need):
             lack = (
-                f"{LACKING}{_needs(stage.name, need)}, and any node that has that is paused, down "
-                f"or gone{_best(need, able, capacities, name_of)}. Resume or start such a node, "
-                "or kill the job"
+                f"the job waits: {_needs(stage.name, need)}, and any node that has that is paused, "
+                f"down or gone{_best(need, able, capacities, name_of)}. Resume or start such a "
+                "node, or kill the job"
             )
         fits.append(StageFit(need, dict.fromkeys(nodes), lack))
     return tuple(fits)

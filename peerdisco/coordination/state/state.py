@@ -51,7 +51,7 @@ from peerdisco.messages import (
     MoreInputs,
     TaskError,
 )
-from peerdisco.resources import resources_of
+from peerdisco.resources import memory_limit, resources_of
 from peerdisco.sampling import STAGE_NAMES
 from peerdisco.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
@@ -96,6 +96,7 @@ class JobState:
         logged_results: The results that the coordinator has to make blobs of.
         ranges: As in `RangesFixed`; None before that.
         items: Those of a job over items, whose `inputs` are its batches.
+        lacks: As in the latest `NodesLacking`.
     """
 
     def __init__(self) -> None:
@@ -106,6 +107,7 @@ class JobState:
         self.logged_results: tuple[bytes, ...] = ()
         self.ranges: str | None = None
         self.items: Items | None = None
+        self.lacks: tuple[str, ...] = ()
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
@@ -493,7 +495,7 @@ class JobState:
         key = attempt.stage, attempt.task
         if self.task(key).done:
             return None
-        allowed = 0 if self.spec is None else resources_of(self.spec, attempt.stage).memory_bytes
+        allowed = 0 if self.spec is None else memory_limit(self.spec, attempt.stage)
         reason = out_of_memory(self.task_name(*key), self.task(key), error, nodes, allowed)
         return None if reason is None else self.attributed(attempt, reason)
 

@@ -312,6 +312,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     column_orders: dict[str, int] = {}
     ranges: str | None = None
     items: Items | None = None
+    lacks: tuple[str, ...] = ()
 
 
 def input_task(number: int) -> Task:

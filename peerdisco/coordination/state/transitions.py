@@ -142,7 +142,8 @@ def apply(state: JobState, event: LogEvent) -> None:
         case NodesPaused():
             state.history.add_event(event.at, "", ALL_PAUSED)
         case NodesLacking():
-            state.history.warn(event.at, (event.text,), "")
+            state.lacks = event.texts
+            state.history.warn(event.at, event.texts, "")
         case JobRestarted():
             _restarted(state, event)
         case JobEnded():

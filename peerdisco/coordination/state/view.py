@@ -56,6 +56,7 @@ def job_status(
         sampling=_sampling(state),
         ranges=state.ranges or "",
         items=-1 if state.items is None else state.items.total,
+        lacks=state.lacks,
     )
     return _active(status) if state.is_withheld else status
 

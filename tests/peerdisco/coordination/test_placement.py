@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from peerdisco.coordination import JobPhase, NoNodeFits
+from peerdisco.coordination.state.config import JobDefaults
 from peerdisco.messages import (
     GPU,
     Assignment,
@@ -328,3 +329,59 @@ async def test_without_backups_attempts_behind_a_long_one_go_to_idle_nodes(site)
     status = await site.ready("a")
     assert 0 == status.stages[0].failed
     assert not [one for one in status.events if "WARNING" in one.message]
+
+
+@pytest.mark.parametrize("cause", ["short tasks", "fewer slots"])
+async def test_a_node_full_of_long_tasks_stops_taking_attempts_that_it_cannot_begin(site, cause):
+    await site.start("n0", 1 if cause == "short tasks" else 4)
+    tasks = 200 if cause == "short tasks" else 4
+    site.seconds["long"] = lambda task: 40 if task.task >= 199 or tasks == 4 else 0.001
+    await site.submit("long", tasks, backups=False)
+    await asyncio.sleep(5)
+    site.world.nodes["n0"].execution.slots = 1
+    site.world.nodes["n0"].room.agent.adapt()
+    await site.submit("next", 1, backups=False)
+    await site.ready("next")
+    assert site.of("next")[0].task.attempt <= 2
+
+
+async def test_the_default_memory_of_a_cluster_is_a_limit_and_reserves_nothing(site, world):
+    world.config = type(world.config)(job=JobDefaults(memory_bytes=8 * GB))
+    await site.start("n0", 4, memory_bytes=16 * GB)
+    await site.start("n1", 4, memory_bytes=4 * GB)
+    await site.submit("a", 40)
+    await site.ready("a")
+    assert (4, {"n0", "n1"}) == (site.most("a"), site.nodes("a"))
+    assert {8 * GB} == {one.task.memory_bytes for one in site.of("a")}
+
+
+@pytest.mark.parametrize("memory_bytes", [None, 3 * GB])
+async def test_a_job_that_a_task_waits_for_does_not_wait_for_that_task(site, memory_bytes):
+    await site.start("n0", 4, memory_bytes=4 * GB)
+    site.seconds["outer"] = 1000
+    await site.submit("outer", 1, memory_bytes=memory_bytes)
+    await site.world.until(lambda: site.runs)
+    await site.submit("wide", 1, cpus=4)
+    await asyncio.sleep(1)
+    await site.submit("inner", 6, memory_bytes=memory_bytes, is_nested=True)
+    await site.ready("inner")
+    assert {memory_bytes or 0} == {one.task.memory_bytes for one in site.of("inner")}
+
+
+async def test_the_status_says_for_what_a_job_waits_only_while_it_does(site, world):
+    await site.start("n0")
+    await site.start("n1", gpus=1)
+    site.seconds["a"] = 10
+    await site.submit("a", 2, gpus=GPU)
+    for _ in range(2):
+        world.nodes["n1"].pauses.change("operator")
+        await asyncio.sleep(2)
+        (lack,) = (await site.status("a")).lacks
+        assert "stage 'map' needs gpus=1" in lack
+        world.nodes["n1"].pauses.change("")
+        await asyncio.sleep(2)
+        assert not (await site.status("a")).lacks
+    await world.until(lambda: len(site.runs) == 2)
+    world.nodes["n1"].pauses.change("operator")
+    await asyncio.sleep(2)
+    assert not (await site.status("a")).lacks, "its last task runs"

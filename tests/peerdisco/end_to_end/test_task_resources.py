@@ -15,7 +15,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from peerdisco import Command, Job, Stage, result_iterator
+from peerdisco import Command, Executor, Job, Stage, result_iterator
 from peerdisco import map as map_items
 from peerdisco.client.errors import BadJob, StillRunning
 from tests.peerdisco.end_to_end.conftest import Nodes, client
@@ -162,6 +162,27 @@ def test_a_map_is_placed_and_refused_like_any_job(node):
         cluster.session.close()
 
 
+@pytest.mark.parametrize(
+    ("options", "count"),
+    [({"gpus": 1}, 2), ({"gpus": 2}, 1), ({"memory": "3G"}, 2), ({"memory": "9G"}, 1), ({}, 4)],
+)
+def test_an_executor_counts_the_calls_that_fit(node, connect_to, options, count):
+    with Executor(peer=connect_to(node), **options) as executor:
+        assert count == executor._max_workers
+
+
+def test_a_task_may_wait_for_jobs_whose_memory_does_not_fit_beside_its_own(start, node):
+    def inner(line, params):
+        yield line, 1
+
+    def outer(line, peer):
+        job = Job("inner", peer).run(input=["raw://a"], map=inner, memory="6G")
+        yield from result_iterator(job.wait(show=False))
+        yield line, sum(map_items(abs, [-2], peer=peer, show=False, memory="6G"))
+
+    assert [1, 2] == sorted(values(start(map=outer, params=node.http, memory="6G")))
+
+
 def test_a_waiting_client_is_told_that_the_fitting_node_is_paused(start, node, until, capsys):
     def is_told():
         with pytest.raises(StillRunning):
@@ -198,3 +219,25 @@ print(*peerdisco.result_iterator(job.wait(show=False)))
         check=False,
     )
     assert b"('a', '0,1,2')\n" == done.stdout, done.stderr
+
+
+def test_a_slow_task_gets_backups_unless_they_are_off(cluster, tmp_path):
+    def work(line, folder):
+        if line.startswith("slow"):
+            with (Path(folder) / line).open("a") as starts:
+                starts.write("x")
+            time.sleep(4)
+        return []
+
+    def run(slow, **options):
+        inputs = ["raw://fast", f"raw://{slow}"]
+        return Job("backups", cluster).run(input=inputs, map=work, params=str(tmp_path), **options)
+
+    with Executor(peer=cluster) as executor:
+        jobs = [run("slow-default"), run("slow-off", backups=False)]
+        mapped = map_items(work, ["fast", "slow-map"], [tmp_path] * 2, peer=cluster, show=False)
+        list(executor.map(work, ["fast", "slow-executor"], [tmp_path] * 2))
+    assert [[], [], [[], []]] == [*map(values, jobs), list(mapped)]
+    starts = {one.name: len(one.read_text()) for one in tmp_path.glob("slow-*")}
+    assert starts.pop("slow-default") > 1
+    assert {"slow-off": 1, "slow-map": 1, "slow-executor": 1} == starts
