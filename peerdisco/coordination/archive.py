@@ -1,7 +1,7 @@
 """The archive of ended jobs: an `ArchivedJob` in DDFS, under a tag that any node can read.
 
-The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, then a large pack, results
-and items, so that garbage collection keeps them for as long as the tag exists; before that it keeps
+The tag `disco:job:<name>` lists the blob of the `ArchivedJob` first, then a large pack and the
+results, so that garbage collection keeps them for as long as the tag exists; before that it keeps
 them because the job owns them and its job record says that it is active. A purge releases the job's
 ownership, and the blobs are deleted at once unless another owner or tag refers to them. If a job
 asked for it, its results are also listed by Disco's `disco:results:<name>`, so that a purge does
@@ -67,8 +67,8 @@ class Archive:
         if job.status.results:
             await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
 
-    async def write(self, job: ArchivedJob, item_blobs: Sequence[str] = ()) -> None:
-        """Archive a job, durably, with the URLs of the blobs that hold its items. Idempotent."""
+    async def write(self, job: ArchivedJob) -> None:
+        """Archive a job, durably. Idempotent."""
         name, results = job.status.name, job.status.results
         results = results or tuple((one.url,) for one in job.done if one.url)
         if len(job.tasks) > TASKS_BYTES_MAX:  # so that reading a status stays fast
@@ -77,7 +77,6 @@ class Archive:
         stored = await self._blobs.put_bytes(encode(job), owner=name, vital=True)
         side_results = [(one.url,) for one in job.status.side_results]
         urls = [(blob_url(stored.id),), *results, *side_results]
-        urls += [(url,) for url in item_blobs]
         if job.pack and not job.logged_pack:
             urls.insert(1, (blob_url(job.pack),))
         if job.tasks_blob:

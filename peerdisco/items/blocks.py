@@ -84,7 +84,7 @@ class Content(NamedTuple):
 
     @classmethod
     def of(cls, data: bytes) -> Content:
-        """Decode a block's bytes, in a worker."""
+        """Decode a block's bytes, in a worker. Raises ZstdError if they are damaged."""
         return cls(*pickle.loads(zstandard.decompress(data)))  # noqa: S301 - it runs them anyway
 
     def entries(self, skip: int, count: int) -> Iterator[Entry]:
@@ -309,7 +309,8 @@ class BlockMaker:
             small = (one for one in self._table.values() if isinstance(one, bytes))
             self._named = b"".join(small)[:NAMED_BYTES_MAX]
         urls = tuple(dict.fromkeys(one for one in places if isinstance(one, str)))
-        data = zstandard.compress(pickle.dumps((self._table, self._groups), 5), 1)
+        compressor = zstandard.ZstdCompressor(1, write_checksum=True)
+        data = compressor.compress(pickle.dumps((self._table, self._groups), 5))
         count = sum(count for count, _ in self._groups)
         if len(data) < BLOCK_LOGGED_BYTES_MAX and self._logged_bytes < LOGGED_BYTES_MAX:
             self._logged_bytes += len(data)

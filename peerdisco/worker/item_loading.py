@@ -17,6 +17,8 @@ from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any
 
+from zstandard import ZstdError
+
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
 from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, trailer_of
@@ -96,7 +98,10 @@ class ItemLoader:
         self._open = partial(_content_of, files, request)
         block = batch.block
         if self._block[0] != block:
-            self._block = block, Content.of(block.data or bytes(self._open(block.url)))
+            try:
+                self._block = block, Content.of(block.data or bytes(self._open(block.url)))
+            except ZstdError as error:
+                raise InputError(f"this node's copy of {block.url} is damaged: {error}") from None
         self.loading_s = 0.0
         return self._block[1].entries(batch.skip, batch.count)
 
