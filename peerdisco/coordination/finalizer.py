@@ -185,8 +185,7 @@ class Finalizer:
         self._on_saved()
 
     async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
-        items = self._replica.state.items
-        await self._archive.write(record, items.urls() if items else ())
+        await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
             await self._archive.delete(self._job)  # it was purged meanwhile

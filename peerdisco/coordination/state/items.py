@@ -79,10 +79,6 @@ class Items(msgspec.Struct, array_like=True):
         )
         return msgspec.structs.replace(error, message=message)
 
-    def urls(self) -> list[str]:
-        """The blobs of the items, each once."""
-        return list(dict.fromkeys(url for block in self.blocks for url in block.urls))
-
     def results(self) -> tuple[tuple[str, ...], ...]:
         """The URLs of the results, in the order of the items."""
         return tuple((one.url,) for one in sorted(self.done, key=lambda one: one.first) if one.url)
