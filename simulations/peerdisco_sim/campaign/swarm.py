@@ -41,7 +41,12 @@ TOTAL_ORDER_SHARE = 0.4
 """The share of the other seeds whose `PLAIN_JOBS` are replaced by sorts with a total order."""
 RESOURCES_SHARE = 0.05
 """The share of seeds whose work is replaced by jobs that ask for resources."""
-SUBSTITUTES = ("foreign", "total_order", "written", "resources")
+ITEMS_SHARE = 0.12
+"""The share of the other seeds whose first workload is replaced by one of `ITEM_JOBS`."""
+ITEM_JOBS = ("map", "executor")
+COLLECTED_SHARE = 0.3
+"""The share of these that run alone, with leases so short that garbage is collected."""
+SUBSTITUTES = ("foreign", "total_order", "written", "resources", *ITEM_JOBS)
 """Workloads that are never drawn, and only replace others."""
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
@@ -196,7 +201,23 @@ def generate(
         trusting=stream(seed, "swarm", "trust").random() < TRUSTING_SHARE,
     )
     is_equipped = stream(seed, "swarm", "resources").random() < RESOURCES_SHARE
-    return with_resources(schedule) if is_equipped and "resources" in workloads else schedule
+    if is_equipped and "resources" in workloads:
+        return with_resources(schedule)
+    has_items = stream(seed, "swarm", "has items").random() < ITEMS_SHARE
+    is_known = all(kind in workloads for kind in ITEM_JOBS)
+    return with_items(schedule) if has_items and is_known else schedule
+
+
+def with_items(schedule: Schedule) -> Schedule:
+    """The schedule with jobs over items, which need the newest version."""
+    draws = stream(schedule.seed, "swarm", "items")
+    work = [WorkloadSpec(draws.choice(ITEM_JOBS))]
+    knobs = {name: value for name, value in schedule.knobs.items() if name != "coordination.wire"}
+    if draws.random() < COLLECTED_SHARE:
+        knobs |= SHORT_LEASES
+    else:
+        work += [spec for spec in schedule.workloads[1:] if spec.kind != "upgrade"]
+    return replace(schedule, knobs=knobs, workloads=tuple(work))
 
 
 def with_resources(schedule: Schedule) -> Schedule:

@@ -11,7 +11,8 @@ as an exception into a node's code.
     blobs        B1 B3 B4 B6 B9; B2 is checked by all clients that read a blob
     fullness     B9, that a full node stays readable
     lookups      B7
-    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1 by the workloads, which know the results
+    jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1, and J12 J13 J14 of items, by the
+                 workloads, which know the results
     resources    J10 J11
     traffic      M6 B8
     hygiene      N1 N2 N5 N8; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all

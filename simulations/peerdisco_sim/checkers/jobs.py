@@ -12,10 +12,12 @@ from dataclasses import replace
 from functools import partial
 
 from peerdisco.coordination import JobPhase, NoSuchJob
+from peerdisco.coordination.coordinator import FIRST_TERM
 from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.job_records import PREFIX
 from peerdisco.coordination.jobs import JobList
 from peerdisco.coordination.replica import JobReplica
+from peerdisco.coordination.state.items import may_be_of_item
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -38,7 +40,15 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import JobHandle, JobStatus
 from peerdisco.coordination.state.state import JobState
 from peerdisco.execution.paths import SEGMENTS, SPOOL, job_of
-from peerdisco.messages import Assignment, Finished, InputsLost, MoreInputs, Outcome
+from peerdisco.messages import (
+    Assignment,
+    Failed,
+    Finished,
+    InputsLost,
+    JobSpec,
+    MoreInputs,
+    Outcome,
+)
 from peerdisco.node import Node
 from peerdisco.worker.messages import RunTask
 from peerdisco_common.codec import decode
@@ -74,6 +84,9 @@ class JobChecker:
         self.marks: Counter[str] = Counter()
         self.histories = self.undecided = 0
         self._coordinators: dict[str, str] = {}
+        self._second_terms: dict[str, None] = {}
+        self._smooth: dict[str, None] = {}
+        """Jobs over items that have had no reason to run one twice."""
         self._followed: Counter[tuple[str, int]] = Counter()
         """Records that were written for an attempt after it had started."""
         self._logged: dict[str, list[bytes]] = {}
@@ -157,6 +170,9 @@ class JobChecker:
             return lambda _: None
         for event in decode(decode(command, Entry).newer or command, EventBatch).events:
             self._event(job, event)
+            if job in self._smooth and _is_setback(event):
+                del self._smooth[job]
+                self._note(job, "setback")
         return lambda _: self._look_for_versions(job, replica.state)
 
     def _look_for_versions(self, job: str, state: JobState) -> None:
@@ -173,13 +189,13 @@ class JobChecker:
         rules = self.rules
         match event:
             case JobSubmitted():
-                exact = event.spec.owner == OWNER
-                rules.submitted(job, exact=exact, temporary=event.spec.temporary)
-                self._note(job, "submitted")
+                self._submitted(job, event.spec)
             case CoordinatorElected():
                 before = self._coordinators.setdefault(job, event.node)
                 self.marks["job.taken_over"] += before != event.node
                 self._coordinators[job] = event.node
+                if _is_setback(event):
+                    self._second_terms[job] = None
             case Assigned():
                 self.marks["job.backup"] += event.backup
                 key = (event.stage, event.task)
@@ -229,6 +245,16 @@ class JobChecker:
                 rules.ended(job, event.phase.value, cause, self._arena.world.now, blobs)
                 self._note(job, event.phase.value)
 
+    def _submitted(self, job: str, spec: JobSpec) -> None:
+        backups = spec.blocks is None if spec.options.backups is None else spec.options.backups
+        exact = spec.owner == OWNER
+        self.rules.submitted(job, exact=exact, temporary=spec.temporary, backups=backups)
+        self._note(job, "submitted")
+        if spec.blocks is not None and job in self._second_terms:
+            self._note(job, "setback")  # its first coordinator may have run ahead
+        elif spec.blocks is not None:
+            self._smooth[job] = None
+
     def _note(self, job: str, what: str) -> None:
         self._arena.recorder.note("job", f"{job}: {what}", job=job, what=what)
 
@@ -241,6 +267,12 @@ class JobChecker:
         self.marks["job.ran_ahead"] += attempt in self.rules.job(job).ahead
 
         def ended(outcome: Outcome) -> None:
+            if (batch := assignment.batch) is not None and isinstance(outcome, Finished):
+                self.marks["items.slice_over"] += outcome.records_in < batch.count
+                self.marks["items.stored"] += bool(batch.block.url)
+                self.marks["items.shared"] += bool(batch.block.values)
+            elif batch is not None and isinstance(outcome, Failed):
+                self.marks["items.split"] += batch.count > 1 and may_be_of_item(outcome.error)
             if isinstance(outcome, Finished) and assignment.stage > 0:
                 written = sum(each.records for each in assignment.inputs)
                 written += assignment.bundled.records if assignment.bundled else 0
@@ -351,6 +383,19 @@ class JobChecker:
             found = (job_of(each) for each in disk.files.list(root))
             leftovers += [f"{root} of {job}" for job in found if job in over]
         return leftovers
+
+
+def _is_setback(event: LogEvent) -> bool:
+    """Whether an attempt may have run in vain."""
+    match event:
+        case AttemptEnded():
+            return not isinstance(event.outcome, Finished)
+        case Assigned():
+            return event.backup
+        case CoordinatorElected():
+            return event.term > FIRST_TERM
+        case _:
+            return isinstance(event, AttemptLost | NodeLost)
 
 
 def _as_ready(operation: Operation, died_at: float) -> Operation:

@@ -52,6 +52,13 @@ MARKS: Mapping[str, str] = {
     "job.late": "an attempt that was abandoned succeeded after all",
     "job.killed": "a job was killed",
     "job.failed": "a job failed because of its own code",
+    "items.slice_over": "a task ran out of time, and left items of its batch to others",
+    "items.stored": "a task read its items from a blob",
+    "items.shared": "a task read a large value that items share",
+    "items.split": "a batch was cut smaller, since it had lost its worker",
+    "items.crashed": "an item that crashes its worker got that as its result",
+    "items.refused": "a job took no more items",
+    "items.idle_end": "an open job ended, since it had nothing to do",
 }
 """The description of each mark."""
 

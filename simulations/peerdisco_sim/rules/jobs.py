@@ -8,7 +8,7 @@ to clients. `checkers/jobs.py` observes real events; tests construct them.
     J3  a job fails only for a reason   J4  time goes forward, and an end is final
     J5  an acknowledged job survives    J6  nothing of a job starts long after its end
     J7  slots and attempts are bounded, and retries are paced
-    J8  a task has a few backups at most
+    J8  a task has a few backups at most, and none if its job has turned them off
     J9  no status, event or list says that a job is ready before its results are stored
 """
 
@@ -49,6 +49,7 @@ class _Job:
     release: int = 0
     exact: bool = False
     temporary: bool = False
+    copies_max: int = COPIES_MAX
     ended: str = ""
     ended_at: float = 0.0
     results: Sequence[str] = ()
@@ -100,12 +101,15 @@ class JobRules:
         job.index = index
         return True
 
-    def submitted(self, name: str, *, exact: bool, temporary: bool = False) -> None:
+    def submitted(
+        self, name: str, *, exact: bool, temporary: bool = False, backups: bool = True
+    ) -> None:
         """The job was submitted. `exact`: its functions read all of their input.
 
         A job whose results are temporary is ready before its last entry.
         """
         self.job(name).exact, self.job(name).temporary = exact, temporary
+        self.job(name).copies_max = COPIES_MAX if backups else 1
 
     def assigned(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, backup: bool
@@ -124,7 +128,7 @@ class JobRules:
         self.backups += backup
         copies = job.running.setdefault(key, {})
         copies[attempt] = None
-        if len(copies) > COPIES_MAX:
+        if len(copies) > job.copies_max:
             self._fail("J8 too many copies", f"{name}: {list(copies)} of task {key}", node)
         given = job.given.setdefault(key, [])
         given.append(now)

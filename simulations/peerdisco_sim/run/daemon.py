@@ -20,13 +20,14 @@ from peerdisco_sim.run.settings import lookup_of
 from peerdisco_sim.world.foreign import SimForeignTask
 from peerdisco_sim.world.machine import disk_of, sim_machine
 from peerdisco_sim.world.node import SimNode
+from peerdisco_sim.world.processes import computing
 
 SECRET = ClusterSecret(bytes(range(32)))
 PEER_PORT, HTTP_PORT = 8990, 8989
 UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
 """Machines alternate between these: both meet all faults, and must interoperate."""
 
-_SERVICE = partial(Service, foreign=SimForeignTask)
+_SERVICE = partial(Service, foreign=SimForeignTask, clock=lambda: computing().spent_s)
 
 DISK_ERRORS = (OSError, RaftError, StorageError)
 """Errors of a node whose disk has failed."""

@@ -12,6 +12,8 @@ resources    jobs at the same time, whose stages ask for slots, memory, GPUs and
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
+map          jobs over items, which take time, raise, crash and share large values
+executor     such jobs that get further items while they run
 small_jobs   many at once, some killed or purged
 operator     nodes are drained, removed and added again
 churn        machines join, and daemons are stopped and restarted
@@ -31,6 +33,7 @@ from peerdisco_sim.workloads.blobs import BlobsWork
 from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.intruder import IntruderWork
+from peerdisco_sim.workloads.items import ExecutorWork, MapWork
 from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
@@ -56,6 +59,8 @@ WORKLOADS: Mapping[str, Factory] = {
     "resources": ResourcesWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,
+    "map": MapWork,
+    "executor": ExecutorWork,
     "small_jobs": CrowdWork,
     "churn": ChurnWork,
     "upgrade": UpgradeWork,

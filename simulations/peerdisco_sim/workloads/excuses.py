@@ -23,6 +23,9 @@ EXCUSES = {
 """Kinds of faults that may exhaust a job's budget, by the kind of error with which it then
 fails."""
 
+DELAYS = ("worker_slow", "slow", "pause")
+"""These, too, may make a task exceed its `timeout`."""
+
 SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump")
 """Kinds of faults that never prevent a node from serving its data."""
 
@@ -32,6 +35,7 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
 
     A worker fault explains only errors on its own node. A disk fault affects other nodes too.
     """
+    kinds = (*EXCUSES.get(error.kind, ()), *(DELAYS if "time limit" in error.message else ()))
     for event in events:
         if event.kind != "fault":
             continue
@@ -39,7 +43,7 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
         if kind == "permanent":  # "disk_error stays"
             kind, for_s = event.detail.split()[0], math.inf
         is_near = kind not in ENDS_WORKERS or error.node in str(event.data["nodes"]).split(",")
-        if kind in EXCUSES.get(error.kind, ()) and is_near and event.at + for_s + LINGER_S > since:
+        if kind in kinds and is_near and event.at + for_s + LINGER_S > since:
             return True
     return False
 
@@ -68,6 +72,11 @@ def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
 def destroys_data(events: Iterable[TimedEvent]) -> bool:
     """Whether there was a fault that can destroy a copy of a blob."""
     return any(event.kind == "fault" and event.data["kind"] in EXCUSES["input"] for event in events)
+
+
+def has_rotted(events: Iterable[TimedEvent]) -> bool:
+    """Whether bits have flipped on a disk."""
+    return any(event.kind == "fault" and event.data["kind"] == "bit_rot" for event in events)
 
 
 def says_changed(job: str, message: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from io import BytesIO
 from itertools import chain
@@ -40,7 +40,7 @@ RESULT_PAUSE_S = 0.2
 READ_S = 3.0
 """For one read: even without faults, a lossy network may fail a connection."""
 
-GIVEN_UP = "was given up"
+GIVEN_UP = "was abandoned"
 """A node abandons an incomplete submission after a minute."""
 NAMES_MAX = 3
 """An abandoned job is resubmitted under a new name; this is the maximum number of names."""
@@ -99,9 +99,17 @@ class JobRunner:
         self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> str:
         """Submit until it is acknowledged; its name, or empty when no node accepted it in time."""
+
+        async def pack(alias: str) -> bytes:
+            return _pack(alias, program, inputs)
+
+        return await self.submit_pack(name, pack)
+
+    async def submit_pack(self, name: str, pack_for: Callable[[str], Awaitable[bytes]]) -> str:
+        """Like `submit`, with a function that makes the pack of a job with a given name."""
         for number in range(NAMES_MAX):
             alias = f"{name}-again{number}" if number else name
-            pack = _pack(alias, program, inputs)
+            pack = await pack_for(alias)
             history = self.history(alias)
             asked = history.began(self._client.name, self._work.now, Submit())
             try:
@@ -318,7 +326,7 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
     stages = [*(program.stages or (Stage("map", Grouping.SPLIT),))]
     if program.has_reduce and not program.stages:
         stages.append(Stage("reduce", Grouping.GROUP_LABEL))
-    is_new = program.stages or program.is_total
+    is_new = program.stages or program.is_total or program.options.backups is not None
     spec = JobSpec(
         name=name,
         owner=OWNER,

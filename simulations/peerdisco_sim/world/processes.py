@@ -2,9 +2,9 @@
 
 A worker is a `Service`: one request frame in, response frames out, synchronously. Each response
 leaves after a modelled cost: a base, plus a cost per byte of the request and of the files that
-were read and written for it. A worker can be killed, hang or crash, and it ends with its node's
-daemon. Between response and pipe nothing is lost: what was written before a kill can still be read,
-as from a real pipe.
+were read and written for it, plus the time that the job's functions `spend`. A worker can be
+killed, hang or crash, and it ends with its node's daemon. Between response and pipe nothing is
+lost: what was written before a kill can still be read, as from a real pipe.
 """
 
 from __future__ import annotations
@@ -151,12 +151,26 @@ class SimProcesses:
         return seconds * factor * self.faults.slowness
 
 
+class _Computing:
+    """The process whose code runs now."""
+
+    process: SimProcess | None = None
+
+
+def computing() -> SimProcess:
+    """The process in which the caller runs."""
+    assert _Computing.process is not None
+    return _Computing.process
+
+
 class SimProcess:
     """The `peerdisco.machine.Process` of a simulated worker.
 
     Attributes:
         request: The one that it works on; empty while it is idle.
         response: The last one that it has sent for that request.
+        spent_s: Its clock, which only `spend` advances.
+        is_doomed: Whether it crashes instead of sending its next response.
     """
 
     def __init__(
@@ -164,7 +178,7 @@ class SimProcess:
     ) -> None:
         loop = asyncio.get_running_loop()
         self._processes = processes
-        self._world = processes.node.world
+        self.world = processes.node.world
         self._pid = pid
         self._files = files
         self._factory = factory
@@ -173,6 +187,7 @@ class SimProcess:
         self._outbox: collections.deque[bytes] = collections.deque()
         self._responses: Generator[bytes, bytes | None, None] | None = None
         self.request = self.response = b""
+        self.spent_s, self.is_doomed = 0.0, False
         self._request_bytes = 0
         self._wants_input = False
         self._computing = False
@@ -229,6 +244,10 @@ class SimProcess:
 
     # -- computing ---------------------------------------------------------------------------
 
+    def spend(self, seconds: float) -> None:
+        """Its code takes so long, which delays its next response."""
+        self.spent_s += seconds * self._processes.faults.slowness
+
     def _continue(self) -> None:
         """Compute the next response, if one is due and the outbox has space."""
         if self._computing or self._status.done() or self._hanging:
@@ -237,7 +256,7 @@ class SimProcess:
         if len(self._outbox) >= _OUTBOX_FRAMES_MAX or (needs_frame and not self._inbox):
             return
         self._computing = True
-        self._world.push(self._world.now, self._compute, None)
+        self.world.push(self.world.now, self._compute, None)
 
     def _compute(self, _: None) -> None:
         """Run the worker's code until its next response, which is sent after the modelled time."""
@@ -247,10 +266,11 @@ class SimProcess:
             if self._processes.on_task is not None:
                 self._processes.on_task(self._inbox[0])
             self.request = self._inbox[0]
-        before = self._files.traffic_bytes
+        before, spent_before = self._files.traffic_bytes, self.spent_s
+        _Computing.process = self
         printed = self._printed
         with (
-            self._world.acting(self._processes.node),
+            self.world.acting(self._processes.node),
             redirect_stdout(printed),
             redirect_stderr(printed),
         ):
@@ -260,10 +280,13 @@ class SimProcess:
                 printed.write("".join(traceback.format_exception(error)))
                 self._end(1)
                 return
+            finally:
+                _Computing.process = None
         size = self._files.traffic_bytes - before + self._request_bytes
         self._request_bytes = 0
         delay = self._processes.duration(size) if response is not None else 0.0
-        self._world.push(self._world.now + delay, self._emit, response)
+        delay += self.spent_s - spent_before
+        self.world.push(self.world.now + delay, self._emit, response)
 
     def _respond(self) -> bytes | None:
         """The next response of the worker's code; None when it has handled its request."""
@@ -290,7 +313,7 @@ class SimProcess:
             return
         self._computing = False
         fate = self._processes.fate() if response is not None else "run"
-        if fate == "crash":
+        if fate == "crash" or self.is_doomed:
             self.crash()
             return
         self._leaked += self._processes.faults.leak

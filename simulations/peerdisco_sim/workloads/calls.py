@@ -1,0 +1,89 @@
+"""The items of simulated maps and Executors: what they do in a worker, and what must come of it."""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+from peerdisco.dataflow.values.item_results import Failure
+from peerdisco.items.parcels import BLOB_BYTES_MIN
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.world.processes import computing
+from peerdisco_sim.world.world import World
+
+RETURNS, RAISES, CRASHES = "returns", "raises", "crashes"
+QUICK_S = (1e-5, 0.003, 0.05)
+SLOW_S = (0.4, 2.5)
+"""The longer one exceeds the slice of a task."""
+SLOW_MAX = 5
+BALLAST_BYTES = 10_000
+"""One such item makes its block too large for the log."""
+
+_RUNS: WeakKeyDictionary[World, Counter[str]] = WeakKeyDictionary()
+
+
+class Item(NamedTuple):
+    """The arguments of `perform`. No other item of a run has the same `token`."""
+
+    token: str
+    seconds: float
+    fate: str
+    data: bytes
+
+    @property
+    def has_blob(self) -> bool:
+        """Whether its data is a blob of its own."""
+        return len(self.data) >= BLOB_BYTES_MIN
+
+    def explains(self, result: Any) -> bool:
+        """Whether this is what the function makes of it."""
+        if isinstance(result, Failure):
+            error = result.exception
+            return (self.fate, type(error), error.args) == (RAISES, KeyError, (self.token,))
+        return (self.fate, result) == (RETURNS, (self.token, zlib.crc32(self.data)))
+
+
+def perform(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, int]:
+    """The function of all items."""
+    process = computing()
+    if not process.is_doomed:
+        runs_in(process.world)[token] += 1
+        process.spend(seconds)
+        process.is_doomed = fate == CRASHES
+    if fate == RAISES:
+        raise KeyError(token)
+    return token, zlib.crc32(data)
+
+
+# Results have tracebacks, and the path of the checkout must not change a run.
+perform.__code__ = perform.__code__.replace(co_filename="<calls>")
+
+
+def runs_in(world: World) -> Counter[str]:
+    """How often workers have begun each item."""
+    return _RUNS.setdefault(world, Counter())
+
+
+def draw_items(draws: Stream, tokens: Iterator[str], shared: bytes) -> list[Item]:
+    """The items of one block: quick ones, among which a few are slow, fail, or have much data."""
+    seconds, count = draws.choice(QUICK_S), draws.choice((1, 2, 8, 30, 120))
+    items = [Item(next(tokens), seconds, RETURNS, b"") for _ in range(count)]
+
+    def change(times: int, **fields: Any) -> None:
+        for number in draws.choices(range(count), k=times):
+            items[number] = items[number]._replace(**fields)
+
+    change(draws.choice((0, draws.randint(1, SLOW_MAX))), seconds=draws.choice(SLOW_S))
+    change(draws.choice((0, 1, count)), fate=RAISES)
+    change(draws.random() < 0.12, fate=CRASHES)
+    change(draws.random() < 0.4, data=draws.randbytes(BALLAST_BYTES))
+    change(draws.choice((0, 3)), data=shared)
+    return items
+
+
+def draw_shared(draws: Stream) -> bytes:
+    """A value for several items of a job; most jobs have none."""
+    return draws.randbytes(BLOB_BYTES_MIN) if draws.random() < 0.3 else b""

@@ -1,0 +1,342 @@
+"""Jobs over items, with the requests of `peerdisco.map` and of the Executor.
+
+Blocks, the worker's task and its results are the product's. Only the client is not, since the real
+one has threads. It sends each request to any node, and repeats it until it gets a response.
+`rules/items.py` judges the responses; `calls.py` has the items.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from io import BytesIO
+from itertools import count
+from typing import Any
+
+import msgspec
+
+from peerdisco.client.names import input_tag
+from peerdisco.coordination.state.batches import IDLE_S
+from peerdisco.dataflow.record_stream import item_results
+from peerdisco.items.blocks import BlockMaker
+from peerdisco.items.parcels import Part
+from peerdisco.job_options import checked
+from peerdisco.messages import Block, RunOptions
+from peerdisco_common.urls import blob_url
+from peerdisco_dht.blobs.identity import chunk_list_of
+from peerdisco_sim.rules.items import ItemRules
+from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads import programs
+from peerdisco_sim.workloads.calls import CRASHES, Item, draw_items, draw_shared, perform, runs_in
+from peerdisco_sim.workloads.excuses import has_rotted, is_excused
+from peerdisco_sim.workloads.jobs import OWNER, RUN_S_MAX, WAIT_S, WATCH_TIMEOUT_S, JobRunner
+from peerdisco_sim.workloads.programs import SampleProgram
+from peerdisco_sim.workloads.work import API, Work
+from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, JobState, JobView, NewBlock, NewItems
+from peerdisco_webui.rest.messages import Append
+
+DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
+TIMEOUT_S = 10.0
+"""Without backups nothing else ends a task that hangs."""
+KILL_CHANCE, PURGE_CHANCE, ORDINARY_CHANCE = 0.15, 0.3, 0.15
+REPEAT_CHANCE = 0.2
+"""Of a request that arrives once more, long after its response."""
+
+
+class ItemsWork(Work):
+    """Users who run jobs over items, one after the other."""
+
+    def __init__(self, name: str, params: Mapping[str, Value]) -> None:
+        super().__init__(name, params, DEFAULTS)
+        self.marks: Counter[str] = Counter()
+        self.tokens = (f"{name}{number}" for number in count())
+        self.jobs: list[_Job] = []
+
+    async def work(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for user in range(self.number("users")):
+                group.create_task(self._user(user))
+
+    async def _user(self, user: int) -> None:
+        client, draws = self.client(), self.draws(user)
+        for number in range(self.number("jobs_max")):
+            await self.one(client, draws, f"{self.name}{user}-{number}")
+            await self.pause(draws, self.seconds("pause_s"))
+            if self.stopping:
+                return
+
+    async def one(self, client: Client, draws: Stream, name: str) -> None:
+        """Run one map, or one Executor."""
+        raise NotImplementedError
+
+    def verify(self) -> None:
+        """J14, now that no attempt can begin any more."""
+        runs, events = runs_in(self.arena.world), self.arena.recorder.events
+        notes = (event.data for event in events if event.kind == "job")
+        set_back = dict.fromkeys(note["job"] for note in notes if note["what"] == "setback")
+        for job in self.jobs:
+            times = [runs[item.token] for item in job.items]
+            job.rules.ran(times, may_repeat=job.name in set_back)
+
+
+class MapWork(ItemsWork):
+    """Closed jobs; and now and then an ordinary one without backups."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("map", params)
+
+    async def one(self, client: Client, draws: Stream, name: str) -> None:
+        if draws.random() < ORDINARY_CHANCE:
+            options = RunOptions(timeout_s=TIMEOUT_S, backups=False)
+            program = dataclasses.replace(programs.word_count(draws), options=options)
+            await JobRunner(self, client).run(name, program)
+            return
+        job = _Job(self, client, draws)
+        if await job.submit(name, is_open=False):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.read())
+                if draws.random() < KILL_CHANCE:
+                    await asyncio.sleep(draws.uniform(0.0, 3.0))
+                    await job.kill()
+            await job.finish()
+
+
+class ExecutorWork(ItemsWork):
+    """Open jobs, which get calls until they are closed, killed, or idle for too long."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("executor", params)
+
+    async def one(self, client: Client, draws: Stream, name: str) -> None:
+        job = _Job(self, client, draws)
+        if await job.submit(name, is_open=True):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.read())
+                await self._feed(job, draws)
+            await job.finish()
+
+    async def _feed(self, job: _Job, draws: Stream) -> None:
+        """After a refusal the next job follows, with other items: so each belongs to one job."""
+        for _ in range(draws.randint(0, 6)):
+            await self.pause(draws, draws.choice((0.02, 1.0)))
+            if not await job.add(close=draws.random() < 0.05):
+                return
+        dice = draws.random()
+        if dice < KILL_CHANCE:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.kill())
+                await asyncio.sleep(draws.uniform(0.0, 0.02))
+                await job.add()
+        elif dice < 0.25 and not self.stopping:  # calls at about the moment of its idle end
+            await job.until_idle()
+            await asyncio.sleep(IDLE_S + draws.uniform(-1.0, 8.0))
+            self.marks["items.idle_end"] += not await job.add(close=True)
+        else:
+            await job.close()
+            if dice > 0.7 and await job.add():
+                self.wrong("J12 closed job took items", job.name)
+
+
+class _Job:
+    """One job, for the user who submits and reads it.
+
+    Attributes:
+        items: All that it was offered, by their numbers.
+    """
+
+    name: str
+    rules: ItemRules
+    items: list[Item]
+    _maker: BlockMaker
+
+    def __init__(self, work: ItemsWork, client: Client, draws: Stream) -> None:
+        self._work = work
+        self._client = client
+        self._draws = draws
+        self._runner = JobRunner(work, client)
+        self._began = work.now
+        self._shared = draw_shared(draws)
+        self._unsent: dict[str, bytes] = {}
+        self._added: list[NewItems] = []
+        self._is_killed = self._is_read = False
+
+    # -- writing -----------------------------------------------------------------------------
+
+    async def submit(self, name: str, *, is_open: bool) -> bool:
+        """Whether the job was acknowledged."""
+        draws = self._draws
+        options = {"timeout": TIMEOUT_S, "retries": draws.choice((None, 2))}
+        options |= draws.choice(({}, {}, {}, {"backups": True}, {"max_cores": 2}))
+
+        async def pack(alias: str) -> bytes:
+            self.name, self.items = alias, []
+            self.rules = ItemRules(alias, self._work.wrong)
+            self._maker = BlockMaker(self._store, {**checked(options), "owner": OWNER})
+            parts = range(1 if is_open else draws.randint(1, 4))
+            blocks = [block for _ in parts for block in self._pickle(is_open=is_open)]
+            await self._upload()
+            return self._maker.pack(alias, blocks, temporary_tag=input_tag(alias))
+
+        if not await self._runner.submit_pack(name, pack):
+            return False
+        self.rules.offered(len(self.items))
+        self.rules.acknowledged()
+        self._work.jobs.append(self)
+        return True
+
+    async def add(self, *, close: bool = False) -> bool:
+        """Offer further items; whether the job took them."""
+        first = len(self.items)
+        blocks = (NewBlock(**msgspec.structs.asdict(one)) for one in self._pickle(is_open=True))
+        request = NewItems(first=first, blocks=tuple(blocks), close=close)
+        await self._upload()
+        self.rules.offered(len(self.items) - first)
+        if not await self._offer(request):
+            self.rules.refused()
+            self._work.marks["items.refused"] += 1
+            return False
+        self.rules.acknowledged()
+        self._added.append(request)
+        is_repeated = self._draws.random() < REPEAT_CHANCE
+        if is_repeated and not await self._offer(self._draws.choice(self._added)):
+            self._work.wrong("J12 taken and refused", self.name)
+        return True
+
+    async def close(self) -> None:
+        """No items follow."""
+        if not await self._offer(NewItems(first=self.rules.taken, close=True)):
+            self._work.wrong("J12 taken and refused", self.name)
+
+    async def kill(self) -> None:
+        """End the job, unless it has ended."""
+        self._is_killed = True
+        await self._runner.end(self.name, purge=False)
+
+    def _pickle(self, *, is_open: bool) -> list[Block]:
+        items = draw_items(self._draws, self._work.tokens, self._shared)
+        self.items += items
+        if is_open:
+            return self._maker.of_calls([(perform, tuple(item), {}) for item in items])[0]
+        return self._maker.of_items(perform, [tuple(item) for item in items])
+
+    def _store(self, parts: Sequence[Part]) -> str:
+        data = b"".join(parts)
+        url = blob_url(chunk_list_of(data).id)
+        self._unsent[url] = data
+        return url
+
+    async def _upload(self) -> None:
+        """Store the new blobs and list them in the job's input tag, anew if their lease ends."""
+        unsent, self._unsent = self._unsent, {}
+        listing = Append(urls=tuple((url,) for url in unsent), unique=True, owner=self.name)
+        while unsent:
+            for data in unsent.values():
+                await self._post(f"blobs?owner={self.name}", data)
+            if await self._post(f"tags/{input_tag(self.name)}", listing, may_get=404):
+                return
+
+    async def _offer(self, request: NewItems) -> bool:
+        self._client.avoid()
+        self._work.operations += 1
+        return await self._post(f"jobs/{self.name}/items", request, may_get=409)
+
+    async def _post(self, path: str, body: object, *, may_get: int = 0) -> bool:
+        """Repeat a request until a node responds; False if it refuses with that status."""
+        is_raw = isinstance(body, bytes)
+        try:
+            await self._client.request(
+                "POST",
+                f"{API}/{path}",
+                body=body if isinstance(body, bytes) else msgspec.json.encode(body),
+                headers={} if is_raw else {"Content-Type": "application/json"},
+                retry_for_s=WATCH_TIMEOUT_S,
+                repeatable=True,
+            )
+        except Refused as error:
+            if error.status == may_get:
+                return False
+            self._work.wrong("J1 items refused", f"{path}: {error}")
+        except ClientError as error:
+            self._work.timed_out(path, error)
+        return True
+
+    # -- reading -----------------------------------------------------------------------------
+
+    async def read(self) -> None:
+        """Follow the job to its end, and check each result as soon as it is shown."""
+        after, end = 0, self._work.now + RUN_S_MAX
+        while (page := await self._page(after)) is not None:
+            for batch in page.batches:
+                await self._judge(batch)
+            after = page.next
+            if page.is_last:
+                break
+            if self._work.now > end:
+                self._work.wrong("J3 not ended", f"{self.name} after {RUN_S_MAX:.0f} s")
+                break
+        self._is_read = True
+
+    async def until_idle(self) -> None:
+        """Return when all items so far have their results."""
+        while not self._is_read and sum(one.count for one in self.rules.batches) < self.rules.taken:  # noqa: ASYNC110 - virtual time
+            await asyncio.sleep(0.1)
+
+    async def finish(self) -> None:
+        """Check the end; then read again as another program would, often from the archive."""
+        if (view := await self._runner.wait(self.name)) is None:
+            return
+        self._work.operations += 1
+        self._judge_end(view)
+        await self._work.pause(self._draws, self._draws.choice((0.05, 5.0)))
+        self._client.avoid()
+        page = await self._page(self._draws.choice((0, len(self.rules.batches) // 2)))
+        if page is not None and page.batches:
+            await self._judge(self._draws.choice(page.batches))
+        if self._draws.random() < PURGE_CHANCE:
+            await self._runner.end(self.name, purge=True)
+
+    async def _page(self, after: int) -> DoneBatches | None:
+        path = f"{API}/jobs/{self.name}/batches?after={after}&wait_s={WAIT_S:.0f}"
+        try:
+            page = await self._client.call(
+                "GET", path, DoneBatches, timeout_s=WAIT_S + 15.0, retry_for_s=WATCH_TIMEOUT_S
+            )
+        except Refused as error:
+            self._work.wrong("J5 job lost", f"{self.name}: {error}")
+            return None
+        except ClientError as error:
+            self._work.timed_out(f"reading {self.name}", error)
+            return None
+        self.rules.shown(after, page)
+        return page
+
+    async def _judge(self, batch: DoneBatch) -> None:
+        """J1: each item has its own result, and an error only if it or a fault has caused one."""
+        items = self.items[batch.first : batch.first + batch.count]
+        events = self._work.arena.recorder.events
+        if (error := batch.error) is not None:
+            is_own = [item.fate for item in items] == [CRASHES] and "SIGSEGV" in error.message
+            self._work.marks["items.crashed"] += is_own
+            if not is_own and not is_excused(error, events, self._began):
+                self._work.wrong("J1 item failed without a fault", f"{self.name}: {batch}")
+        elif (body := await self._runner.blob(self.name, batch.url)) is not None:
+            results: list[Any] = item_results(BytesIO(body), trusted=True)
+            if len(results) != batch.count:
+                self._work.wrong("J1 wrong result", f"{self.name}: {len(results)} in {batch}")
+            for item, result in zip(items, results, strict=False):
+                # Workers map large values, and trust a copy that their node has read recently.
+                if not item.explains(result) and not (item.has_blob and has_rotted(events)):
+                    self._work.wrong("J1 wrong result", f"{self.name}: {result} for {item[:3]}")
+
+    def _judge_end(self, view: JobView) -> None:
+        self.rules.ended(view.state, view.items, view.items_done)
+        if view.state is JobState.READY:
+            ordered = sorted(self.rules.batches, key=lambda one: one.first)
+            if view.results != tuple((one.url,) for one in ordered if one.url):
+                self._work.wrong("J1 wrong result", f"{self.name}: its URLs are not its batches")
+        elif view.error is not None or not self._is_killed:
+            self._runner.judge_death(view, SampleProgram({}, ()), self._began)
