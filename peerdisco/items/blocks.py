@@ -150,6 +150,7 @@ class BlockMaker:
         self._function = self._pin("function", function, function)
         if self._function[1] == Role.DEFINITION:  # else items may have objects in common with it
             self._plain = _PlainPickler()
+        self._sharer.may_change = _runs_code(items)
         left = iter(items)
         while self._take_group(function, left):
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
@@ -159,8 +160,7 @@ class BlockMaker:
                     "is its iterable endless? Else make several maps, or pass ranges or the names "
                     "of files as items"
                 )
-        if _runs_code(items):
-            self._sharer.check_unchanged()
+        self._sharer.check_unchanged()
         return self._finish()
 
     def of_calls(self, calls: Sequence[Call]) -> tuple[list[Block], list[int | Exception]]:
@@ -256,10 +256,16 @@ class BlockMaker:
         self._add(data, parcels)
 
     def _add(self, data: bytes, parcels: Sequence[Parcel]) -> None:
-        if any(one.key not in self._table and one.key not in self._common for one in parcels):
-            self._add_parcels([one for one in with_needs(parcels) if one.key not in self._common])
+        if any(not (one.place and self._has(one)) for one in parcels):
+            needed = list(with_needs(parcels))
+            self._add_parcels([one for one in needed if one.key not in self._common])
+            for one in needed:  # also one that equals another lets go of the program's memory
+                self._place(one)
         self._group.append(data)
         self._group_bytes += len(data)
+
+    def _has(self, parcel: Parcel) -> bool:
+        return parcel.key in self._table or parcel.key in self._common
 
     def _add_parcels(self, parcels: Sequence[Parcel]) -> None:
         """Put those of the next item into the table, of a new block if they are too much."""
@@ -363,6 +369,6 @@ class _PlainPickler(pickle.Pickler):
 
 
 def _runs_code(items: Iterable[object]) -> bool:
-    """Whether the program's own code may have run while they were read."""
+    """Whether the program's own code may run while they are read."""
     sources = items.__reduce__()[1] if type(items) is zip else [items]
     return not all(type(one) in _INERT for one in sources)

@@ -36,7 +36,8 @@ VALUE = "value"
 Part = bytes | memoryview
 
 Reference = tuple[bytes, int, int]
-"""The parcel's key, its `Role`, and a number that tells apart equal objects within one pickle."""
+"""The parcel's key, its `Role`, and a number that tells apart equal objects: those within one
+parcel, or those of all items."""
 
 Member = tuple[tuple[Reference, ...], int]
 """An object within a parcel: the way to that parcel, and its index in the pickle's memo."""

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from types import FunctionType, ModuleType, NoneType
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 from peerdisco.items.parcels import (
     BLOB_BYTES_MIN,
@@ -50,6 +51,14 @@ BUFFER_BYTES_MIN = 4 << 10
 
 GUESSES_MAX = 64
 """For each item: how many of the objects that an earlier one had may turn out to be small."""
+
+GUESS_DEPTH_MAX = 3
+"""Parcels within each other, below which nothing is guessed: each link of a chain would be one."""
+
+CHECKED_REUSES = 2
+CHECK_FACTOR = 8
+"""A value that may change is pickled again for its first so many further items, and then whenever
+their number has grown by this factor. To do it for each item would undo the gain of sharing."""
 
 KNOWN_MAX = 4096
 """Objects that are recognised without being pickled again."""
@@ -93,7 +102,9 @@ class _Shared:
         splits: What was taken out of it.
         mutables: Its objects that are more than their values, by id: the memo's index, the object.
         inner: What was taken out of it, by id, with the references.
-        uses: How many items have it, counted up to 2.
+        reuses: How many later items have it; counted only if it may change.
+        is_stale: Whether the value has changed since.
+        serial: Tells it from equal objects. A closure keeps it when it is pickled anew.
         apart_from: The `serial` of others, none of which have an object in common.
         is_library: Whether it is pickled by its name, and so never changes.
     """
@@ -103,25 +114,22 @@ class _Shared:
     parcel: Parcel | None
     splits: Role
     mutables: dict[int, tuple[int, object]] = field(default_factory=dict)
-    inner: dict[int, tuple[Reference, _Shared]] = field(default_factory=dict)
-    uses: int = 0
+    inner: _Used = field(default_factory=dict)
+    reuses: int = 0
+    is_stale: bool = False
     serial: int = 0
     apart_from: list[int] = field(default_factory=list)
     is_library: bool = False
 
-    def composites(self, way: _Way = ()) -> Iterator[tuple[_Way, _Shared]]:
+    def holders(self, way: _Way = ()) -> Iterator[tuple[_Way, _Shared]]:
         """Those that were taken out of it and itself, if they have `mutables`, with their ways."""
-        if self.role is Role.COMPOSITE:
-            for reference, one in self.inner.values():
-                yield from one.composites((*way, reference))
-            if self.mutables:
-                yield way, self
+        for reference, one in self.inner.values() if self.role is Role.COMPOSITE else ():
+            yield from one.holders((*way, reference))
+        if self.mutables:
+            yield way, self
 
-    def use(self) -> None:
-        if self.uses < 2:
-            self.uses += 1
-            for _, one in self.inner.values() if self.role is not Role.DEFINITION else ():
-                one.use()
+
+_Used = dict[int, tuple[Reference, _Shared]]
 
 
 class Sharer:
@@ -133,6 +141,7 @@ class Sharer:
 
     Attributes:
         repeated: Objects of recent large items, which may be shared by the next ones.
+        may_change: Whether the program's code runs between two items.
     """
 
     def __init__(
@@ -153,9 +162,11 @@ class Sharer:
         self._pickled_bytes = self._released_at = 0
         self._guesses = 0
         self._serials = count()
+        self._closures: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         self._changed: _Shared | None = None
         self._checked: _Shared | None = None
         self.repeated: _Objects = {}
+        self.may_change = False
 
     def pin(self, value: object, required_modules: Sequence[str] = ()) -> tuple[Reference, Parcel]:
         """Make a parcel of a value of any size, for all items. Raises what pickling raises."""
@@ -163,7 +174,7 @@ class Sharer:
         self._guesses, self._pinned = 0, None
         one = self._pinned = self._share(value, role, _ALL, 0, required_modules)
         assert one.parcel is not None
-        return (one.parcel.key, role.value, 0), one.parcel
+        return _Dumped(is_item=True).refer_to(one), one.parcel
 
     def pickled(self, item: object) -> tuple[bytes, list[Parcel]]:
         """The pickle of an item, and the parcels that it refers to. Raises what pickling raises."""
@@ -173,11 +184,11 @@ class Sharer:
             self._check(self._known.popitem(last=False)[1])
         self._guesses = 0
         splitter, self._items = self._items or _Splitter(self, _ALL), None
-        before = self._pickled_bytes
+        before, serial = self._pickled_bytes, next(self._serials)
         dumped = splitter.dump(item)
+        if self.may_change and self._has_stale(dumped.used, serial):
+            dumped = splitter.dump(item)
         data = b"".join(dumped.parts)
-        for _, one in dumped.used.values():
-            one.use()
         if len(data) >= SHARED_BYTES_MIN or self._pickled_bytes > before:
             self._note(dumped, len(data), before)
         if len(data) < BUFFER_BYTES_MIN:  # else its memo has become slow to clear
@@ -192,7 +203,7 @@ class Sharer:
         self.repeated = dict.fromkeys(self.repeated)  # a wrong guess only costs time
 
     def check_unchanged(self) -> None:
-        """Raises Changed if a value that several items have is not what it was for the first."""
+        """Raises Changed if an item may have got a value as it was for an earlier one."""
         for one in list(self._known.values()):
             self._check(one)
         if self._changed is not None:
@@ -207,25 +218,26 @@ class Sharer:
         key = id(value)
         if key in self._open:
             return None
-        if self._checked is not None and not is_large and key not in self._checked.inner:
-            return None  # as it was at first
+        if self._checked is not None and (key in self._checked.inner or not is_large):
+            return self._checked.inner.get(key, (None, None))[1]  # as it was at first
         if self._pinned is not None and self._pinned.value is value:
             return self._pinned
         if key in self._known:
             self._known.move_to_end(key)
             one = self._known[key]
         else:
-            is_guess = not is_large and key in self.repeated and self._guesses < GUESSES_MAX
-            if not (is_large or is_guess):
+            may_guess = self._guesses < GUESSES_MAX and len(self._open) < GUESS_DEPTH_MAX
+            if not (is_large or (may_guess and key in self.repeated)):
                 return None
             size_min = 0 if role is Role.DEFINITION else SHARED_BYTES_MIN
             one = self._share(value, role, Role(splits), size_min)
-            self._guesses += one.parcel is None
+            self._guesses += not self._is_taken_out(one)
             self._known[key] = one
-        if one.parcel is None:
-            return None
-        is_nested = bool(self._open) and role is not Role.DEFINITION
-        return None if is_nested and one.parcel.size < BLOB_BYTES_MIN else one
+        return one if self._is_taken_out(one) else None
+
+    def _is_taken_out(self, one: _Shared) -> bool:
+        is_nested = bool(self._open) and one.role is not Role.DEFINITION
+        return one.parcel is not None and (not is_nested or one.parcel.size >= BLOB_BYTES_MIN)
 
     def _share(
         self, value: object, role: Role, splits: Role, size_min: int, required: Sequence[str] = ()
@@ -236,14 +248,16 @@ class Sharer:
         one = _Shared(value, role, None, splits, serial=next(self._serials))
         if parcel.size >= size_min:
             one.parcel, one.inner = parcel, dumped.used
-        if one.parcel is not None and role is Role.COMPOSITE:
-            one.mutables = dumped.memo
+        if one.parcel is not None and role is not Role.DEFINITION:
+            one.mutables = dumped.memo if role is Role.COMPOSITE else {}
             if id(value) in dumped.mutables:
                 one.mutables[id(value)] = ROOT, None  # `_release` counts its references
         if role is Role.DEFINITION:
             is_named_only = len(parcel.parts) == 2 and b"cloudpickle" not in bytes(parcel.parts[0])
             one.is_library = is_named_only and not isinstance(value, PerProcess)
             self._note(dumped, parcel.size, before)
+            if is_closure(value):
+                one.serial = self._closures.setdefault(value, one.serial)
         elif one.parcel is not None:
             self._pickled_bytes += parcel.size
         return one
@@ -317,17 +331,37 @@ class Sharer:
             if sys.getrefcount(self._known[key].value) <= sys.getrefcount(unused.value):
                 self._check(self._known.pop(key))
 
+    def _has_stale(self, used: _Used, serial: int) -> bool:
+        """Count a use of those that are older than `serial`, and forget those that have changed."""
+        for _, one in used.values():
+            if one.role is Role.DEFINITION or isinstance(one.value, str | bytes):
+                continue
+            one.is_stale |= self._has_stale(one.inner, serial)
+            if one is self._pinned:  # it cannot be sent again
+                self._changed = one if one.is_stale else self._changed
+            elif one.serial < serial and not one.is_stale:
+                one.reuses += 1
+                if _is_due(one.reuses) and self._differs(one):
+                    one.is_stale = True
+                    self._changed = one if one.reuses > CHECKED_REUSES else self._changed
+            if one.is_stale and self._known.get(id(one.value)) is one:
+                del self._known[id(one.value)]
+        return any(one.is_stale for _, one in used.values())
+
     def _check(self, one: _Shared) -> None:
-        if one.uses < 2 or one.role is Role.DEFINITION or isinstance(one.value, str | bytes):
-            return
+        """At its end: some of its items have got it unchecked."""
+        if one.reuses > CHECKED_REUSES and self._differs(one):
+            self._changed = one
+
+    def _differs(self, one: _Shared) -> bool:
         assert one.parcel is not None
         self._checked = one
         try:
-            is_same = self._parcel(one.value, one.splits)[0].key == one.parcel.key
+            return self._parcel(one.value, one.splits)[0].key != one.parcel.key
         except Exception:
-            is_same = False
-        self._checked = None
-        self._changed = self._changed if is_same else one
+            return True
+        finally:
+            self._checked = None
 
 
 class _Dumped:
@@ -342,12 +376,13 @@ class _Dumped:
         others: Its other arrays and objects, which might be worth sharing, too.
     """
 
-    __slots__ = ("buffers", "equals", "memo", "mutables", "others", "parts", "used")
+    __slots__ = ("buffers", "equals", "is_item", "memo", "mutables", "others", "parts", "used")
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_item: bool) -> None:
+        self.is_item = is_item
         self.parts: list[Part] = []
         self.buffers: list[memoryview] = []
-        self.used: dict[int, tuple[Reference, _Shared]] = {}
+        self.used: _Used = {}
         self.equals: dict[bytes, int] = {}
         self.mutables: _Objects = {}
         self.memo: dict[int, tuple[int, object]] = {}
@@ -361,13 +396,15 @@ class _Dumped:
         if (known := self.used.get(id(one.value))) is not None:
             return known[0]
         number = self.equals[one.parcel.key] = self.equals.get(one.parcel.key, -1) + 1
+        if is_closure(one.value) or (self.is_item and one.role is not Role.DEFINITION):
+            number = one.serial  # a process keeps it, and must not take an equal one for it
         reference = one.parcel.key, one.role._value_, number
         self.used[id(one.value)] = reference, one
         return reference
 
     def is_entangled(self) -> bool:
         """Whether an object would be loaded twice: from two parcels, or from one and from here."""
-        holders = [held for _, one in self.used.values() for _, held in one.composites()]
+        holders = [held for _, one in self.used.values() for _, held in one.holders()]
         if not holders:
             return False
         if any(not one.mutables.keys().isdisjoint(self.mutables.keys()) for one in holders):
@@ -408,7 +445,7 @@ class _Splitter:
         dumped = self._dump(value)
         if dumped.used and dumped.is_entangled():
             outer = [one for _, one in dumped.used.values()]
-            self._holders = [(one, *held) for one in outer for held in one.composites()]
+            self._holders = [(one, *held) for one in outer for held in one.holders()]
             dumped = self._dump(value)
             if dumped.is_entangled():
                 self._splits &= ~int(Role.COMPOSITE)
@@ -416,7 +453,7 @@ class _Splitter:
         return dumped
 
     def _dump(self, value: object) -> _Dumped:
-        dumped = self._dumped = _Dumped()
+        dumped = self._dumped = _Dumped(is_item=not self._is_for_parcel)
         try:
             self._pickler.dump(value)
             # It holds the value in a dictionary, which no item can refer to.
@@ -486,7 +523,21 @@ class _Splitter:
         return known
 
 
-_NOTHING = _Dumped()
+_NOTHING = _Dumped(is_item=False)
+
+
+def is_closure(value: object) -> bool:
+    """Whether it is a function with variables or defaults of its own, which calls may change."""
+    return isinstance(value, FunctionType) and any(
+        (value.__closure__, value.__defaults__, value.__kwdefaults__)
+    )
+
+
+def _is_due(reuses: int) -> bool:
+    """Whether a value that may change is checked now."""
+    return reuses <= CHECKED_REUSES or reuses == CHECK_FACTOR ** round(
+        math.log(reuses, CHECK_FACTOR)
+    )
 
 
 def _has_members(dumped: _Dumped, named: Any) -> bool:

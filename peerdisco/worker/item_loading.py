@@ -22,7 +22,7 @@ from zstandard import ZstdError
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
 from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, trailer_of
-from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN
+from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, is_closure
 from peerdisco.messages import Batch
 from peerdisco.program.per_process import PerProcess, built
 from peerdisco.worker.definitions import Definitions, ProgramUnpickler
@@ -33,6 +33,9 @@ from peerdisco_common.bounded import BoundedDict
 
 DEFINITIONS_MAX = 256
 """Functions and classes that a process keeps: those that were used last."""
+
+VALUES_MAX = 16
+"""The same for the large values of a task, and for functions that have copies of large values."""
 
 VARIABLES_MAX = 100_000
 """Globals and attributes of classes whose origins it remembers."""
@@ -47,7 +50,7 @@ class _Loaded:
 
     Attributes:
         named: Its value, and extras that must stay alive.
-        is_quick: Whether loading it again takes hardly any time.
+        is_copied: Whether each item of a map gets its own: an array, or what loads at once.
         has_mapping: Whether it has mapped arrays.
         turn: When its assignments were last made.
         inner: The parcels that it refers to.
@@ -55,7 +58,7 @@ class _Loaded:
     """
 
     named: Any = None
-    is_quick: bool = True
+    is_copied: bool = True
     has_mapping: bool = False
     assignments: list[_Assignment] = field(default_factory=list)
     turn: int = -1
@@ -85,7 +88,8 @@ class ItemLoader:
         self._clock = clock
         self._variables = _Variables()
         self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
-        self._of_task: dict[Reference, _Loaded] = {}
+        self._heavy: BoundedDict[Reference, _Loaded] = BoundedDict(VALUES_MAX)
+        self._values: BoundedDict[bytes, tuple[Reference, _Loaded]] = BoundedDict(VALUES_MAX)
         self._function: _Loaded | None = None
         self._preparation: _Loaded | None = None
         self._block: tuple[object, Content] = None, Content({}, [])
@@ -122,16 +126,16 @@ class ItemLoader:
             self._variables.turn += 1  # the program may have changed them between two blocks
             return None
         self._function = self._function or self._for_all("function", setup.function)
-        self._of_task[setup.function] = self._function
         return built(self._function.named[VALUE])
 
     def end(self) -> None:
         """Drop the task's arrays, so that what it has written to them reaches no other task."""
-        self._of_task.clear()
+        self._values.clear()
         if self._function is not None and _owns_mapping(self._function):
             self._function = None
-        for reference in [key for key, one in self._kept.items() if _owns_mapping(one)]:
-            del self._kept[reference]
+        for kept in (self._kept, self._heavy):
+            for reference in [key for key, one in kept.items() if _owns_mapping(one)]:
+                del kept[reference]
 
     def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
         """The function, the arguments and the keywords of an item. Raises anything."""
@@ -153,15 +157,16 @@ class ItemLoader:
 
     def _of_item(self, reference: Reference) -> _Loaded:
         """An item gets its own copy, unless it is immutable, or too slow to load for a map."""
-        if reference in self._of_task:
-            return self._of_task[reference]
+        if reference == self.setup.function and self._function is not None:
+            return self._function
         if reference[1] == Role.DEFINITION:
-            loaded = self._of_task[reference] = self._definition(reference)
-            return loaded
+            return self._definition(reference)
+        kept = self._values.use(reference[0])
+        if kept is not None and (kept[0] == reference or _is_text(kept[1])):
+            return kept[1]
         loaded = self._load(reference)
-        is_text = type(loaded.named[VALUE]) in (str, bytes)
-        if is_text or not (loaded.is_quick or self.setup.function is None):
-            self._of_task[reference] = loaded
+        if _is_text(loaded) or not (loaded.is_copied or self.setup.function is None):
+            self._values[reference[0]] = reference, loaded
         return loaded
 
     def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
@@ -170,16 +175,17 @@ class ItemLoader:
             outer.has_mapping |= _owns_mapping(inner)
             return inner
         inner = self._load(reference)
-        outer.is_quick &= inner.is_quick
+        outer.is_copied &= inner.is_copied
         outer.has_mapping |= inner.has_mapping
         outer.assignments += inner.assignments
         return inner
 
     def _definition(self, reference: Reference) -> _Loaded:
         key = reference[0]
-        if (loaded := self._kept.use(reference)) is None:
+        if (loaded := self._kept.use(reference) or self._heavy.use(reference)) is None:
             began = self._clock()
-            loaded = self._kept[reference] = self._load(reference)
+            loaded = self._load(reference)
+            (self._heavy if loaded.inner else self._kept)[reference] = loaded
             self.loading_s += self._clock() - began
         elif loaded.turn != self._variables.turn:
             self.sources.use(key)
@@ -202,6 +208,8 @@ class ItemLoader:
         if trailer.sources:
             self.sources.put(key, trailer.sources)
         self._unpickle(file, buffers, trailer, reference, loaded)
+        if reference[1] == Role.ARRAY:
+            loaded.is_copied = not _is_text(loaded)
         return loaded
 
     def _unpickle(
@@ -231,13 +239,16 @@ class ItemLoader:
             loaded.memo = unpickler.memo
 
 
+def _is_text(loaded: _Loaded) -> bool:
+    return type(loaded.named[VALUE]) in (str, bytes)
+
+
 def _owns_mapping(loaded: _Loaded) -> bool:
     """Whether it may have arrays of its own. Those in globals belong to the process."""
     value = loaded.named[VALUE]
     if not loaded.has_mapping or isinstance(value, type | ModuleType | PerProcess):
         return False
-    is_function = isinstance(value, FunctionType)
-    return not is_function or any((value.__closure__, value.__defaults__, value.__kwdefaults__))
+    return not isinstance(value, FunctionType) or is_closure(value)
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:

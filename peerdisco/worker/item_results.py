@@ -113,7 +113,8 @@ class ResultWriter:
         for held in (self.values, self._pickles, self._raised, self._classes, self._reductions):
             held.clear()
         self._writer.write_framed(*framed(ITEMS, self._compressor.compress(data), count))
-        self._flushed_size = self.size
+        # Numbers were not counted, and may be long.
+        self._flushed_size = self.size = max(self.size, self._flushed_size + len(data))
 
     def finish(self) -> int:
         """Write the rest; the size of the file."""

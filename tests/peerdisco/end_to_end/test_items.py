@@ -233,6 +233,16 @@ def test_calls_see_the_globals_of_their_own_time(calls, monkeypatch):
         assert run((lambda: SCALE,), (Point.scaled, Point(5))) == [scale, 5 * scale]
 
 
+def test_a_closure_keeps_its_variables_but_an_equal_one_has_its_own(calls):
+    def counter():
+        numbers = iter(range(9))
+        return lambda: next(numbers)
+
+    run, same = calls(max_cores=1), counter()
+    assert [run((counter(),)) for _ in range(3)] == [[0]] * 3
+    assert max(run((same,)) for _ in range(5)) > [0]
+
+
 def test_a_failing_initializer_fails_the_job(calls):
     with pytest.raises(JobError, match="a line to be shown"):
         calls(fail, ("own",))((abs, 1))
@@ -315,8 +325,8 @@ def test_objects_that_the_parts_of_an_item_have_in_common_stay_one(cluster, mapp
 def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
     def changing():
         buffer = bytearray(2 << 20)
-        for number in range(3):
-            buffer[number] = 1
+        for number in range(6):
+            buffer[0] = number == 5
             yield buffer
 
     monkeypatch.setattr(blocks, "ITEMS_MAX", 10_000)

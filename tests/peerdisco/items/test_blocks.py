@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import itertools
 import random
 import weakref
+from collections import deque
 from functools import partial
 
 import pytest
 
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.records import read_records
+from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, sharing
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Assignment, Batch
+from peerdisco.worker.item_loading import VALUES_MAX
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.service import Service
 
@@ -111,3 +115,105 @@ def test_a_long_iterable_of_large_items_is_not_kept_and_fills_several_blocks(mon
     assert max(alive) < 10
     assert max(len(block.values) for block in found) <= 9
     assert sum(block.count for block in found) == 30
+
+
+def results(function, items):
+    """Those of a map, with one batch for each block."""
+    made, batch = mapped(function, zip(items))
+    files = [batch(Batch(0, block.count, 0, 1.0, block))[1] for block in made]
+    return [one for file in files for one in item_results(file, trusted=True)]
+
+
+def increased(row):
+    row[0] += 1
+    return int(row[0])
+
+
+def counter():
+    numbers = [0]
+    return lambda: increased(numbers)
+
+
+def test_equal_items_are_not_taken_for_one():
+    assert results(increased, [[0] * 20_000 for _ in range(4)]) == [1] * 4
+    assert results(lambda count: count(), (counter() for _ in range(4))) == [1] * 4
+
+
+def test_each_item_gets_its_own_copy_of_any_array():
+    assert results(increased, [bytearray(2 << 20)] * 3) == [1] * 3
+    np = pytest.importorskip("numpy")
+    for array in (np.zeros(140_000, object), np.zeros(300_000)[::2]):
+        assert results(increased, [array] * 3) == [1] * 3
+
+
+@pytest.mark.parametrize("size", [20_000, 300_000, 2 << 20])
+def test_an_array_within_a_shared_value_is_the_one_beside_it(size):
+    array = bytearray(size)
+    every = [array, *range(11_000)]
+    assert results(lambda pair: pair[0][0] is pair[1], [(every, array)] * 4) == [True] * 4
+
+
+@pytest.mark.parametrize("size", [20_000, 2 << 20])
+@pytest.mark.parametrize("padding", [0, 11_000])
+def test_a_generator_may_change_and_restore_what_it_yields(size, padding):
+    def steps():
+        point = bytearray(size)
+        item = [point, *range(padding)]
+        yield [bytearray(size)]
+        yield item
+        for number in range(12):
+            point[number] = 1
+            yield item
+            point[number] = 0
+        point.clear()
+        yield item
+
+    def look(item):
+        return len(item[0]), item[0].find(1)
+
+    assert results(look, steps()) == list(map(look, steps()))
+
+
+@pytest.mark.parametrize("changed", [range(5, 10), range(18, 20)])
+def test_a_change_that_items_may_have_missed_refuses_the_map(changed):
+    def steps():
+        point = bytearray(2 << 20)
+        for number in range(20):
+            point[0] = number in changed
+            yield point
+
+    with pytest.raises(sharing.Changed, match="yield a copy"):
+        results(len, steps())
+
+
+def test_items_may_share_a_deep_structure():
+    chain = None
+    for number in range(150):
+        chain = [chain, bytes([number]) * 400]
+    assert results(lambda link: link, [chain] * 3) == [chain] * 3
+
+
+def test_a_process_does_not_keep_a_large_value_for_each_function_that_has_it():
+    table = deque([bytes(300_000), *range(11_000)], maxlen=12_345)
+
+    def copies():
+        return sum(type(one) is deque and one.maxlen == 12_345 for one in gc.get_objects())
+
+    functions = [lambda number=number: (number, len(table)) for number in range(60)]
+    assert results(lambda function: function(), [*functions, copies])[-1] < 2 * VALUES_MAX
+
+
+def test_reading_without_trust_runs_no_code_of_a_result(tmp_path):
+    class Marking(Exception):
+        def __reduce__(self):
+            return open, (str(tmp_path / "mark"), "w")
+
+    def give(how):
+        if how == "raise":
+            raise Marking
+        return [Marking()]
+
+    (block,), batch = mapped(give, zip(["raise", "return"]))
+    _, file = batch(Batch(0, 2, 0, 1.0, block))
+    assert [type(one.exception) for one in item_results(file, trusted=False)] == [ItemError] * 2
+    assert not list(tmp_path.iterdir())
