@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from peerdisco import per_process
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.lasting import Hold
 from peerdisco.execution.pool import Pool
 from peerdisco.messages import GPU, Failed, Resources
 from tests.peerdisco.execution.test_pool import no_answer, request_of, started
@@ -118,3 +119,8 @@ async def test_a_node_keeps_a_limited_number_of_idle_ones(node, run):
     for job in ("first", "second", "first", "third"):
         await run(pool, job)
     assert [True, False, True] == started(node)
+
+
+def test_stages_that_reserve_the_same_share_no_process_if_their_memory_limits_differ():
+    limited = Hold("job", 0, Resources(), (), memory_limit=1 << 30)
+    assert not limited.is_like(Hold("job", 1, Resources(), ()))
