@@ -16,7 +16,11 @@ from peerdisco_sim.world import processes
 from peerdisco_sim.world.installation import portable
 
 WITH_TRACEBACKS = Schedule(
-    seed=7, nodes=3, duration_s=3.0, workloads=(WorkloadSpec("pipeline"),), heal=False
+    seed=7,
+    nodes=3,
+    duration_s=3.0,
+    workloads=(WorkloadSpec("pipeline"), WorkloadSpec("map")),
+    heal=False,
 )
 
 

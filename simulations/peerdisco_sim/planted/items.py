@@ -19,19 +19,21 @@ def _dying_coordinators(seed: int, workload: str) -> Schedule:
         Fault(float(at), "kill", "coordinator", {"back_s": 1.0})
         for at in range(2, int(DURATION_S), KILL_EVERY_S)
     ]
-    knobs = {"coordination.wire": WIRE}
-    return focused(seed, work={workload: {}}, kinds=("clog",), faults=faults, knobs=knobs)
+    # With few slots, items wait long before they are cut into batches.
+    knobs = {"coordination.wire": WIRE, "execution.slots": 1}
+    work = {workload: {"jobs_max": 20, "pause_s": 0.1}}
+    return focused(seed, work=work, kinds=("clog",), faults=faults, knobs=knobs, nodes=3)
 
 
 @bug("J12 no result", schedule=lambda seed: _dying_coordinators(seed, "map"))
 def rest_of_batch_forgotten() -> None:
     """A new coordinator takes a whole batch for done although its task has stopped early."""
+    original = BatchCutter._covered
 
     def covered(self: BatchCutter) -> list[tuple[int, int]]:
-        tasks = self._draft.stages[0].tasks if self._draft.stages else []
-        ranges = (self._draft.item_range(n) for n, task in enumerate(tasks) if not task.done)
-        finished = (self._draft.item_range(n) for n, task in enumerate(tasks) if task.records_in)
-        return sorted((*ranges, *finished), reverse=True)
+        whole = (self._draft.item_range(task) for task in range(len(original(self))))
+        items = sorted({item for first, count in whole for item in range(first, first + count)})
+        return [(item, 1) for item in reversed(items)]
 
     put(BatchCutter, "_covered", covered)
 
