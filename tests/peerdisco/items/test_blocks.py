@@ -8,15 +8,17 @@ import itertools
 import random
 import weakref
 from collections import deque
+from contextlib import suppress
 from functools import partial
 
 import pytest
+from zstandard import ZstdError
 
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, sharing
-from peerdisco.items.blocks import BlockMaker
+from peerdisco.items.blocks import BlockMaker, Content
 from peerdisco.messages import Assignment, Batch
 from peerdisco.worker.item_loading import VALUES_MAX
 from peerdisco.worker.messages import RunTask
@@ -217,3 +219,12 @@ def test_reading_without_trust_runs_no_code_of_a_result(tmp_path):
     _, file = batch(Batch(0, 2, 0, 1.0, block))
     assert [type(one.exception) for one in item_results(file, trusted=False)] == [ItemError] * 2
     assert not list(tmp_path.iterdir())
+
+
+def test_a_flipped_bit_in_a_block_never_changes_an_item():
+    (block,) = BlockMaker(None, {}).of_items(len, [(bytes(range(200)),)])
+    for position in range(len(block.data)):
+        damaged = bytearray(block.data)
+        damaged[position] ^= 1
+        with suppress(ZstdError):
+            assert Content.of(block.data) == Content.of(bytes(damaged))
