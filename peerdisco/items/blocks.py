@@ -10,6 +10,7 @@ unpickles only the groups of its batch.
 from __future__ import annotations
 
 import pickle
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
@@ -223,10 +224,10 @@ class BlockMaker:
     def _take_group(self, function: Function, items: Iterator[tuple[Any, ...]]) -> bool:
         """Read items until a group is full; False if there were no more."""
         append, size, is_over = self._group.append, 0, False
-        before = self.count
+        before, numbers = self.count, _number_types()
         for item in islice(items, GROUP_ITEMS_MAX):
             for one in item:
-                if (kind := type(one)) in SCALARS:
+                if (kind := type(one)) in numbers:
                     continue
                 if (kind is str or kind is bytes) and len(one) < SHARED_BYTES_MIN:
                     size += len(one)
@@ -366,6 +367,15 @@ class _PlainPickler(pickle.Pickler):
     def reducer_override(self, _: object, /) -> Any:
         """Only objects that are not plain data get here."""
         raise TypeError("no plain data")
+
+
+def _number_types() -> frozenset[type]:
+    """Those of Python, and those that iterating over an array of numpy gives."""
+    numpy = sys.modules.get("numpy")
+    kinds = getattr(numpy, "sctypeDict", {}).values()
+    return SCALARS.union(
+        one for one in kinds if numpy and issubclass(one, numpy.number | numpy.bool_)
+    )
 
 
 def _runs_code(items: Iterable[object]) -> bool:

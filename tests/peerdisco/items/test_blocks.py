@@ -228,3 +228,12 @@ def test_a_flipped_bit_in_a_block_never_changes_an_item():
         damaged[position] ^= 1
         with suppress(ZstdError):
             assert Content.of(block.data) == Content.of(bytes(damaged))
+
+
+def test_the_numbers_of_an_array_keep_their_types_and_are_pickled_together():
+    np = pytest.importorskip("numpy")
+    items = [*np.arange(3, dtype="u1"), *np.ones(3, "f4"), np.True_, np.timedelta64(3, "D")]
+    (block,), run_batch = mapped(repr, zip(items))
+    _, results = run_batch(Batch(0, len(items), 0, 1.0, block))
+    assert item_results(results, trusted=True) == [*map(repr, items)]
+    assert [*blocks.Content.of(block.data).entries(0, len(items))] == [*zip(items)]
