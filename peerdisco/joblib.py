@@ -10,7 +10,6 @@ joblib does not look for plugins, so that import is needed. No other module impo
 
 from __future__ import annotations
 
-import os
 import time
 from collections import deque
 from collections.abc import Callable
@@ -27,7 +26,7 @@ from joblib.parallel import (
 )
 
 import peerdisco  # its names are imported when they are used, so tasks load no client
-from peerdisco.worker.process.main_shim import PACK_VARIABLE
+from peerdisco.worker.process.main_shim import is_in_task
 
 NAME = "peerdisco"
 LOCAL_SETTINGS = frozenset({*default_parallel_config, "context", "idle_worker_timeout"})
@@ -63,7 +62,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         """Negative numbers count back from the calls that fit into the cluster's slots."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
-        if _is_task():
+        if is_in_task():
             return int(ThreadingBackend().effective_n_jobs(n_jobs))
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
@@ -71,7 +70,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **given: Any) -> int:
         """Get ready for the calls of a `Parallel`; returns how many may run at a time."""
-        if n_jobs == 1 or _is_task():  # tasks that wait for other tasks may take all slots
+        if n_jobs == 1 or is_in_task():  # tasks that wait for other tasks may take all slots
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         if self.parallel is not parallel:
             # `parallel_config` gives one backend to all of them, and does not say which one aborts.
@@ -158,10 +157,6 @@ def _call(batch: Callable[[], Any]) -> tuple[Any, float]:
     """The results of a batch, and its seconds. Loading this registers the backend in the task."""
     began = time.perf_counter()
     return batch(), time.perf_counter() - began
-
-
-def _is_task() -> bool:
-    return PACK_VARIABLE in os.environ
 
 
 register_parallel_backend(NAME, PeerdiscoBackend)

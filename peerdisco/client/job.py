@@ -8,7 +8,6 @@ submission is harmless. Its options are described in `peerdisco/job_options.py`.
 from __future__ import annotations
 
 import math
-import os
 import re
 import sys
 import time
@@ -48,7 +47,7 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.foreign import DISCO_PACK
-from peerdisco.worker.process.main_shim import PACK_VARIABLE
+from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 if TYPE_CHECKING:
@@ -445,7 +444,7 @@ class Job(Future):
 @cache
 def warn_within_task() -> None:
     """In a task, say once why a job may never start. What tasks print becomes an event."""
-    if PACK_VARIABLE in os.environ:
+    if is_in_task():
         sys.stderr.write(
             "WARNING: this task keeps its slot while it waits for another job, which cannot run if "
             "such tasks have all slots. Submit that job from your program, run it with "

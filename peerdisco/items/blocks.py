@@ -371,11 +371,10 @@ class _PlainPickler(pickle.Pickler):
 
 def _number_types() -> frozenset[type]:
     """Those of Python, and those that iterating over an array of numpy gives."""
-    numpy = sys.modules.get("numpy")
-    kinds = getattr(numpy, "sctypeDict", {}).values()
-    return SCALARS.union(
-        one for one in kinds if numpy and issubclass(one, numpy.number | numpy.bool_)
-    )
+    if (numpy := sys.modules.get("numpy")) is None:
+        return SCALARS
+    kinds: list[Any] = list(numpy.sctypeDict.values())
+    return SCALARS | {one for one in kinds if one is numpy.bool_ or numpy.number in one.__mro__}
 
 
 def _runs_code(items: Iterable[object]) -> bool:

@@ -111,10 +111,15 @@ class Parcel:
             size += len(padding) + len(buffer)
         end = encode(replace(trailer, pickle_bytes=pickle_bytes, buffers=tuple(extents)))
         parts.append(end + _LENGTH.pack(len(end)))
-        digest = blake3()
-        for part in parts:
-            digest.update(part)
-        return cls(digest.digest(KEY_BYTES), size + len(parts[-1]), parts, needs)
+        return cls(key_of(parts), size + len(parts[-1]), parts, needs)
+
+
+def key_of(parts: Iterable[Part]) -> bytes:
+    """The key of a parcel with these bytes."""
+    digest = blake3()
+    for part in parts:
+        digest.update(part)
+    return digest.digest(KEY_BYTES)
 
 
 def with_needs(parcels: Iterable[Parcel]) -> Iterator[Parcel]:

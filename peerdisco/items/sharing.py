@@ -66,7 +66,7 @@ KNOWN_MAX = 4096
 HELD_BYTES_MAX = 16 << 20
 """Whenever this much has been pickled, the objects of earlier items are released."""
 
-SCALARS = frozenset({int, float, bool, complex, NoneType})
+SCALARS: frozenset[type] = frozenset({int, float, bool, complex, NoneType})
 
 DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
 

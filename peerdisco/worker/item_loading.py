@@ -21,7 +21,7 @@ from zstandard import ZstdError
 
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
-from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, trailer_of
+from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, key_of, trailer_of
 from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, is_closure
 from peerdisco.messages import Batch
 from peerdisco.program.per_process import PerProcess, built
@@ -90,6 +90,7 @@ class ItemLoader:
         self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
         self._heavy: BoundedDict[Reference, _Loaded] = BoundedDict(VALUES_MAX)
         self._values: BoundedDict[bytes, tuple[Reference, _Loaded]] = BoundedDict(VALUES_MAX)
+        self._checked: BoundedDict[bytes, bool] = BoundedDict(DEFINITIONS_MAX)
         self._function: _Loaded | None = None
         self._preparation: _Loaded | None = None
         self._block: tuple[object, Content] = None, Content({}, [])
@@ -199,8 +200,12 @@ class ItemLoader:
         key = reference[0]
         place = self.setup.table.get(key) or self._block[1].table[key]
         content = self._open(place) if isinstance(place, str) else bytearray(place)
-        trailer = trailer_of(content)
         view = memoryview(content)
+        if isinstance(place, str) and not self._checked.use(key):
+            if key_of([view]) != key:  # the node may not have read its copy for a day
+                raise InputError(f"this node's copy of {place} is damaged")
+            self._checked[key] = True
+        trailer = trailer_of(content)
         buffers = [view[offset : offset + size] for offset, size in trailer.buffers]
         is_mapped = isinstance(content, mmap.mmap)
         file = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])

@@ -43,7 +43,7 @@ from peerdisco.job_options import OPTIONS, BadOption, check_not_async, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.limits import OverLimit
 from peerdisco.messages import Block
-from peerdisco.worker.process.main_shim import PACK_VARIABLE
+from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
 T = TypeVar("T")
@@ -245,7 +245,7 @@ class ItemJob:
             pack = maker.pack(
                 name,
                 blocks,
-                is_nested=PACK_VARIABLE in os.environ,
+                is_nested=is_in_task(),
                 submitted_at=now,
                 temporary_tag=tag,
             )

@@ -41,7 +41,7 @@ from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Split
 from peerdisco.table_folders import name_in_table
-from peerdisco.worker.process.main_shim import PACK_VARIABLE
+from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.urls import JOB, is_foreign
 
 KEEP_S = 3600.0
@@ -60,7 +60,7 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
         name,
         plan.stages,
         {"owner": default_owner, **plan.values},
-        is_nested=PACK_VARIABLE in os.environ,
+        is_nested=is_in_task(),
         submitted_at=time.time_ns() / 1e9,
         keep_s=KEEP_S,
         worker=plan.worker,

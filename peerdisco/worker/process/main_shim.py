@@ -13,6 +13,12 @@ from pathlib import Path
 PACK_VARIABLE = "PEERDISCO_JOB_PACK"
 """Names the file of the job pack in the environment of a task."""
 
+
+def is_in_task() -> bool:
+    """Whether this process runs a task, or was started by one."""
+    return PACK_VARIABLE in os.environ
+
+
 if __name__ == "__mp_main__":
     from peerdisco.worker.definitions import MAIN
     from peerdisco.worker.process.program import ProgramCache

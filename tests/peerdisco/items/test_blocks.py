@@ -237,3 +237,15 @@ def test_the_numbers_of_an_array_keep_their_types_and_are_pickled_together():
     _, results = run_batch(Batch(0, len(items), 0, 1.0, block))
     assert item_results(results, trusted=True) == [*map(repr, items)]
     assert [*blocks.Content.of(block.data).entries(0, len(items))] == [*zip(items)]
+
+
+def test_a_flipped_bit_in_a_large_value_fails_the_task_and_not_the_item():
+    store = Store()
+    maker = BlockMaker(store, {})
+    (block,) = maker.of_items(max, [(bytes(2 << 20),)])
+    store["pack"] = maker.pack("job@1", [block])
+    (url,) = block.values
+    store[url] = store[url][:5000] + b"\1" + store[url][5001:]
+    store["out/0"] = b""
+    outcome, _ = run(Service(store), store, Batch(0, 1, 0, 1.0, block))
+    assert (outcome.error.kind, "is damaged" in outcome.error.message) == ("input", True)
