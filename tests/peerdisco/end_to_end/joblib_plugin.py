@@ -6,13 +6,15 @@ import peerdisco.joblib
 
 MEMMAP = "it expects arrays as numpy.memmap, of files in this machine's temp_folder"
 MANAGER = "it uses a multiprocessing.Manager, which only serves the children of the test's process"
+LOKY = "it passes, but loky leaves files in /dev/shm when it is killed with a task's process"
 NOT_APPLICABLE = {
     "test_auto_memmap_on_arrays_from_generator": MEMMAP,
     "test_memmapping_leaks": MEMMAP,
     "test_dispatch_multiprocessing": MANAGER,
     "test_initializer_context": MANAGER,
     "test_initializer_parallel": MANAGER,
-    "test_nested_loop[peerdisco-loky]": "it passes, but loky in a task leaves files in /dev/shm",
+    "test_nested_loop[peerdisco-loky]": LOKY,
+    "test_nested_loop[peerdisco-back_compat_backend]": LOKY,
 }
 
 
@@ -25,10 +27,22 @@ def pytest_collection():
 
 
 def pytest_collection_modifyitems(items):
-    items[:] = filter(takes_our_backend, items)
+    items[:] = [item for item in items if takes_our_backend(item) and not is_repetition(item)]
     for item in items:
         if reason := NOT_APPLICABLE.get(item.name) or NOT_APPLICABLE.get(item.originalname):
             item.add_marker(pytest.mark.skip(reason))
+
+
+def is_repetition(item):
+    """Whether other parameters of the same test ask the same of the backend. Most start a job."""
+    given = item.callspec.params
+    if item.originalname == "test_simple_parallel":  # it alone takes every backend and n_jobs
+        return given["verbose"] != 100
+    return (
+        given.get("n_jobs") == -2
+        or isinstance(given.get("backend"), peerdisco.joblib.PeerdiscoBackend)
+        or given.get("return_as_1", 1) == given.get("return_as_2", 2)  # mixed pairs have both
+    )
 
 
 def takes_our_backend(item):
