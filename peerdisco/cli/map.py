@@ -5,11 +5,12 @@ It is `peerdisco.map` of a `Shell` over the lines of `command_lines.py`.
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, cast
 
 import click
@@ -23,9 +24,10 @@ from peerdisco.cli.values import as_json
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.items import mapping
 from peerdisco.client.items.item_job import ITEM_OPTIONS
-from peerdisco.client.resolve import connect, find
+from peerdisco.client.resolve import VARIABLE, connect, find
 from peerdisco.sizes import parse_size
 from peerdisco.terminal import escape_line
+from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
 
 if TYPE_CHECKING:
@@ -34,8 +36,11 @@ if TYPE_CHECKING:
 FAILURES_COUNTED_MAX = 101
 OWN_ERROR = 255
 """With the number of failed commands, these are the exit codes of GNU parallel."""
-SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED")
-"""An embedded node changes these variables for its own Python; commands get the user's."""
+SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED", VARIABLE, PACK_VARIABLE)
+"""An embedded node changes these variables for its tasks; commands get the user's.
+
+So one that uses peerdisco itself does not wait for the slots that it and its like have taken.
+"""
 
 
 class _Command(click.Command):
@@ -57,11 +62,26 @@ def _own_exit_codes() -> Iterator[None]:
     except KeyboardInterrupt:
         sys.exit(SIGNALLED + signal.SIGINT)
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # for the last flush
+        _flush_or_drop()
         sys.exit(SIGNALLED + signal.SIGPIPE)
     except (PeerdiscoError, OSError, click.ClickException) as error:
         (error if isinstance(error, click.ClickException) else Failure.of(error)).show()
+        _flush_or_drop()
         sys.exit(OWN_ERROR)
+
+
+def _flush_or_drop() -> None:
+    """If Python's last flush failed, that would set the exit code."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _seconds(text: str) -> float:
+    if not (seconds := float(text)) > 0:
+        raise ValueError(f"{text!r} is not a number of seconds above 0")
+    return seconds
 
 
 def _size(text: str) -> int:
@@ -113,6 +133,12 @@ def _size(text: str) -> int:
     help="A command that prints more is stopped and fails.",
 )
 @click.option(
+    "--timeout",
+    type=_seconds,
+    metavar="SECONDS",
+    help="A command that runs longer is stopped and fails.",
+)
+@click.option(
     "--progress/--no-progress",
     default=None,
     help="Show progress on standard error.  [default: on a terminal]",
@@ -120,8 +146,8 @@ def _size(text: str) -> int:
 @click.option("-n", "--name", default="map", help="Prefix of the job's name.")
 @click.option("--detach", is_flag=True, help="Print the job's name instead of the output.")
 @click.option("--attach", metavar="JOB", help="Print the output of an earlier map instead.")
-@click.option("-j", "--jobs", type=int, help="Another name for --max-cores.")
-@job_flags(ITEM_OPTIONS)
+@click.option("-j", "--jobs", type=int, help="Another name for --max-cores; 0 is no limit.")
+@job_flags({*ITEM_OPTIONS} - {"timeout"})
 @peer_command
 def map_command(
     words: tuple[str, ...],
@@ -166,7 +192,7 @@ def map_command(
     cluster = find(peer) if detach else connect(peer)  # an embedded node would end with us
     shell = _shell(settings, is_embedded=cluster.ends_with_us)
     options = given_options(settings)
-    if settings["jobs"] is not None:
+    if settings["jobs"]:
         options["max_cores"] = settings["jobs"]
     options |= {"name": settings["name"], "required_files": contents(settings["files"])}
     with warnings_printed():
@@ -194,20 +220,26 @@ def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
         },
         inherits=is_embedded,
         output_bytes_max=settings["max_output"],
+        timeout_s=settings["timeout"] or math.inf,
     )
 
 
 @contextmanager
 def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> Iterator[None]:
     """Stop the commands if the user stops this program; not if it only loses its terminal."""
+    again = f"`peerdisco map --attach {commands.name}`"
     try:
         yield
     except (KeyboardInterrupt, SystemExit, BrokenPipeError, BadInput) as reason:
         if getattr(reason, "code", None) != SIGNALLED + signal.SIGHUP:
             commands.cancel()
             if isinstance(reason, KeyboardInterrupt) and not is_embedded:
-                again = f"peerdisco map --attach {commands.name}"
-                click.echo(f"\npeerdisco: stopped; `{again}` prints what has finished", err=True)
+                click.echo(f"\npeerdisco: stopped; {again} prints what has finished", err=True)
+        raise
+    except OSError:  # its output cannot be written
+        if not is_embedded:
+            with suppress(OSError):
+                click.echo(f"peerdisco: the commands go on; {again} prints their output", err=True)
         raise
 
 
@@ -242,7 +274,7 @@ def _outcome(value: Any, name: str) -> Outcome:
             f"{value}: name a directory that all nodes have with --workdir, or pass --scratch for "
             "a temporary one"
         )
-    if isinstance(value, BaseException):  # it timed out, or its task's process died
+    if isinstance(value, BaseException):  # it could not start, or its task's process died
         return Outcome(
             command=b"",
             exit_code=None,

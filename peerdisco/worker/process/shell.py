@@ -5,11 +5,15 @@ Job packs name `Shell`, and results `Outcome`, so both must stay importable from
 
 from __future__ import annotations
 
+import math
 import os
 import selectors
+import signal
 import subprocess
+import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypedDict
 
@@ -25,13 +29,17 @@ from peerdisco.worker.process.subprocesses import (
 
 SIGNALLED = 128
 """Shells add this to the number of the signal that has ended a command."""
+OWN_GROUP = sys.platform == "linux"
+"""Whether a command has a process group. Elsewhere it would then outlive a task that is killed."""
+WAIT_S_MAX = 3600.0
+"""Of one wait for output, since the system takes no endless number."""
 
 
 class Outcome(TypedDict):
     """How a command ended.
 
     Attributes:
-        exit_code: None if it was stopped, as `error` says; then it has no output.
+        exit_code: None if it was stopped, as `error` says.
     """
 
     command: bytes
@@ -52,12 +60,14 @@ class Shell:
         variables: Changes of their environment; None removes a variable.
         inherits: Whether they get the node's whole environment, as on an embedded node.
         output_bytes_max: Of one command, for both streams together.
+        timeout_s: Of one command. That of a task would repeat the others of its batch.
     """
 
     directory: str | None
     variables: Mapping[str, str | None]
     inherits: bool
     output_bytes_max: int
+    timeout_s: float = math.inf
 
     def __call__(self, command: bytes) -> Outcome:
         """Run a command. Raises NotADirectoryError if this node cannot enter the directory."""
@@ -66,25 +76,25 @@ class Shell:
             make_runnable(line)
         elif not os.access(f"{self.directory}/", os.X_OK):
             raise NotADirectoryError(f"node {Task.host} cannot enter {self.directory}")
+        stdout, stderr = bytearray(), bytearray()
         with start_shell(
-            line, self._environment(), stderr=subprocess.PIPE, directory=self.directory
+            line,
+            self._environment(),
+            stderr=subprocess.PIPE,
+            directory=self.directory,
+            own_group=OWN_GROUP,
         ) as process:
             try:
-                output = self._output(process)
-                status = process.wait() if output else None
+                error = self._wait(process, stdout, stderr)
             finally:
-                process.kill()
-        stdout, stderr = output or (b"", b"")
-        too_much = (
-            f"it wrote more than {format_size(self.output_bytes_max)} and was stopped: redirect "
-            "its output to a file, or raise --max-output"
-        )
+                _stop(process)
+        status = None if error else process.returncode
         return Outcome(
             command=command,
             exit_code=SIGNALLED - status if status and status < 0 else status,
-            stdout=stdout,
-            stderr=stderr,
-            error="" if output else too_much,
+            stdout=bytes(stdout),
+            stderr=bytes(stderr),
+            error=error,
             node=Task.host,
             seconds=round(time.monotonic() - began, 3),
         )
@@ -94,22 +104,40 @@ class Shell:
         found = {**base, **self.variables, **given_variables}
         return {name: value for name, value in found.items() if value is not None}
 
-    def _output(self, process: subprocess.Popen[bytes]) -> tuple[bytes, bytes] | None:
-        """All that it writes to its two streams; None as soon as that is too much."""
+    def _wait(self, process: subprocess.Popen[bytes], stdout: bytearray, stderr: bytearray) -> str:
+        """Collect its output until it ends; or return why it must be stopped."""
         assert process.stdin
         assert process.stdout
         assert process.stderr
         process.stdin.close()
-        stdout, stderr = bytearray(), bytearray()
+        deadline = time.monotonic() + self.timeout_s
+        too_long = f"it ran for more than {self.timeout_s:g} s and was stopped: raise --timeout"
         with selectors.DefaultSelector() as pipes:
             pipes.register(process.stdout, selectors.EVENT_READ, stdout)
             pipes.register(process.stderr, selectors.EVENT_READ, stderr)
             while pipes.get_map():
-                for key, _ in pipes.select():
+                if (left_s := deadline - time.monotonic()) <= 0:
+                    return too_long
+                for key, _ in pipes.select(min(left_s, WAIT_S_MAX)):
                     if data := os.read(key.fd, READ_BYTES):
                         key.data.extend(data)
                     else:
                         pipes.unregister(key.fileobj)
                 if len(stdout) + len(stderr) > self.output_bytes_max:
-                    return None
-        return bytes(stdout), bytes(stderr)
+                    del stdout[:], stderr[:]
+                    return (
+                        f"it wrote more than {format_size(self.output_bytes_max)} and was stopped: "
+                        "redirect its output to a file, or raise --max-output"
+                    )
+        try:
+            process.wait(None if deadline == math.inf else deadline - time.monotonic())
+        except subprocess.TimeoutExpired:
+            return too_long
+        return ""
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    """Kill a command with the programs that it has started, unless it has ended by itself."""
+    if process.returncode is None:
+        with suppress(ProcessLookupError, PermissionError):  # it may have run `sudo`
+            (os.killpg if OWN_GROUP else os.kill)(process.pid, signal.SIGKILL)

@@ -124,6 +124,7 @@ def test_options_before_map_are_no_arguments():
         (["echo", ":::", "x" * 200_000], "pass so much data in a file"),
         (["-a", "absent", "echo"], "absent: No such file"),
         (["--max-output", "much", "echo"], "not a size"),
+        (["--timeout", "nan", "echo"], "seconds above 0"),
         (["--partitions", "2", "echo"], "No such option"),
     ],
 )

@@ -69,10 +69,56 @@ def test_json_tells_how_each_command_ended_also_one_that_prints_too_much(run):
     assert done.exit_code == 2
 
 
-def test_a_command_that_takes_too_long_fails_alone(run):
-    done = run("--timeout", "1", "--retries", "0", "sleep {}; echo {}", ":::", "600", "0")
-    assert (1, "0\n") == (done.exit_code, done.stdout)
-    assert "command 1 failed" in done.stderr
+def has_ended(pid_file):
+    asked = ["ps", "-o", "stat=", "-p", pid_file.read_text().strip()]
+    return subprocess.run(asked, capture_output=True, check=False).stdout[:1] in b"Z"
+
+
+@pytest.mark.parametrize("slow", ["sleep 600", "exec sleep 600 >&- 2>&-"])
+def test_a_command_that_takes_too_long_fails_alone_and_none_is_repeated(run, tmp_path, slow):
+    line = f"echo {{}} | tee -a runs; test {{}} != f || {slow}"
+    done = run("-k", "-j", "1", "--timeout", "2", line, ":::", *"abcdefg")
+    assert (1, [*"abcdefg"]) == (done.exit_code, done.stdout.split())
+    assert [*"abcdefg"] == sorted((tmp_path / "runs").read_text().split())
+    assert "command 6 (`echo 'f'" in done.stderr
+    assert "more than 2 s" in done.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere commands share their task's group")
+def test_a_command_is_stopped_with_its_programs_and_signals_only_these(run):
+    stopped = "sleep 600 & echo $! > pid; yes"
+    waiting = 'while ps -o stat= -p $(cat pid) | grep -qv Z; do sleep 0.1; done; echo "gone"'
+    options = ["-k", "-j", "1", "--max-output", "1K", "--timeout", "20", "--json"]
+    done = run(*options, "eval", ":::", stopped, waiting, "kill 0")
+    assert [None, 0, 143] == [json.loads(line)["exit_code"] for line in done.stdout.splitlines()]
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="it needs a full disk")
+def test_output_that_cannot_be_written_is_not_lost(run, three):
+    words = ["map", "--peer", three[0].http, "-j", "0", "echo", ":::", "a"]
+    with open("/dev/full", "wb") as full:
+        done = subprocess.run(
+            [sys.executable, "-m", "peerdisco", *words],
+            stdout=full,
+            stderr=subprocess.PIPE,
+            text=True,
+            check=False,
+        )
+    assert done.returncode == 255
+    assert "a\n" == run("--attach", done.stderr.split("--attach ")[1].split("`")[0]).stdout
+
+
+def test_the_value_of_a_variable_is_in_no_status_or_event(run, three, monkeypatch):
+    monkeypatch.setenv("TOKEN", "sesame")
+    line = "test $TOKEN && kill -9 $PPID; :"
+    name = run("--detach", "--retries", "0", "--env", "TOKEN", line, ":::", "a").stdout.strip()
+    done = run("--attach", name)
+    assert done.exit_code == 1
+    shown = [
+        command("job", one, "--peer", three[0].http, "--json", name) for one in ("show", "events")
+    ]
+    assert all(one.stdout for one in shown)
+    assert not any("sesame" in one.stdout + one.stderr for one in [done, *shown])
 
 
 def test_files_and_variables_reach_the_commands_only_if_named(run, tmp_path, monkeypatch):
@@ -105,7 +151,7 @@ def test_a_detached_map_is_found_by_its_name(run):
 
 
 def test_ctrl_c_stops_the_commands_and_keeps_what_has_finished(run, three, tmp_path, until):
-    line = "echo {}; test {} = a || { echo $$ > new; mv new pid; exec sleep 600; }"
+    line = "echo {}; test {} = a || { sleep 600 & echo $! > new; mv new pid; wait; }"
     words = ["map", "--peer", three[0].http, line, ":::", "a", "b"]
     with subprocess.Popen(
         [sys.executable, "-m", "peerdisco", *words],
@@ -119,11 +165,7 @@ def test_ctrl_c_stops_the_commands_and_keeps_what_has_finished(run, three, tmp_p
         process.send_signal(signal.SIGINT)
         name = process.stderr.read().split("--attach ")[1].split("`")[0]
     assert process.returncode == 130
-    asked = ["ps", "-o", "stat=", "-p", (tmp_path / "pid").read_text().strip()]
-    until(
-        lambda: subprocess.run(asked, capture_output=True, check=False).stdout[:1] in b"Z",
-        "the command has ended",
-    )
+    until(lambda: has_ended(tmp_path / "pid"), "the command's program has ended")
     done = run("--attach", name)
     assert (255, "a\n") == (done.exit_code, done.stdout)
 
@@ -136,5 +178,7 @@ def test_without_a_cluster_commands_run_here_with_this_environment(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("GREETING", "hello")
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
-    peerdisco("map", "echo $GREETING $HOME $PYTHONHASHSEED > {}", ":::", "a")
+    peerdisco(
+        "map", "echo $GREETING $HOME $PYTHONHASHSEED $PEERDISCO $PEERDISCO_JOB_PACK >", ":::", "a"
+    )
     assert f"hello {os.environ['HOME']}\n" == (tmp_path / "a").read_text()
