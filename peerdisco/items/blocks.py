@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import pickle
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple
 
@@ -164,12 +164,20 @@ class BlockMaker:
         self._sharer.check_unchanged()
         return self._finish()
 
-    def of_calls(self, calls: Sequence[Call]) -> tuple[list[Block], list[int | Exception]]:
-        """The blocks of further calls; and for each its number, or why it cannot be pickled."""
+    def of_calls(
+        self, calls: Sequence[Call], alone: Container[int] = ()
+    ) -> tuple[list[Block], list[int | Exception]]:
+        """The blocks of further calls; and for each its number, or why it cannot be pickled.
+
+        The calls at the positions in `alone` get a block each, and so a task of their own.
+        """
         self._pin_preparation()
         numbers: list[int | Exception] = []
         try:
-            for call in calls:
+            for position, call in enumerate(calls):
+                if position in alone or position - 1 in alone:
+                    self._end_group()
+                    self._end_block()
                 try:
                     data, parcels = self._sharer.pickled(call)
                 except Exception as error:

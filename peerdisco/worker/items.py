@@ -1,8 +1,8 @@
 """The task for a batch of items: it calls the function for each, until its time is used up.
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
-fails only if the node does, the initializer, a constructor of `per_process`, or loading the
-function of a map. Next: `item_loading.py`, `item_results.py`.
+fails only if the node does, the initializer, or loading or building (`per_process`) the function of
+a map. Next: `item_loading.py`, `item_results.py`.
 """
 
 from __future__ import annotations
@@ -127,10 +127,7 @@ class ItemsTask(Task):
             _note(error, "The item cannot be unpickled on the node.")
             raise
         began = self._clock.now()
-        try:
-            function = built(function)
-        except BaseException as error:
-            return _Raised(error, fails_task=True)
+        function = built(function)
         self._loader.loading_s += self._clock.now() - began
         return function(*arguments, **keywords) if keywords else function(*arguments)
 

@@ -34,6 +34,10 @@ POLL_S = 10.0
 IDLE_S = 25.0
 """How long a job without calls is kept, with its initialized processes. Soon after, it would close
 itself."""
+JOB_BYTES_MAX = 1 << 30
+"""When a job stores so much of arguments and results, the next calls begin a new one. Twice the
+size of its first calls is not counted: each new job would be sent the values that all calls share,
+and a value may be sent again when it turns out to be shared."""
 SLOTS_AGE_MAX_S = 5.0
 """While calls wait, the cluster is asked for its slots this often."""
 CLEAN_UP_TIMEOUT_S = 5.0
@@ -67,12 +71,19 @@ class _Job:
         owed: The promise and the kind of each call, by its number.
         adding: The calls that are on their way, and have no numbers yet.
         count: The number after that of its last call.
+        first_bytes: What was stored for its first calls.
     """
 
     items: ItemJob | None = None
     owed: dict[int, tuple[Promise, Hashable]] = field(default_factory=dict)
     adding: list[_Waiting] = field(default_factory=list)
     count: int = 0
+    first_bytes: int = 0
+
+    @property
+    def is_full(self) -> bool:
+        stored = self.items.bytes_sent + self.items.bytes_read if self.items else 0
+        return stored >= JOB_BYTES_MAX + 2 * self.first_bytes
 
 
 class Dispatcher:
@@ -263,9 +274,15 @@ class Dispatcher:
     def _send(self, job: _Job) -> None:
         calls = job.adding
         numbers: list[int | Exception] = []
+        with self._changed:
+            is_short = self._window.is_short
+            alone = {position for position, (_, kind, _) in enumerate(calls) if not is_short(kind)}
         try:
             job.items = job.items or self._new_job()
-            numbers = job.items.add([call for _, _, call in calls])
+            job.items.is_patient = self._has_had_job
+            numbers = job.items.add([call for _, _, call in calls], alone)
+            if not job.count:
+                job.first_bytes = job.items.bytes_sent
         except Exception as error:
             self._not_sent(job, error)
         accepted = {}
@@ -278,17 +295,16 @@ class Dispatcher:
             job.owed.update(accepted)
             self._has_had_job |= bool(accepted)
             job.count, job.adding = max(accepted, default=job.count - 1) + 1, []
+            if job.is_full:
+                self._retire(job)
             self._changed.notify_all()
 
     def _not_sent(self, job: _Job, error: Exception) -> None:
-        """Keep the calls for a new job, or fail them. As in `Job.wait`, an outage is waited for."""
+        """Keep the calls for a new job, or fail them. Only the first job gives up in an outage."""
         is_outage = isinstance(error, NoCluster | Unavailable)
-        is_kept = self._has_had_job if is_outage else isinstance(error, Closed) and job.count > 0
-        if is_outage and is_kept:
-            sys.stderr.write(f"peerdisco: still waiting to send calls: {error}\n")
         with self._changed:
             self._retire(job)
-            if is_kept and not self.broken:
+            if isinstance(error, Closed) and job.count > 0 and not self.broken:
                 self._refused.extendleft(reversed(job.adding))
                 return
             # Else each window of them would wait for the cluster in turn.
@@ -362,6 +378,8 @@ class Dispatcher:
                 self._window.record([one[1] for one in owed if one], batch.work_s)
             if not self._has_waiting():
                 self._window.reset()
+            if job.is_full:
+                self._retire(job)
         values.reverse()
         for one in owed:
             if one:
@@ -378,9 +396,7 @@ class Dispatcher:
         error = JobError(job.items.job.name, cause.message if cause else "it was killed", cause)
         if cause and cause.kind == "user" and self._has_initializer and not self.broken:
             logger.critical("Exception in initializer:", exc_info=error)
-            self._break(
-                f"the executor's initializer or a constructor failed: {cause.message}", error
-            )
+            self._break(f"the executor's initializer failed: {cause.message}", error)
         else:
             self._fail_rest(job, error)
 

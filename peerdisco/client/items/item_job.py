@@ -11,7 +11,7 @@ import os
 import sys
 import time
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
@@ -84,11 +84,14 @@ class ItemJob:
     Attributes:
         job: For its name and status, and to kill or purge it.
         count: The items that this object has submitted.
+        is_patient: Whether its requests wait through an outage, as they do once the job exists.
+        bytes_sent, bytes_read: Of the blobs that it has stored, and of the results it has read.
     """
 
     def __init__(self, name: str, peer: Peer, *, trusted: bool) -> None:
         self.job = Job(name, peer)
-        self.count = 0
+        self.count = self.bytes_sent = self.bytes_read = 0
+        self.is_patient = False
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
         """None unless it may be given items."""
@@ -145,17 +148,18 @@ class ItemJob:
         self = cls(unique_job_name(name), peer, trusted=True)
         return self, BlockMaker(self._store, values, Sharer(self._warnings.setdefault, PICKLING))
 
-    def add(self, calls: Sequence[Call]) -> list[int | Exception]:
+    def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[int | Exception]:
         """Add calls; for each its number, or why it cannot be pickled.
 
-        Raises Closed, and what `of_items` does. After any of these it takes no more calls, since
-        their numbers would be uncertain.
+        Those at the positions in `alone` share their task with no other. Raises Closed, and what
+        `of_items` does. After any of these it takes no more calls, since their numbers would be
+        uncertain.
         """
         maker, self._maker = self._maker, None
         if maker is None:
             raise Closed(f"job {self.job.name} takes no more calls")
         with self._submitting():
-            blocks, numbers = maker.of_calls(calls)
+            blocks, numbers = maker.of_calls(calls, alone)
             if blocks and self._exists:
                 self._add(maker, blocks)
             elif blocks:
@@ -192,7 +196,8 @@ class ItemJob:
             numbers = range(batch.first, batch.first + batch.count)
             return [Failure(ItemLost(name, one, error)) for one in numbers]
 
-        def load(file: Any, _size: int, _url: str) -> Iterator[list[Any]]:
+        def load(file: Any, size: int, _url: str) -> Iterator[list[Any]]:
+            self.bytes_read += size
             yield item_results(file, trusted=self._is_trusted)
 
         values = None
@@ -214,7 +219,7 @@ class ItemJob:
             try:
                 return request()
             except (NoCluster, Unavailable) as error:
-                if not self._exists:
+                if not (self._exists or self.is_patient):
                     raise
                 if not self._has_warned:
                     sys.stderr.write(f"peerdisco: still waiting for job {self.job.name}: {error}\n")
@@ -255,7 +260,7 @@ class ItemJob:
         self._list_blobs()
         self._may_exist = True
         try:
-            self.job.cluster.submit(pack)
+            self._patiently(lambda: self.job.cluster.submit(pack))  # the same pack is the same job
         except Refused as error:
             self._may_exist = error.status not in REFUSALS
             raise
@@ -290,6 +295,7 @@ class ItemJob:
             lambda: self.job.cluster.put_blob(body, owner=name, tag=input_tag(name))
         )
         self._unlisted.append(blob.url)
+        self.bytes_sent += sum(map(len, parts))
         if len(self._unlisted) >= UNLISTED_BLOBS_MAX:
             self._list_blobs()
         return blob.url

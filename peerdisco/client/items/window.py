@@ -46,6 +46,10 @@ class Window:
         """A call of this kind may join those that are sent while there are fewer than this."""
         return CALLS_PER_WORKER * self.workers + self._ahead.get(kind, 0)
 
+    def is_short(self, kind: Hashable) -> bool:
+        """Whether such calls may share a batch, where each waits for the results of all others."""
+        return self._ahead.get(kind, 0) >= self.workers
+
     def needs_refill(self, kind: Hashable, sent: int) -> bool:
         """Whether to send again. A batch is cut from what is sent at once, so that must be much."""
         return 2 * sent < CALLS_PER_WORKER * self.workers + self.size(kind)

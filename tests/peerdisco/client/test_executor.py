@@ -16,7 +16,11 @@ from pathlib import Path
 import pytest
 
 from peerdisco import BadJob, Executor, JobError, NoCluster
+from peerdisco.client import Cluster
+from peerdisco.client.errors import Unavailable
 from peerdisco.client.items import dispatcher
+from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
 from peerdisco.host.free_ports import free_ports
 from tests.whole_node import Listeners
 
@@ -275,7 +279,8 @@ def test_an_idle_executor_has_no_job_and_no_threads(executor, cluster, monkeypat
 
 def test_calls_fail_if_there_never_was_a_cluster():
     (port,) = free_ports("127.0.0.1", 1)
-    with Executor(peer=f"127.0.0.1:{port}") as executor:
+    nowhere = Cluster(Session(parse_target(f"127.0.0.1:{port}"), retry_timeout_s=0.1))
+    with Executor(peer=nowhere) as executor:
         calls = [executor.submit(abs, number) for number in range(100)]
     assert {type(call.exception()) for call in calls} == {NoCluster}
 
@@ -349,3 +354,60 @@ def test_ctrl_c_stops_the_calls_and_the_program(program, cluster, gate, waiting)
     process.send_signal(signal.SIGINT)
     process.communicate(timeout=TIMEOUT_S)
     assert not job_names(cluster)
+
+
+def test_a_call_that_may_be_long_holds_up_no_other(executor, gate):
+    for _ in range(2):  # the cluster expects short calls now
+        list(executor.map(abs, range(1000)))
+    calls = [executor.submit(abs, number) for number in range(200)]
+    for number in range(SLOTS - 1):
+        executor.submit(gate.call, number)
+        calls += [executor.submit(abs, number) for number in range(1 + number)]
+    calls += [executor.submit(abs, number) for number in range(200)]
+    try:
+        assert not futures.wait(calls, 10).not_done
+        until(lambda: len(gate.began()) == SLOTS - 1)
+    finally:
+        gate.open()
+        executor.shutdown()
+
+
+def test_a_busy_executor_purges_what_it_has_sent_and_read(executor, cluster, packs, monkeypatch):
+    monkeypatch.setattr(dispatcher, "JOB_BYTES_MAX", 250_000)
+    for call in (lambda: (len, os.urandom(100_000)), lambda: (os.urandom, 100_000)):
+        before = len(packs)
+        for _ in range(6):
+            assert executor.submit(*call()).result(TIMEOUT_S)
+        assert 1 <= len(packs) - max(before, 1) <= 2
+        until(lambda: set(job_names(cluster)) <= {list(packs)[-1]})
+
+
+def test_a_value_that_all_calls_share_does_not_fill_each_job(executor, packs, monkeypatch):
+    monkeypatch.setattr(dispatcher, "JOB_BYTES_MAX", 250_000)
+    shared = os.urandom(1_000_000)
+    for _ in range(3):
+        assert len(shared) == executor.submit(len, shared).result(TIMEOUT_S)
+    assert len(packs) == 1
+
+
+def test_a_call_runs_once_if_the_response_to_its_new_job_is_lost(
+    executor, cluster, packs, tmp_path, monkeypatch
+):
+    def note(path):
+        with path.open("a") as file:
+            file.write("ran")
+
+    def submit(self, pack):
+        monkeypatch.setattr(Cluster, "submit", real)
+        real(self, pack)
+        until((tmp_path / "runs").exists)
+        raise Unavailable("the response is lost")
+
+    monkeypatch.setattr(dispatcher, "IDLE_S", 0.0)
+    executor.submit(abs, 1).result(TIMEOUT_S)
+    until(lambda: not threads())
+    real = Cluster.submit
+    monkeypatch.setattr(Cluster, "submit", submit)
+    executor.submit(note, tmp_path / "runs").result(TIMEOUT_S)
+    executor.shutdown()
+    assert ("ran", 2, []) == ((tmp_path / "runs").read_text(), len(packs), job_names(cluster))

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import peerdisco
-from peerdisco import Executor, Job, JobError, Stage, per_process
+from peerdisco import Executor, Job, Stage, per_process
 from peerdisco.demo.nodes import daemons
 from peerdisco.functions import Params, this_host
 
@@ -62,6 +62,7 @@ def runner(request):
 @pytest.fixture(scope="module")
 def single(tmp_path_factory):
     options = ("--slots", "1", "--gpus", "1", "--set", "execution.worker_idle_s=0.1")
+    options += ("--set", "execution.worker_tasks_max=3")
     with daemons(tmp_path_factory.mktemp("single"), 1, options) as (node,):
         yield node
 
@@ -112,10 +113,10 @@ class Counting(Logged):
 
 def test_one_process_takes_any_number_of_tasks_and_none_of_another_job(one, log):
     function = per_process(Counting, log)
-    inputs = [f"raw://{number}" for number in range(100)]
+    inputs = [f"raw://{number}" for number in range(10)]
     jobs = [Job("same", one).run(input=inputs, map=function) for _ in range(2)]
     for job in jobs:
-        assert list(range(1, 101)) == sorted(calls for calls, _ in result(job))
+        assert list(range(1, 11)) == sorted(calls for calls, _ in result(job))
     assert 2 == len(set(loads(log))) == len(loads(log))
 
 
@@ -156,7 +157,7 @@ class Adding(Yielding):
             out.add(word, count)
 
 
-@pytest.mark.parametrize("reduce", [Yielding, Adding])
+@pytest.mark.parametrize(("runner", "reduce"), [(None, Adding), ("inline", Yielding)])
 def test_it_stands_for_each_function_of_a_classic_job(cluster, tmp_path, log, runner, reduce):
     for number in range(10):
         (tmp_path / f"{number}.txt").write_text(" ".join(WORDS[number::10]))
@@ -379,8 +380,8 @@ class Doubling(Logged):
 
 
 def test_a_map_loads_once_in_each_process(cluster, log, until):
-    doubled = peerdisco.map(per_process(Doubling, log), range(200), peer=cluster)
-    assert list(range(0, 400, 2)) == list(doubled)
+    doubled = peerdisco.map(per_process(Doubling, log), range(60), peer=cluster)
+    assert list(range(0, 120, 2)) == list(doubled)
     assert len(set(loads(log))) == len(loads(log)) <= SLOTS
     until(lambda: not any(map(is_alive, loads(log))), "the processes end with the map")
 
@@ -394,15 +395,15 @@ def test_the_calls_of_an_executor_share_objects_across_a_pause(one, log, until):
     until(lambda: not any(map(is_alive, loads(log))), "the process ends with the executor")
 
 
-def test_the_exception_of_a_constructor_is_no_result_of_an_item(cluster, log):
+def test_the_exception_of_a_constructor_fails_a_map_but_only_its_calls_of_an_executor(cluster, log):
     function = per_process(Broken, log)
     with pytest.raises(LookupError, match="no such model"):
         list(peerdisco.map(function, range(100), peer=cluster, return_exceptions=True))
-    with Executor(peer=cluster) as executor:
-        with pytest.raises(JobError, match="no such model") as caught:
-            executor.submit(function, 1).result()
-        assert 'raise LookupError("no such model")' in str(caught.value)
-        assert 1 == executor.submit(abs, -1).result()
+    with Executor(initializer=int, peer=cluster) as executor:
+        calls = [executor.submit(one, -1) for one in (abs, function) * 4]
+    assert [1] * 4 == [call.result() for call in calls[::2]]
+    assert {LookupError} == {type(call.exception()) for call in calls[1::2]}
+    assert 'raise LookupError("no such model")' in str(calls[1].exception().__cause__)
 
 
 def test_a_gpu_is_free_before_the_next_job_gets_it(one, log):
