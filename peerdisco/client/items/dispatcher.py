@@ -114,8 +114,8 @@ class Dispatcher:
         self._changed = threading.Condition()
         """Reentrant, since the garbage collector may call `close` in any thread at any time."""
         self._queue: deque[_Waiting] = deque()
-        self._refused: deque[_Waiting] = deque()
-        """Calls that count as running, but that their job has not taken. They go first."""
+        self._due: deque[_Waiting] = deque()
+        """Calls that count as running, but that no job has taken. They go first."""
         self._jobs: list[_Job] = []
         self._open: _Job | None = None
         self._threads: list[threading.Thread] = []
@@ -128,8 +128,13 @@ class Dispatcher:
         kind = kind_of(call[0])
         with self._changed:
             self.check()
-            if self._open is None or self._sender is None:
+            is_first = self._sender is None
+            if self._open is None or is_first:
                 self._begin()
+            # As in a pool with an idle worker, it runs however late the new thread gets its turn.
+            if is_first and promise.set_running_or_notify_cancel():
+                self._due.append((promise, kind, call))
+                return
             self._queue.append((promise, kind, call))
             if len(self._queue) == 1:
                 self._changed.notify_all()
@@ -221,7 +226,7 @@ class Dispatcher:
             _purge(job)
 
     def _has_waiting(self) -> bool:
-        return bool(self._queue or self._refused)
+        return bool(self._queue or self._due)
 
     # The thread that sends.
 
@@ -259,8 +264,8 @@ class Dispatcher:
         room = math.inf
         if self._max_workers and any(job.owed for job in self._jobs if job is not self._open):
             room = self._max_workers - sent  # each job has a limit of its own
-        if self._refused:
-            return [self._refused.popleft() for _ in range(int(min(room, len(self._refused))))]
+        if self._due:
+            return [self._due.popleft() for _ in range(int(min(room, len(self._due))))]
         taken: list[_Waiting] = []
         queue, window = self._queue, self._window
         if not window.needs_refill(queue[0][1], sent):
@@ -305,7 +310,7 @@ class Dispatcher:
         with self._changed:
             self._retire(job)
             if isinstance(error, Closed) and job.count > 0 and not self.broken:
-                self._refused.extendleft(reversed(job.adding))
+                self._due.extendleft(reversed(job.adding))
                 return
             # Else each window of them would wait for the cluster in turn.
             others = self._take_all() if is_outage else []
@@ -313,7 +318,7 @@ class Dispatcher:
 
     def _take_all(self) -> list[Promise]:
         """The promises of all calls that wait, and are not cancelled."""
-        promises = [promise for promise, _, _ in _emptied(self._refused)]
+        promises = [promise for promise, _, _ in _emptied(self._due)]
         queued = (promise for promise, _, _ in _emptied(self._queue))
         return promises + [promise for promise in queued if promise.set_running_or_notify_cancel()]
 
