@@ -40,8 +40,10 @@ DOUBLING_TASKS = 4000
 """Batches take twice as long after every so many, which bounds the tasks of a job of any length."""
 PIECES_MIN = 16
 """What a task leaves of its batch is cut into at least so many."""
+NODES_PER_READY = 4
 READY_MAX = 64
-"""Batches that wait for a slot, so that nodes are offered work: one for each node, up to this."""
+"""Some batches wait for a slot, so that nodes are offered work. They are few, since they are cut by
+older measurements: one, and another for every so many nodes, up to this."""
 ITEM_MIN_S = 1e-8
 IDLE_S = 30.0
 """An open job ends when it has had nothing to do for so long, since its client may be gone."""
@@ -130,7 +132,7 @@ class BatchCutter:
         if self._gaps or stage.done < len(stage.tasks):
             self._idle_since = None
             batches: list[Input] = []
-            wanted = min(max(1, len(able)), READY_MAX) - len(draft.idle[0].untried)
+            wanted = min(1 + len(able) // NODES_PER_READY, READY_MAX) - len(draft.idle[0].untried)
             while self._gaps and len(batches) < wanted:
                 batches.append(self._cut(able))
             return _listed(tuple(batches), wall) if batches else None
