@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Generator, Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from peerdisco.dataflow.files import Files
@@ -79,19 +79,21 @@ class ItemsTask(Task):
         try:
             entries = loader.begin(self._request, batch, self._files)
             self._function = loader.prepare()
-            loader.loading_s, began = 0.0, now()
             with self._files.open_write(path) as file:
                 results = ResultWriter(file, batch.first)
+                # What any batch costs must not count, or one quick item would seem slow.
+                entries = chain([next(entries)], entries)
+                loader.loading_s, began = 0.0, now()
                 while True:
                     until = min(began + batch.slice_s, now() + STEP_S)
                     self._call_some(islice(entries, STEP_ITEMS_MAX), results, until)
+                    self.work_s = max(0.0, now() - began - loader.loading_s)
                     results.flush()
                     self._done, self.records_out = results.count, results.count - results.failures
                     is_over = now() >= began + batch.slice_s or results.size >= RESULTS_BYTES_MAX
                     if is_over or self._done == batch.count:
                         break
                     yield
-                self.work_s = max(0.0, now() - began - loader.loading_s)
                 return [Segment(0, path, results.finish(), self._done)]
         finally:
             self._function = None
