@@ -113,6 +113,14 @@ async def run_node(
         await index.close()
 
 
+async def _stop(services: list[asyncio.Task[None]]) -> None:
+    """Cancel services and wait: a cancellation takes some turns to reach their innermost tasks."""
+    for service in services:
+        service.cancel()
+    if services:
+        await asyncio.wait(services, timeout=STOP_GRACE_S)
+
+
 class Node:
     """All parts of one node, wired."""
 
@@ -320,25 +328,30 @@ class Node:
                     self.entrance.run(),
                 )
             ]
+            users: list[asyncio.Task[None]] = []
             try:
-                await self._enter(tasks, services)
+                users = await self._enter(tasks)
                 async with self._clients():
                     on_ready(self)
                     await asyncio.get_running_loop().create_future()
             finally:
                 await self._announce_stop()
+                await _stop(users)  # first, or they would report that the storage fails
                 for service in services:
                     service.cancel()
 
-    async def _enter(self, tasks: asyncio.TaskGroup, services: list[asyncio.Task[None]]) -> None:
-        """Become a member with a layout: of the cluster that is there, or of a new one."""
+    async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
+        """Become a member with a layout: of the cluster that is there, or of a new one.
+
+        Returns the services that it starts then, which use the earlier ones.
+        """
         await self.storage.wait_started()
         reopened = self.layout_group.reopen()
         await self.entrance.enter(self.config.seeds)
         if not reopened and not self.entrance.knows_others and self.storage.layout.epoch == 0:
             await self.layout_group.found()
         await self.layout_group.known()
-        services.extend(
+        return [
             tasks.create_task(service)
             for service in (
                 keep_roster(self._machine.disk, self.membership),
@@ -346,7 +359,7 @@ class Node:
                 self.runner.serve(),
                 self.coordination.run(),
             )
-        )
+        ]
 
     def _clients(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Serve REST and pages within the block."""

@@ -1,18 +1,23 @@
-"""How a node stops, in simulated clusters."""
+"""How a node stops."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
+import threading
 
 import pytest
 
+import peerdisco
+from peerdisco.coordination.archive import Archive
 from peerdisco_dht import StorageError
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
+from tests.whole_node import WholeNode
 
 
 def test_a_node_with_a_full_disk_stops_with_a_message() -> None:
@@ -55,3 +60,27 @@ def test_a_disk_filled_by_others_first_refuses_data_and_then_stops_the_node() ->
             world.run_until_done(machine.spawn(storage.tags.append("t", [["raw://y"]])), 10)
         world.run_for(5.0)
         assert "stopped because its disk failed a write" in ended["n1"]
+
+
+@pytest.mark.slow
+def test_a_node_that_stops_while_it_archives_a_job_warns_of_nothing(monkeypatch, caplog) -> None:
+    async def nothing() -> None:
+        pass
+
+    async def write(*_: object) -> None:
+        """Needs the storage in every turn, so that it meets any moment without one."""
+        is_archiving.set()
+        while True:
+            whole.node.storage._background.start(nothing())
+            await asyncio.sleep(0)
+
+    is_archiving = threading.Event()
+    monkeypatch.setattr(Archive, "write", write)
+    whole = WholeNode()
+    try:
+        peerdisco.map(abs, [], peer=whole.address)
+        assert is_archiving.wait(60)
+        caplog.clear()
+    finally:
+        whole.close()
+    assert [] == [one.message for one in caplog.records if one.levelname == "WARNING"]
