@@ -55,7 +55,8 @@ def list_nodes(cluster: Cluster, output: Output) -> None:
     if output.fancy and not output.json:  # one table would be wider than most terminals
         output.table(headers, rows, members)
         click.echo()
-        output.table(more_headers, more_rows, members)
+        with_ids = [(*row, one.id) for row, one in zip(more_rows, members, strict=True)]
+        output.table((*more_headers, "Id"), with_ids, members)  # nodes may have the same name
     else:  # scripts count columns, so the newer ones come last
         joined = [(*row, *more[1:]) for row, more in zip(rows, more_rows, strict=True)]
         output.table((*headers, *more_headers[1:]), joined, members)

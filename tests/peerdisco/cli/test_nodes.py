@@ -5,6 +5,7 @@ import math
 
 import pytest
 
+from peerdisco.cli.output import Output
 from peerdisco.status.facts import NodeUse
 from tests.whole_node import two_nodes
 
@@ -47,3 +48,10 @@ def test_a_pause_tells_what_the_node_runs_now(run_there, whole_node, monkeypatch
 def test_a_node_that_does_not_exist_is_named(run_there):
     failed = run_there("nodes", "pause", "nobody")
     assert (1, "node 'nobody' does not exist" in failed.output) == (failed.exit_code, True)
+
+
+def test_both_tables_of_a_terminal_have_the_ids_since_names_may_be_alike(run_there, monkeypatch):
+    ids = [node["id"] for node in json.loads(run_there("nodes", "--json").output)]
+    monkeypatch.setattr(Output, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
+    shown = run_there("nodes").output
+    assert [2, 2] == [shown.count(one[:7]) for one in ids]
