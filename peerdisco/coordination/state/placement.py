@@ -110,7 +110,7 @@ def refusal(
             return (
                 f"{_needs(stage.name, need)}, and no node has that"
                 f"{_best(need, nodes, capacities, name_of)}. Ask for less, or first start a node "
-                "that has it; `peerdisco nodes` shows what is there"
+                "that has it"
             )
     return ""
 
