@@ -6,6 +6,7 @@ import os
 import sys
 from ast import literal_eval
 from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -31,6 +32,7 @@ def job() -> None:
     """Submit, watch and stop jobs.
 
     In place of a name, @ is the newest job, and @?TEXT the newest whose name contains TEXT.
+    Commands that only read also take a name without its part from @ on, if only one job has it.
     """
 
 
@@ -286,7 +288,7 @@ def tasks(
 @client_command
 def rerun(name: str, cluster: Cluster, output: Output) -> None:
     """Run a job again, as a new one with the same inputs."""
-    new = cluster.rerun(resolve_job(cluster, name))
+    new = cluster.rerun(resolve_job(cluster, name, only_reads=False))
     output.value({"name": new}, new)
 
 
@@ -434,7 +436,7 @@ def jobdict(name: str, cluster: Cluster, output: Output) -> None:
 def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
     """Stop jobs."""
     for name in names:
-        found = resolve_job(cluster, name)
+        found = resolve_job(cluster, name, only_reads=False)
         cluster.kill(found)
         output.value({"killed": found}, f"killed {found}")
 
@@ -445,7 +447,8 @@ def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
 def purge(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
     """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept."""
     for name in names:
-        found = cluster.job(resolve_job(cluster, name)).name  # a mistyped name must not look purged
+        found = resolve_job(cluster, name, only_reads=False)
+        cluster.job(found)  # a mistyped name must not look purged
         cluster.purge(found)
         output.value({"purged": found}, f"purged {found}")
 
@@ -458,8 +461,10 @@ def _print_urls(urls: list[list[str]], output: Output) -> None:
             click.echo("\t".join(replicas))
 
 
-def resolve_job(cluster: Cluster, name: str) -> str:
+def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
     """The full name of a job, where `@` is the newest, and `@?TEXT` the newest with that text."""
+    if "@" not in name:
+        return _by_plain_name(cluster, name, only_reads=only_reads)
     if not name.startswith("@"):
         return name
     if name == "@?":  # what `job purge "@?$UNSET"` becomes: it would purge the newest job
@@ -479,6 +484,23 @@ def resolve_job(cluster: Cluster, name: str) -> str:
             if wanted in found.name:
                 return found.name
     raise NotFound(404, f"no job name contains {wanted!r}" if wanted else "no jobs")
+
+
+def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
+    """The one job with a plain name. Scripts may rely on such a name changing no job."""
+    from peerdisco.client.errors import NotFound, Refused, Unavailable
+    from peerdisco.client.jobs.plain_names import ask_for_full_name
+
+    pages = []
+    with suppress(Refused, Unavailable):  # the command's own request says what is wrong
+        pages = list(cluster.job_pages(f"{name}@"))
+    if not (jobs := [one for page in pages for one in page.jobs]):
+        return name
+    with suppress(NotFound):
+        return cluster.job(name).name  # a job pack may have it as its full name
+    if only_reads and len(jobs) == 1 and not any(page.incomplete for page in pages):
+        return jobs[0].name
+    raise NotFound(404, f"unknown job {name!r}, but {ask_for_full_name(name, jobs)}")
 
 
 def _listed_inputs() -> list[Any]:

@@ -25,6 +25,7 @@ from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.items import mapping
 from peerdisco.client.items.item_job import ITEM_OPTIONS
 from peerdisco.client.resolve import VARIABLE, connect, find
+from peerdisco.jobpack import is_named
 from peerdisco.sizes import parse_size
 from peerdisco.terminal import escape_line
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
@@ -181,6 +182,8 @@ def map_command(
         found = mapping.Map[Outcome](
             resolve_job(cluster, attach), cluster, return_exceptions=True, show=show
         )
+        if not is_named(Shell.__module__, (cluster.job_pack(found.name),)):
+            raise _not_commands(found.name)  # its results may not tell: all could be exceptions
         sys.exit(_print_outcomes(found, output, keep_order=keep_order))
     lines = command_lines(words, arg_files, null=null, quote=quote)
     if dry_run:
@@ -285,8 +288,12 @@ def _outcome(value: Any, name: str) -> Outcome:
             seconds=0,
         )
     if not isinstance(value, dict) or not value.keys() >= Outcome.__required_keys__:
-        raise BadInput(f"job {name} did not run shell commands: read it with peerdisco.Map")
+        raise _not_commands(name)
     return cast("Outcome", value)
+
+
+def _not_commands(name: str) -> BadInput:
+    return BadInput(f"job {name} did not run shell commands: read it with peerdisco.Map")
 
 
 def _write(stream: Any, data: bytes) -> None:

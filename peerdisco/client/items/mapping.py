@@ -28,12 +28,11 @@ from peerdisco.client.errors import (
 from peerdisco.client.items.item_job import Failure, ItemJob
 from peerdisco.client.job import NOT_FOUND, Job
 from peerdisco.client.jobs.future import VERSION_NEVER
+from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display, show_forecasts
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.terminal import escape_text
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import BLOB, blob_id
-from peerdisco_webui.present import moment
 from peerdisco_webui.rest.jobs import DoneBatch, JobView
 
 POLL_S = 1.0
@@ -46,7 +45,6 @@ READ_AHEAD_MAX = 8
 """Batches that are downloaded at the same time, since a large cluster ends many in a round trip."""
 READ_AHEAD_BYTES_MAX = 4 << 20
 """A larger batch is read only when the program wants it."""
-NAMES_LISTED_MAX = 5
 
 T = TypeVar("T")
 
@@ -421,12 +419,10 @@ def _only_map(cluster: Cluster, name: str) -> str:
     """The full name of the one map that was given this name; a guess could be another's results."""
     jobs = list(cluster.all_jobs(f"{name}@"))
     if not jobs:
-        raise NotFound(NOT_FOUND, f"no map is named {name!r}; `peerdisco job list` shows all jobs")
+        hint = "`peerdisco job list` shows all jobs"
+        if cluster.ends_with_us:
+            hint = "an embedded node has only the maps of the program that started it"
+        raise NotFound(NOT_FOUND, f"no map is named {name!r}; {hint}")
     if len(jobs) == 1:
         return jobs[0].name
-    lines = [
-        f"  {job.name}  {job.state.value}, submitted {moment(job.submitted_at)} UTC by {job.owner}"
-        for job in jobs[:NAMES_LISTED_MAX]
-    ]
-    heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
-    raise BadJob(escape_text("\n".join([heading, *lines])))
+    raise BadJob(ask_for_full_name(name, jobs))

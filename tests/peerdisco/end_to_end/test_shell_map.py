@@ -5,9 +5,11 @@ import os
 import signal
 import subprocess
 import sys
+from dataclasses import dataclass
 
 import pytest
 
+from peerdisco.client.items import mapping
 from peerdisco.client.resolve import is_node
 from peerdisco.client.target import LOCAL
 from tests.peerdisco.cli.conftest import command
@@ -182,3 +184,29 @@ def test_without_a_cluster_commands_run_here_with_this_environment(
         "map", "echo $GREETING $HOME $PYTHONHASHSEED $PEERDISCO $PEERDISCO_JOB_PACK >", ":::", "a"
     )
     assert f"hello {os.environ['HOME']}\n" == (tmp_path / "a").read_text()
+
+
+def test_a_plain_name_is_enough_to_read_a_job_but_not_to_change_it(run, three):
+    def job(*words):
+        return command("job", *words, "plain", "--peer", three[0].http)
+
+    first = run("--detach", "-n", "plain", "echo", ":::", "a").stdout.strip()
+    assert 0 == job("wait").exit_code
+    for word in ("kill", "purge", "rerun"):
+        assert (1, True) == ((done := job(word)).exit_code, f"\n  {first}" in done.stderr)
+    assert job("show").stdout.startswith(f"{first}\nready")
+    second = run("--detach", "-n", "plain", "echo", ":::", "b").stdout.strip()
+    done = job("show")
+    assert 1 == done.exit_code
+    assert [second, first] == [line.split()[0] for line in done.stderr.splitlines()[1:]]
+
+
+def test_a_map_of_python_is_not_taken_for_commands_whatever_its_results(run, three):
+    @dataclass
+    class Point:
+        x: str
+
+    for function, items in [(Point, "ab"), (int, "12"), (int, "ab"), (int, "")]:
+        done = run("--attach", mapping.map(function, items, peer=three[0].http).name)
+        assert (255, 1) == (done.exit_code, len(done.stderr.splitlines()))
+        assert "did not run shell commands" in done.stderr

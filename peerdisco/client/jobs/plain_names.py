@@ -1,0 +1,23 @@
+"""Jobs by their plain name: the `name` that a program gave, without the suffix from `@` on."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from peerdisco.terminal import escape_text
+from peerdisco_webui.present import moment
+from peerdisco_webui.rest.jobs import JobSummary
+
+NAMES_LISTED_MAX = 5
+
+
+def ask_for_full_name(name: str, jobs: Sequence[JobSummary]) -> str:
+    """The text of an error that lists the newest of the jobs which have this plain name."""
+    heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
+    if len(jobs) == 1:
+        heading = f"a job is named {name!r}; pass its full name:"
+    lines = [
+        f"  {job.name}  {job.state.value}, submitted {moment(job.submitted_at)} UTC by {job.owner}"
+        for job in jobs[:NAMES_LISTED_MAX]
+    ]
+    return escape_text("\n".join([heading, *lines]))
