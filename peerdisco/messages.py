@@ -133,6 +133,15 @@ class RunOptions(Message, frozen=True, array_like=True):
 
 KEYS_APART = "rows that a join should match may never meet"
 """Begins a task's warning that clients always show; see `worker/key_kinds.py`."""
+FILES_LEFT = "items have left files in their working directory"
+"""Begins another; see `worker/item_files.py`."""
+SLOT_KEPT = (
+    "WARNING: a task keeps its slot while it waits for a job or map, which never runs if such "
+    "tasks have all slots. Use the builtin map or runner='inline' there, or give the outer job "
+    "max_cores"
+)
+"""What such a task prints, since its warnings would arrive only at its end. Clients show it, if it
+is short enough not to be cut."""
 
 
 class Split(Message, frozen=True, array_like=True):

@@ -72,5 +72,6 @@ class ItemsApi:
                 state=STATES[found.phase],
                 error=error_view(found.error) if found.error else None,
                 is_last=found.phase is not JobPhase.ACTIVE and not found.has_more,
+                warnings=found.warnings,
             )
         )

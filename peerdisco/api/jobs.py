@@ -22,9 +22,9 @@ from peerdisco.coordination import (
 )
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.jobs import Jobs
-from peerdisco.coordination.state.history import forecasts_in, numbered
+from peerdisco.coordination.state.history import forecasts_in, numbered, urgent_in
 from peerdisco.coordination.state.view import job_summary
-from peerdisco.messages import KEYS_APART, TaskError
+from peerdisco.messages import TaskError
 from peerdisco_common.urls import SEGMENT
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
@@ -58,7 +58,6 @@ PAGE_TRIES = 3
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 
-_DOUBT = f"WARNING: {KEYS_APART}"
 STATES = {
     JobPhase.ACTIVE: JobState.ACTIVE,
     JobPhase.READY: JobState.READY,
@@ -285,9 +284,9 @@ class JobsApi:
 
 def _warnings(job: JobStatus) -> tuple[str, ...]:
     """The warnings that clients always show."""
-    doubts = (one.message for one in job.events if one.message.startswith(_DOUBT))
-    lacks = job.lacks if job.status is JobPhase.ACTIVE else ()
-    return (*doubts, *(f"WARNING: {lack}" for lack in lacks))
+    is_active = job.status is JobPhase.ACTIVE
+    lacks = job.lacks if is_active else ()
+    return (*urgent_in(job.events, is_active=is_active), *(f"WARNING: {lack}" for lack in lacks))
 
 
 def _left_out(after: int, number: int, at: float) -> EventView:

@@ -47,6 +47,7 @@ from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
 from peerdisco.foreign import DISCO_PACK
+from peerdisco.messages import SLOT_KEPT
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_webui.rest.jobs import JobState, JobView
 
@@ -445,11 +446,7 @@ class Job(Future):
 def warn_within_task() -> None:
     """In a task, say once why a job may never start. What tasks print becomes an event."""
     if is_in_task():
-        sys.stderr.write(
-            "WARNING: this task keeps its slot while it waits for another job, which cannot run if "
-            "such tasks have all slots. Submit that job from your program, run it with "
-            "runner='inline', or limit this job with max_cores\n"
-        )
+        sys.stderr.write(f"{SLOT_KEPT}\n")
 
 
 def _request_timeout_s(deadline: float) -> float:

@@ -272,7 +272,8 @@ class Coordinator:
         if state.items is None:
             return without_items(state.spec, state.phase, state.error)
         phase = state.phase if self._has_visibly_ended() else JobPhase.ACTIVE
-        return done_batches(state.items.total, state.items.done, after, phase, state.error)
+        events = [*state.history.warnings, *state.history.printed]
+        return done_batches(state.items.total, state.items.done, after, phase, state.error, events)
 
     async def status(self, request: StatusRequest) -> JobStatus:
         """The committed status, once it is newer than the request's, or after its timeout.

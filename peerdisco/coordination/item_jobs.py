@@ -56,7 +56,9 @@ class ItemJobs:
         status = job.status
         if status.items < 0:
             return without_items(job.spec, status.status, status.error)
-        return done_batches(status.items, job.done, request.after, status.status, status.error)
+        return done_batches(
+            status.items, job.done, request.after, status.status, status.error, status.events
+        )
 
 
 def _checked(job: str, found: DoneBatches) -> DoneBatches:

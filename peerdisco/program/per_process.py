@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 from types import FunctionType, SimpleNamespace
-from typing import Any, ClassVar, ParamSpec
+from typing import Any, ClassVar, NoReturn, ParamSpec
 from weakref import WeakKeyDictionary
 
 from peerdisco.program.pickling import Contents, new_pickler
@@ -56,6 +56,12 @@ def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwa
         with suppress(ValueError):  # some C functions have no signature
             inspect.signature(kind, follow_wrapped=False).bind(*arguments, **keywords)
     except TypeError as error:
+        if not (hasattr(kind, "__name__") or isinstance(kind, partial)):
+            name = function.__name__
+            raise TypeError(
+                f"per_process needs the class and its arguments, not an object of it: write "
+                f"per_process({name}, ...) instead of per_process({name}(...))"
+            ) from None
         raise TypeError(
             f"{function!r} cannot be built: {error}. Pass the class itself, and then the "
             "arguments of its constructor"
@@ -94,6 +100,13 @@ class PerProcess:
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         return self.instance()(*arguments, **keywords)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(
+            f"per_process(...) has no attribute {name!r}: it can only be called, since its object "
+            f"is built later. Let the class's __call__ use self.{name}, or give per_process a "
+            f"function that builds the object and returns its {name}"
+        )
 
     def instance(self) -> Function:
         """The object of the running task's process; outside of tasks, one of its own."""

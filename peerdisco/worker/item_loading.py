@@ -79,6 +79,7 @@ class ItemLoader:
     Attributes:
         sources: Those of the recently used functions, for tracebacks, by the parcel's key.
         loading_s: Seconds that the current task has spent on loading definitions.
+        has_left_files: Whether a task has warned of files in the working directory.
     """
 
     def __init__(self, functions: Functions, clock: Callable[[], float]) -> None:
@@ -97,6 +98,7 @@ class ItemLoader:
         self._open: Callable[[str], Any] = lambda _: None
         self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
         self.loading_s = 0.0
+        self.has_left_files = False
 
     def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry]:
         """The items of a task. Raises InputError."""

@@ -18,6 +18,7 @@ from peerdisco.items.blocks import Entry
 from peerdisco.items.sharing import SCALARS
 from peerdisco.program.per_process import built
 from peerdisco.worker.failure import is_transient, last_line, traceback_of
+from peerdisco.worker.item_files import Listing, left_warning, missing_note
 from peerdisco.worker.item_loading import ItemLoader
 from peerdisco.worker.item_results import ResultWriter
 from peerdisco.worker.loading import Function, Functions
@@ -49,11 +50,14 @@ class Clock(NamedTuple):
 class ItemsTask(Task):
     """One attempt of a batch."""
 
-    def __init__(self, request: RunTask, functions: Functions, files: Files, clock: Clock) -> None:
+    def __init__(
+        self, request: RunTask, functions: Functions, files: Files, clock: Clock, listing: Listing
+    ) -> None:
         super().__init__(request, functions, files)
         assert request.assignment.batch is not None
         self._batch = request.assignment.batch
         self._clock = clock
+        self._listing = listing
         if ItemLoader not in functions.kept:
             functions.kept[ItemLoader] = ItemLoader(functions, clock.now)
         self._loader: ItemLoader = functions.kept[ItemLoader]
@@ -78,7 +82,12 @@ class ItemsTask(Task):
         path = f"{self._request.output_directory}/0"
         try:
             entries = loader.begin(self._request, batch, self._files)
-            self._function = loader.prepare()
+            try:
+                self._function = loader.prepare()
+            except FileNotFoundError as error:
+                _note(error, missing_note(self._request.node))
+                raise
+            before = self._files_here()
             with self._files.open_write(path) as file:
                 results = ResultWriter(file, batch.first)
                 # What any batch costs must not count, or one quick item would seem slow.
@@ -94,10 +103,19 @@ class ItemsTask(Task):
                     if is_over or self._done == batch.count:
                         break
                     yield
+                if left := self._files_here() - before:
+                    loader.has_left_files = True
+                    self.entries.warnings[left_warning(min(left))] = None
                 return [Segment(0, path, results.finish(), self._done)]
         finally:
             self._function = None
             loader.end()
+
+    def _files_here(self) -> set[str]:
+        """Those in the working directory; none if new ones would be worth no further warning."""
+        if self._loader.has_left_files or hasattr(type(self._function), "expects_scratch"):
+            return set()
+        return self._listing(self._request.work_directory)
 
     def _call_some(self, entries: Iterator[Entry], results: ResultWriter, until: float) -> None:
         """Go on until that time, or until a frame of results is full."""
@@ -138,6 +156,8 @@ class ItemsTask(Task):
         if type(value) is _Raised:
             value = self._retried(entry, value)
         if type(value) is _Raised:
+            if isinstance(value.error, FileNotFoundError):
+                _note(value.error, missing_note(self._request.node))
             if value.fails_task:
                 raise value.error
             return self._add_failure(value.error, results)
@@ -177,5 +197,5 @@ class _Raised:
 
 def _note(error: BaseException, note: str) -> None:
     notes = vars(error).setdefault("__notes__", [])  # its class may be frozen
-    if isinstance(notes, list):
+    if isinstance(notes, list) and note not in notes:  # it may have been raised before
         notes.append(note)

@@ -19,6 +19,7 @@ from peerdisco.output_index import INDEX, digest_of, encode_index
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain
 from peerdisco.worker.input_streams import Ask, InputStreams
+from peerdisco.worker.item_files import Listing
 from peerdisco.worker.items import Clock, ItemsTask
 from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import FunctionCache, Functions
@@ -61,6 +62,7 @@ class Service:
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
         ask: Lets a task wait for its streams while it reads them. Else it waits before it begins.
+        listing: Finds the files that items leave.
 
     Attributes:
         lasting: What it keeps for the next task, if its process is a lasting one.
@@ -78,6 +80,7 @@ class Service:
         warnings: tuple[str, ...] = (),
         foreign: TaskKind = no_foreign_task,
         ask: Ask | None = None,
+        listing: Listing = lambda _: set(),
     ) -> None:
         self._files = files
         self._functions = functions or FunctionCache(files)
@@ -88,6 +91,7 @@ class Service:
         self._warnings = warnings
         self._foreign = foreign
         self._ask = ask
+        self._listing = listing
         self.lasting: Lasting | None = None
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
@@ -166,7 +170,9 @@ class Service:
 
     def _task_for(self, request: RunTask, functions: Functions, files: Files) -> Task:
         if request.assignment.batch is not None:
-            return ItemsTask(request, functions, files, Clock(self._clock, self._sleep))
+            return ItemsTask(
+                request, functions, files, Clock(self._clock, self._sleep), self._listing
+            )
         return task_for(request, functions, files, self._foreign)
 
 

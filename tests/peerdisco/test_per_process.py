@@ -38,7 +38,7 @@ def in_a_task():
         ((dict,), "give dict a method __call__"),
         ((Awaited,), "async def"),
         ((Scaled,), "missing a required argument: 'factor'"),
-        ((Scaled(2),), "Pass the class itself"),
+        ((Scaled(2),), "needs the class"),
     ],
 )
 def test_what_could_not_be_built_or_called_is_refused_at_once(arguments, message):

@@ -114,6 +114,11 @@ class Map(Generic[T]):
         return_exceptions: bool = False,
         show: Show = None,
     ) -> None:
+        if not isinstance(name, str):
+            raise TypeError(
+                f"Map() finds a map by its name, a string; got {name!r:.100}. To run a function, "
+                "call peerdisco.map(), in lower case"
+            )
         cluster = connect(peer)
         items = ItemJob.named(name if "@" in name else _only_map(cluster, name), cluster, trusted)
         count = items.poll(0.0, after=0).items  # it refuses a job of another kind
@@ -125,13 +130,13 @@ class Map(Generic[T]):
         self.job, self.name = items.job, items.job.name
         self.return_exceptions = return_exceptions
         self._items, self._count, self._is_trusted = items, count, trusted
-        self._progress = _Progress(items.job, show)
+        self._progress = _Progress(items.job, show, items.warned)
         self._lock = threading.Lock()
         self._done: list[DoneBatch] = []
         """In the order of their ends."""
         self._sorted: list[DoneBatch] = []
         self._missing = count
-        self._has_ended = False
+        self._has_ended = self._is_purged = False
         self._latest: tuple[int, list[Any]] = (0, [])
         """The first index and the results of the batch that `[index]` has read last."""
 
@@ -201,6 +206,7 @@ class Map(Generic[T]):
     def purge(self) -> None:
         """Stop the job, and delete it with its items and results."""
         self.job.purge()
+        self._is_purged, self._latest = True, (0, [])
 
     def __repr__(self) -> str:
         return f"<Map {self.name} of {plural(self._count, 'item')}>"
@@ -241,6 +247,8 @@ class Map(Generic[T]):
         """
         ahead: deque[tuple[DoneBatch, Future[bytes | None]]] = deque()
         while True:
+            if self._is_purged:  # its blobs could still be read, until the nodes collect them
+                raise NotFound(NOT_FOUND, f"map {self.name} was purged, with its results")
             with self._waiting():
                 if ahead:
                     batch, download = ahead.popleft()
@@ -336,12 +344,12 @@ class Map(Generic[T]):
 class _Progress:
     """The display of a map, and the warnings of its job."""
 
-    def __init__(self, job: Job, show: Show) -> None:
+    def __init__(self, job: Job, show: Show, warned: set[str]) -> None:
         self.show = show
         self._job = job
         self._display = new_display(show, default=is_interactive())
         self._status: JobView | None = None
-        self._warned: tuple[str, ...] = ()
+        self._warned = warned
         self._drawing = threading.Lock()
 
     @contextmanager
@@ -375,7 +383,7 @@ class _Progress:
         status = self._refresh() if self._display is None else self._status
         if status is not None:
             show_forecasts(status, self._warned)
-            self._warned = (*status.forecasts, *status.warnings)
+            self._warned.update(status.forecasts, status.warnings)
 
     def _draw(self, status: JobView | None) -> None:
         with self._drawing:

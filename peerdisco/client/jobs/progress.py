@@ -95,9 +95,14 @@ def show_warnings(events: Iterable[EventView]) -> None:
 def show_forecasts(job: JobView, shown: Container[str]) -> None:
     """Write the new warnings of a job's status, whether or not its progress is shown."""
     forecasts = () if job.state.value == "ready" else job.forecasts
-    for text in (*forecasts, *job.warnings):
+    show_new(job.name, (*forecasts, *job.warnings), shown)
+
+
+def show_new(job: str, warnings: Iterable[str], shown: Container[str]) -> None:
+    """Write those of a job's warnings that were not shown yet."""
+    for text in warnings:
         if text not in shown:
-            sys.stderr.write(f"peerdisco: job {job.name}: {escape_line(text)}\n")
+            sys.stderr.write(f"peerdisco: job {job}: {escape_line(text)}\n")
             sys.stderr.flush()
 
 

@@ -15,6 +15,7 @@ from operator import attrgetter
 
 from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.messages import Event, JobStatus
+from peerdisco.messages import FILES_LEFT, KEYS_APART, SLOT_KEPT
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200
@@ -104,6 +105,15 @@ class History:
         kind.append(Event(at, node, message, self.events_total))
         if len(kind) > most:
             del kind[0]
+
+
+def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
+    """The warnings among events that clients always show."""
+    texts = [one.message for one in events]
+    doubts = [text for text in texts if text.startswith(f"WARNING: {KEYS_APART}")]
+    left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
+    may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)
+    return (*doubts, *left[:1], *([SLOT_KEPT] if may_hang else ()))
 
 
 def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:

@@ -191,6 +191,7 @@ class DoneBatches(Message, frozen=True, array_like=True):
     Attributes:
         items: As in the job's status.
         has_more: Whether further ones are done.
+        warnings: Those of the job's events that clients always show.
     """
 
     items: int
@@ -198,6 +199,7 @@ class DoneBatches(Message, frozen=True, array_like=True):
     has_more: bool
     phase: JobPhase
     error: TaskError | None
+    warnings: tuple[str, ...] = ()
 
 
 class JobHandle(Message, frozen=True, array_like=True):

@@ -7,10 +7,12 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from peerdisco.coordination.state.history import urgent_in
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     DoneBatch,
     DoneBatches,
+    Event,
     JobStatus,
     JobSummary,
     ResultSource,
@@ -62,11 +64,17 @@ def job_status(
 
 
 def done_batches(
-    items: int, done: Sequence[DoneBatch], after: int, phase: JobPhase, error: TaskError | None
+    items: int,
+    done: Sequence[DoneBatch],
+    after: int,
+    phase: JobPhase,
+    error: TaskError | None,
+    events: Sequence[Event],
 ) -> DoneBatches:
     """The page of a job's done batches that follows the first `after`."""
     end = after + BATCHES_SHOWN_MAX
-    return DoneBatches(items, tuple(done[after:end]), end < len(done), phase, error)
+    warnings = urgent_in(events, is_active=phase is JobPhase.ACTIVE)
+    return DoneBatches(items, tuple(done[after:end]), end < len(done), phase, error, warnings)
 
 
 def without_items(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypedDict
+from typing import ClassVar, TypedDict
 
 from peerdisco.functions.task import Task
 from peerdisco.sizes import format_size
@@ -68,6 +68,9 @@ class Shell:
     inherits: bool
     output_bytes_max: int
     timeout_s: float = math.inf
+
+    expects_scratch: ClassVar = True
+    """Its user has asked for a temporary directory, so files left there are worth no warning."""
 
     def __call__(self, command: bytes) -> Outcome:
         """Run a command. Raises NotADirectoryError if this node cannot enter the directory."""

@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -31,6 +32,7 @@ from peerdisco import functions as ready
 from peerdisco.dataflow import read_records
 from peerdisco.private_dirs import make_private
 from peerdisco.worker.foreign.task import ForeignTask
+from peerdisco.worker.item_files import files_below
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
@@ -169,6 +171,7 @@ class _TaskProcess:
             warnings=warnings,
             foreign=ForeignTask,
             ask=self._ask_for_extent,
+            listing=partial(files_below, root),
         )
         self._talking = threading.RLock()
         """Libraries read inputs in threads of their own."""

@@ -136,7 +136,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
             last counts.
         forecasts: Those of its events that warn of its size.
-        warnings: Those that warn that its results may be wrong, or that it waits for a node.
+        warnings: Those that warn that its results may be wrong or lost, or that it may wait long.
         sampling: The stages that find the ranges of keys for a total order, until they have.
         ranges: Then the URL of these.
     """
@@ -199,6 +199,7 @@ class DoneBatches(View, frozen=True, kw_only=True):
         next: Pass as `after` for those that follow.
         error: Why the job failed, if it has.
         is_last: Whether the job has ended, and none follow.
+        warnings: Those of the job's events that clients always show.
     """
 
     items: int
@@ -207,6 +208,7 @@ class DoneBatches(View, frozen=True, kw_only=True):
     state: JobState
     error: ErrorView | None = None
     is_last: bool = False
+    warnings: tuple[str, ...] = ()
 
 
 class JobPage(View, frozen=True, kw_only=True):

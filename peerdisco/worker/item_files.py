@@ -1,0 +1,46 @@
+"""What a user is told about files, since items run in a temporary directory on a node.
+
+Next: `items.py`, which asks for these texts.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from peerdisco.messages import FILES_LEFT
+
+LISTED_MAX = 1000
+"""A working directory is not searched beyond so many entries, since each task pays for it."""
+
+Listing = Callable[[str], set[str]]
+"""The files below a directory of the node, as relative paths."""
+
+
+def files_below(root: Path, directory: str) -> set[str]:
+    """The `Listing` of a real process, without what importing a required file leaves."""
+    top, found, seen = root / directory, set[str](), 0
+    for folder, folders, names in os.walk(top):
+        folders[:] = [name for name in folders if name != "__pycache__"]
+        found.update(os.path.relpath(f"{folder}/{name}", top) for name in names[:LISTED_MAX])
+        if (seen := seen + len(folders) + len(names)) > LISTED_MAX:
+            break
+    return found
+
+
+def left_warning(path: str) -> str:
+    """For a file that items have written, and not removed."""
+    return (
+        f"{FILES_LEFT}, such as {path!r:.200}. That is a temporary directory on a node, so they "
+        "are lost: return their content, or write to an absolute path on a shared file system"
+    )
+
+
+def missing_note(node: str) -> str:
+    """For a FileNotFoundError of the user's code."""
+    return (
+        f"This ran on node {node}, in a temporary directory and not in your program's. To read a "
+        "file there, use an absolute path that all nodes have, as on a shared file system; or "
+        'send it with required_files=["NAME"] and open "lib/NAME"; or pass its content.'
+    )

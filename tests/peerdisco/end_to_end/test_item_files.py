@@ -1,0 +1,105 @@
+"""What a newcomer is told about the place where items run."""
+
+import os
+import threading
+from pathlib import Path
+
+import pytest
+
+import peerdisco
+from peerdisco.client.errors import NotFound
+from peerdisco.messages import FILES_LEFT
+from peerdisco.worker.process.shell import Shell
+
+pytestmark = pytest.mark.slow
+
+
+def write(name):
+    os.makedirs("out", exist_ok=True)
+    return Path("out", name).write_text("x")
+
+
+def read(name):
+    return Path(name).read_text()
+
+
+@pytest.mark.parametrize("isolated", [False, True])
+def test_files_that_a_map_leaves_give_one_warning(cluster, capsys, isolated):
+    names = [f"{number}.txt" for number in range(6)]
+    results = peerdisco.map(write, names, peer=cluster, isolated=isolated)
+    assert [1] * 6 == list(results) == list(results)
+    (line,) = capsys.readouterr().err.splitlines()
+    assert f"{FILES_LEFT}, such as 'out/" in line
+
+
+def test_an_executor_warns_before_the_result(cluster, capsys):
+    with peerdisco.Executor(peer=cluster) as executor:
+        executor.submit(write, "a.txt").result()
+        assert "'out/a.txt'" in capsys.readouterr().err
+
+
+def test_scratch_and_required_files_give_no_warning(cluster, capsys):
+    def tidy(name):
+        write(name)
+        os.remove(f"out/{name}")
+        return read("lib/given")
+
+    files = {"lib/given": b"text"}
+    assert ["text"] == list(peerdisco.map(tidy, "a", peer=cluster, required_files=files))
+    shell = Shell(directory=None, variables={}, inherits=False, output_bytes_max=100)
+    assert 0 == peerdisco.map(shell, [b"touch a"], peer=cluster)[0]["exit_code"]
+    assert "" == capsys.readouterr().err
+
+
+def test_a_missing_file_is_explained(cluster):
+    with pytest.raises(FileNotFoundError) as raised:
+        peerdisco.map(read, ["data.txt"], peer=cluster)[0]
+    assert "lib/NAME" in raised.value.__notes__[0]
+    with pytest.raises(FileNotFoundError) as raised:
+        peerdisco.map(peerdisco.per_process(read, "model"), [1], peer=cluster)[0]
+    assert "lib/NAME" in raised.value.__notes__[0]
+
+
+def test_those_who_wait_are_warned_of_a_map_within_a_map(cluster, capsys, until, tmp_path):
+    def nested(gate):
+        peerdisco.map(abs, [1]).purge()
+        while not gate.exists():
+            threading.Event().wait(0.02)
+
+    def is_warned():
+        return "keeps its slot" in capsys.readouterr().err
+
+    results = peerdisco.map(nested, [tmp_path / "go"], peer=cluster)
+    reader = threading.Thread(target=list, args=[results])
+    reader.start()
+    try:
+        until(is_warned, "the reader is warned")
+        with pytest.raises(TimeoutError):
+            results.job.wait(timeout=0)
+        assert is_warned()
+    finally:
+        (tmp_path / "go").touch()
+        reader.join()
+    assert not is_warned()
+
+
+def test_a_purged_map_has_no_results(cluster):
+    results = peerdisco.map(abs, [1, -2], peer=cluster)
+    assert [1, 2] == list(results) == results[:]
+    results.purge()
+    for reading in (list, lambda one: one[1], lambda one: list(one.finished())):
+        with pytest.raises(NotFound, match="purged"):
+            reading(results)
+
+
+def test_slips_are_named():
+    class Model:
+        def __call__(self, item):
+            return item
+
+    with pytest.raises(TypeError, match=r"peerdisco\.map\(\), in lower case"):
+        peerdisco.Map(abs, [1])
+    with pytest.raises(AttributeError, match=r"__call__ use self\.predict"):
+        _ = peerdisco.per_process(Model).predict
+    with pytest.raises(TypeError, match=r"needs the class.*per_process\(Model, \.\.\.\)"):
+        peerdisco.per_process(Model())
