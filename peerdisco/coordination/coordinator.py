@@ -258,7 +258,11 @@ class Coordinator:
 
         await self._ready()
         timeout_s = min(request.timeout_s, self._config.status_wait_max_s)
-        await self._until(has_news, asyncio.get_running_loop().time() + timeout_s)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout_s
+        await self._until(lambda: has_news() or bool(self._replica.state.lacks), deadline)
+        # The client is to hear soon that no node fits, but not in a busy loop.
+        await self._until(has_news, min(deadline, loop.time() + self._config.settle_s))
         if not has_news():
             await self._confirm()
         return self._done_batches(request.after)
@@ -273,7 +277,9 @@ class Coordinator:
             return without_items(state.spec, state.phase, state.error)
         phase = state.phase if self._has_visibly_ended() else JobPhase.ACTIVE
         events = [*state.history.warnings, *state.history.printed]
-        return done_batches(state.items.total, state.items.done, after, phase, state.error, events)
+        page = done_batches(state.items.total, state.items.done, after, phase, state.error, events)
+        lacks = () if state.ended else (f"WARNING: {lack}" for lack in state.lacks)
+        return msgspec.structs.replace(page, warnings=(*page.warnings, *lacks))
 
     async def status(self, request: StatusRequest) -> JobStatus:
         """The committed status, once it is newer than the request's, or after its timeout.

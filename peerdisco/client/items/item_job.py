@@ -87,14 +87,13 @@ class ItemJob:
         count: The items that this object has submitted.
         is_patient: Whether its requests wait through an outage, as they do once the job exists.
         bytes_sent, bytes_read: Of the blobs that it has stored, and of the results it has read.
-        warned: The job's warnings that were shown.
     """
 
     def __init__(self, name: str, peer: Peer, *, trusted: bool) -> None:
         self.job = Job(name, peer)
         self.count = self.bytes_sent = self.bytes_read = 0
         self.is_patient = False
-        self.warned: set[str] = set()
+        self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
         """None unless it may be given items."""
@@ -187,8 +186,8 @@ class ItemJob:
             lambda: self.job.cluster.done_batches(name, after=skipped, wait_s=wait_s)
         )
         self._after, self._exists = done.next, True
-        show_new(name, done.warnings, self.warned)
-        self.warned.update(done.warnings)
+        show_new(name, done.warnings, self._shown_warnings)
+        self._shown_warnings.update(done.warnings)
         return done
 
     def read(self, batch: DoneBatch, blob: bytes | None = None) -> list[Any]:

@@ -29,7 +29,7 @@ from peerdisco.client.items.item_job import Failure, ItemJob
 from peerdisco.client.job import NOT_FOUND, Job
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.jobs.plain_names import ask_for_full_name
-from peerdisco.client.jobs.progress import Show, is_interactive, new_display, show_forecasts
+from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import BLOB, blob_id
@@ -130,7 +130,7 @@ class Map(Generic[T]):
         self.job, self.name = items.job, items.job.name
         self.return_exceptions = return_exceptions
         self._items, self._count, self._is_trusted = items, count, trusted
-        self._progress = _Progress(items.job, show, items.warned)
+        self._progress = _Progress(items.job, show)
         self._lock = threading.Lock()
         self._done: list[DoneBatch] = []
         """In the order of their ends."""
@@ -270,11 +270,9 @@ class Map(Generic[T]):
             if has_ended:
                 self._raise_end()
             with self._progress.frame():
-                has_news = self._poll(batch, POLL_S)
+                self._poll(batch, POLL_S)
                 if self._has_ended or not self._missing:
                     self._progress.finish()
-            if not has_news:
-                self._progress.warn()
         return batch
 
     def _poll(self, seen: int, wait_s: float) -> bool:
@@ -342,14 +340,13 @@ class Map(Generic[T]):
 
 
 class _Progress:
-    """The display of a map, and the warnings of its job."""
+    """The display of a map."""
 
-    def __init__(self, job: Job, show: Show, warned: set[str]) -> None:
+    def __init__(self, job: Job, show: Show) -> None:
         self.show = show
         self._job = job
         self._display = new_display(show, default=is_interactive())
         self._status: JobView | None = None
-        self._warned = warned
         self._drawing = threading.Lock()
 
     @contextmanager
@@ -377,13 +374,6 @@ class _Progress:
             shown, self._display = self._display, None
             if shown is not None:
                 shown.stop()
-
-    def warn(self) -> None:
-        """Write new warnings, such as that no node fits the job."""
-        status = self._refresh() if self._display is None else self._status
-        if status is not None:
-            show_forecasts(status, self._warned)
-            self._warned.update(status.forecasts, status.warnings)
 
     def _draw(self, status: JobView | None) -> None:
         with self._drawing:

@@ -200,6 +200,19 @@ def test_a_waiting_client_is_told_that_the_fitting_node_is_paused(start, node, u
     assert [1] == values(job)
 
 
+def test_an_executor_is_told_that_the_fitting_node_is_paused(node, until, capsys):
+    cluster = client(node)
+    cluster.pause_node("ada")
+    with Executor(peer=node.http, gpus=1) as executor:
+        try:
+            future = executor.submit(abs, -1)
+            until(lambda: "the job waits: " in capsys.readouterr().err, "the warning is shown")
+        finally:
+            cluster.resume_node("ada")
+            cluster.session.close()
+        assert 1 == future.result()
+
+
 def test_the_embedded_node_is_told_by_variables():
     program = f"""
 import os, peerdisco
