@@ -1,6 +1,6 @@
 """`peerdisco.map` and the Executor beside Ray, Dask, joblib and a local process pool.
 
-    make bench NAME=functions                              all of it, about six minutes
+    make bench NAME=functions                              all of it, about nine minutes
     make bench NAME=functions ARGS="--size 0.1 --rounds 1"     a quick look
 
     tiny      100,000 calls of a function that does nothing, as each system's guide recommends

@@ -54,7 +54,8 @@ def test_a_job_checks_the_arguments_of_the_object_without_building_it():
         planned({"pipeline": [("split", Stage("one", process=function))]})
 
 
-def test_the_program_can_call_it_and_does_not_send_what_that_has_built():
+def test_the_program_can_call_it_and_does_not_send_what_that_has_built(monkeypatch):
+    monkeypatch.setattr(Objects, "current", None)  # other tests have run tasks in this process
     made = []
 
     def load():

@@ -69,11 +69,11 @@ def test_both_disks_behave_alike(tmp_path, node, run):
     assert expected == run(use(disk_of(node)))
 
 
-async def cancel_a_rename(disk):
+async def cancel_a_rename(disk, patience_s=0.01):
     """What is found under the new name when no task waited for the rename's end."""
     await disk.write("spool/x", b"whole")
     renaming = asyncio.ensure_future(disk.rename("spool/x", "blobs/x"))
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(patience_s)
     renaming.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await renaming
@@ -87,7 +87,7 @@ def test_a_cancelled_call_that_has_begun_goes_on(tmp_path, node, run):
     async def on_the_real_one():
         disk = HostDisk(tmp_path)
         try:
-            return await cancel_a_rename(disk)
+            return await cancel_a_rename(disk, 0.5)  # its thread may be slow to begin
         finally:
             disk.close()
 

@@ -98,8 +98,10 @@ def test_another_user_can_only_check_the_health(node: DaemonProcess) -> None:
     ):
         assert 401 == ask(address, path, method), path
         assert 401 != ask(address, path, method, user=0), path
+    cluster = Cluster(Session(parse_target(node.http)))  # a shared one has connections of root
     with connecting_as(NOBODY), pytest.raises(Refused, match="--trust-local-users") as caught:
-        Job("stranger", node.http).run(input=["raw://x"], map=lambda line, _: [(line, 1)])
+        Job("stranger", cluster).run(input=["raw://x"], map=lambda line, _: [(line, 1)])
+    cluster.session.close()
     assert "`peerdisco token create`" in str(caught.value)
 
 
