@@ -372,6 +372,22 @@ def test_what_the_archive_of_a_job_does_not_name_may_go():
         assert verdicts.taken() == ["B1 blob lost"]
 
 
+def test_what_a_job_stores_after_its_archive_may_go_unless_an_archive_names_it():
+    verdicts = Verdicts()
+    rules = BlobRules(verdicts)
+    rules.acked("n1", "result", "job", ["n1", "n2"], enough=True)
+    rules.archived("job", ["result"])
+    for blob in ("result", "of a killed attempt", "second record"):
+        rules.acked("n2", blob, "job", ["n1", "n2"], enough=True)
+    rules.counted("of a killed attempt", [])
+    assert verdicts.taken() == []
+    rules.counted("result", [])
+    assert verdicts.taken() == ["B1 blob lost"]
+    rules.archived("job", ["second record", "result"])
+    rules.counted("second record", [])
+    assert verdicts.taken() == ["B1 blob lost"]
+
+
 def test_blobs_that_are_kept_and_released_are_fine():
     verdicts = Verdicts()
     rules = BlobRules(verdicts)

@@ -40,6 +40,8 @@ class BlobRules:
         self._released: dict[tuple[str, str], None] = {}
         self._named: dict[str, dict[str, int]] = {}
         self._changed: dict[str, None] = {}
+        self._late: dict[str, dict[str, None]] = {}
+        """For each archived job: what it has stored since, which no archive of it names."""
 
     def begun(self, blob: str) -> None:
         """A client is storing a blob with this content (B3).
@@ -52,8 +54,11 @@ class BlobRules:
         self, node: str, blob: str, owner: str, holders: Sequence[str], *, enough: bool
     ) -> None:
         """A put was acknowledged while these machines had durable copies (B1, B9)."""
+        is_new = owner not in self.acknowledged.get(blob, {}) or (blob, owner) in self._released
         self.acknowledged.setdefault(blob, {})[owner] = None
         self._released.pop((blob, owner), None)
+        if is_new and owner in self._late:  # by an attempt whose node has not heard of the end
+            self._late[owner][blob] = None
         if not enough:
             detail = f"{blob[:15]} is durable on {list(holders)} only"
             self._fail("B1 acknowledged too early", detail, node)
@@ -64,6 +69,7 @@ class BlobRules:
 
     def archived(self, owner: str, blobs: Collection[str]) -> None:
         """A job's archive names the blobs that it needs; the others may be deleted."""
+        self._late[owner] = {one: None for one in self._late.get(owner, {}) if one not in blobs}
         for blob, owners in self.acknowledged.items():
             is_named = blob in blobs or any(blob in each for each in self._named.values())
             if owner in owners and not is_named:
@@ -78,15 +84,18 @@ class BlobRules:
 
         A blob without a job must be named before its lease expires.
         """
+        is_named = any(blob in each for each in self._named.values())
         owners = [
             owner
             for owner in self.acknowledged.get(blob, {})
-            if (blob, owner) not in self._released and owner not in ignoring
+            if (blob, owner) not in self._released
+            and owner not in ignoring
+            and (blob not in self._late.get(owner, {}) or is_named)
         ]
         if any(owner not in NO_JOBS for owner in owners):
             return True
         is_leased = self._now() < self._begun.get(blob, 0.0) + self._lease_s
-        return bool(owners) and (is_leased or any(blob in each for each in self._named.values()))
+        return bool(owners) and (is_leased or is_named)
 
     def clock_jumped(self, by_s: float) -> None:
         """Shorten the lease: a clock jump in either direction can end one early by that amount."""
