@@ -246,7 +246,7 @@ class Job(Future):
             poll_interval: Seconds that a node may keep one status request open.
 
         Raises:
-            JobError: The job died; the error holds the traceback from the node.
+            JobError: The job died, or lacks an item; the error holds the traceback from the node.
             TimedOut: The job still runs.
             NoCluster, Unavailable: After the timeout, or at the first request about a job that
                 was submitted elsewhere. Otherwise it waits until the cluster is back.
@@ -419,8 +419,23 @@ class Job(Future):
         if job.state is JobState.DEAD:
             message = job.error.message if job.error else "it was killed"
             raise JobError(job.name, message, job.error)
+        if job.items_failed:
+            self._check_no_item_lost()
         self._show_messages()
         return ResultUrls(job.results, self.cluster, self._output)
+
+    def _check_no_item_lost(self) -> None:
+        """Raises JobError for an item whose worker was lost, since no result has its record."""
+        page = self.cluster.done_batches(self.name)
+        while page.batches:
+            for batch in page.batches:
+                if batch.error is not None:
+                    message = (
+                        f"its results lack item {batch.first}: {batch.error.message}. Read the "
+                        f'others with peerdisco.Map("{self.name}", return_exceptions=True)'
+                    )
+                    raise JobError(self.name, message, batch.error)
+            page = self.cluster.done_batches(self.name, after=page.next)
 
     def _show_messages(self) -> None:
         """Pass on warnings about what readers and commands got, and standard error of commands.

@@ -1,6 +1,7 @@
 """`peerdisco.map` gives what the builtin `map` gives, and its results can be read in many ways."""
 
 import itertools
+import os
 import pickle
 import re
 import time
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 
 import peerdisco
 from peerdisco import BadJob, Job, Map, NotFound, Refused
+from peerdisco.client.errors import JobError
 
 pytestmark = pytest.mark.slow
 
@@ -199,3 +201,15 @@ def test_progress_is_in_items_and_only_shown_if_asked_for(cluster, capsys, monke
     assert re.match(r"Status: ready, 1,200 of 1,200 items done, 300 of them failed, .*/s", last)
     (listed,) = cluster.jobs().jobs
     assert (1200, 1200, 300) == (listed.items, listed.items_done, listed.items_failed)
+
+
+def test_the_job_of_a_map_gives_no_results_that_lack_a_crashed_item(cluster):
+    def crash_at_3(number):
+        return os._exit(9) if number == 3 else 1 // number
+
+    raised = peerdisco.map(crash_at_3, range(3), peer=cluster)
+    assert [0, 1, 2] == [index for index, _ in raised.job.result()]
+    crashed = peerdisco.map(crash_at_3, range(6), peer=cluster, retries=0)
+    with pytest.raises(JobError, match=r"its results lack item 3: .*status 9"):
+        crashed.job.result()
+    assert {1: 1, 2: 0, 4: 0, 5: 0} == dict(crashed.finished())
