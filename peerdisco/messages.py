@@ -195,6 +195,38 @@ class Batch(Message, frozen=True, array_like=True):
     block: Block
 
 
+class Recipe(Message, frozen=True, array_like=True):
+    """All that makes the outputs of a stage, except its inputs.
+
+    Attributes:
+        key: A hash of all of it.
+        parts: The name and the hash of each part, to say which one has changed.
+    """
+
+    key: str
+    parts: tuple[tuple[str, str], ...] = ()
+
+
+class Reuse(Message, frozen=True, array_like=True):
+    """Which stored outputs a job may take in place of running tasks.
+
+    Attributes:
+        recipes: One for each stage that is cached, from the first on.
+        cache_s: How long cached outputs stay after their last use.
+        resumes: The job whose finished tasks it takes over.
+        resumed_stages: Of how many stages, from the first on.
+        labels: With `auto_partitions`, a number of labels that does not depend on the inputs.
+        ranges: With `by_ranges`, those of the resumed job; None to sample the keys.
+    """
+
+    recipes: tuple[Recipe, ...] = ()
+    cache_s: float = 0.0
+    resumes: str = ""
+    resumed_stages: int = 0
+    labels: int = 0
+    ranges: str | None = None
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
@@ -253,6 +285,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     output_format: str = ""
     blocks: tuple[Block, ...] | None = None
     is_open: bool = False
+    reuse: Reuse | None = None
 
 
 class Input(Message, frozen=True, array_like=True):
@@ -392,6 +425,8 @@ class Assignment(Message, frozen=True, array_like=True):
         outputs_listed_max: More outputs are reported as one, with their `count`; 0 for no limit.
         batch: What it reads instead of `inputs`, in a job over items.
         queued_s_max: If it cannot begin within this time, its node returns it; 0 for no limit.
+        stored: What an earlier task has made of the same inputs. The node restores it if it can.
+        cache: Where the node stores what it makes.
     """
 
     job: str
@@ -417,6 +452,8 @@ class Assignment(Message, frozen=True, array_like=True):
     resources: Resources = Resources()
     batch: Batch | None = None
     queued_s_max: float = 0.0
+    stored: Stored | None = None
+    cache: CachePlace | None = None
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -522,6 +559,8 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
         work_s: How long the items of a batch took, without loading. `records_in` of them are done,
             and `records_out` of these have returned a value.
+        stamp: What else the outputs depend on, as only its node can tell; see `Stored`.
+        made_by: If the outputs were restored, the job that has made them.
     """
 
     outputs: tuple[Output, ...]
@@ -537,6 +576,33 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     column_orders: tuple[tuple[str, int], ...] = ()
     heavy_keys: tuple[tuple[str, int], ...] = ()
     work_s: float = 0.0
+    stamp: bytes = b""
+    made_by: str = ""
+
+
+class Stored(Message, frozen=True, array_like=True):
+    """The outputs of a task that has finished, for another one with the same key.
+
+    Attributes:
+        key: A hash of the task's inputs (`coordination/state/task_keys.py`).
+        outcome: Without what was printed. It counts only where its `stamp` holds, which has the
+            versions of inputs that may change under their URLs.
+        at: Wall time at which it was made or last used.
+        blob: The URL of the blob with its kept outputs. Without one they are results, or still
+            on the node of a job that has failed.
+    """
+
+    key: bytes
+    outcome: Finished
+    at: float
+    blob: str = ""
+
+
+class CachePlace(Message, frozen=True, array_like=True):
+    """The tag in which a task's outputs are cached, and their key there."""
+
+    tag: str
+    key: bytes
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):
