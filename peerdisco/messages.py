@@ -227,6 +227,39 @@ class Reuse(Message, frozen=True, array_like=True):
     ranges: str | None = None
 
 
+class Wheel(Message, frozen=True, array_like=True):
+    """A wheel that travels through DDFS.
+
+    Attributes:
+        name: Its file name, which says for which platforms it is.
+        url: Of its blob.
+    """
+
+    name: str
+    url: str
+    size: int
+
+
+class Environment(Message, frozen=True, array_like=True):
+    """The Python and the packages in which a job's workers run; see `client/packages/`.
+
+    `python` and `lock` alone say which environment it is. The rest says how to get it.
+
+    Attributes:
+        python: `major.minor`.
+        lock: A requirements file to install with `--no-deps --require-hashes`: sorted lines
+            `name==version[ ; marker] --hash=sha256:HEX[ --hash=...]`, with normalised names, and
+            without URLs, paths, options or comments. It has what workers need, but never peerdisco.
+        wheels: Files of the lock that no index of a node is expected to have.
+        is_complete: Whether `wheels` has all files, so that a node must ask no index.
+    """
+
+    python: str
+    lock: str
+    wheels: tuple[Wheel, ...] = ()
+    is_complete: bool = False
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
@@ -257,6 +290,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         output_format: That of the files there.
         blocks: Its items, if it is a job over items and not over `inputs`.
         is_open: Whether further items may be added.
+        environment: Where its workers run; None for the node's own installation.
     """
 
     name: str
@@ -286,6 +320,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     blocks: tuple[Block, ...] | None = None
     is_open: bool = False
     reuse: Reuse | None = None
+    environment: Environment | None = None
 
 
 class Input(Message, frozen=True, array_like=True):
