@@ -12,39 +12,22 @@ Daemons import this module, so it imports nothing of the client.
 from __future__ import annotations
 
 import enum
-import os
-import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from importlib import import_module
-from inspect import isasyncgenfunction, iscoroutinefunction
-from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
 from peerdisco import amounts
+from peerdisco import option_checks as checks
 from peerdisco.amounts import BadOption as BadOption
 from peerdisco.foreign import DISCO_PACK
-from peerdisco.written_output import FORMATS, shown
-from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
+from peerdisco.option_checks import AUTO as AUTO
+from peerdisco.option_checks import BYTES as BYTES
+from peerdisco.option_checks import FILES_DIRECTORY as FILES_DIRECTORY
+from peerdisco.option_checks import TOTAL as TOTAL
+from peerdisco.option_checks import Check
+from peerdisco.written_output import FORMATS
 
-NOT_ASYNC = (
-    "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run"
-)
-
-BYTES = "bytes"
-"""As a job's encoding: lines of files are not decoded."""
-TOTAL = "total"
-"""As a job's `sort`: its results are sorted as a whole."""
-AUTO = "auto"
-"""As a job's `partitions`: its reduces are sized by the data."""
-FILES_DIRECTORY = "lib"
-"""Where tasks find the `required_files` that are given as a list, in their working directory."""
-INPUT_NAME_CHARACTERS_MAX = 100
 RETRIES_MAX = 100
-
-Check = Callable[[str, Any], Any]
-"""Takes an option's name and a value other than None. Returns the value in its canonical form, or
-None if it means that the option is not set. Raises BadOption."""
 
 
 class Destination(enum.Enum):
@@ -117,7 +100,7 @@ class Option(NamedTuple):
     @property
     def is_function(self) -> bool:
         """Whether its value is a single function."""
-        return self.check is _function
+        return self.check is checks.one_function
 
 
 def checked(arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -155,221 +138,15 @@ def of_stage(*stages: str) -> tuple[str, ...]:
     return tuple(option.name for option in _TABLE if option.stage in stages)
 
 
-# Checks
-
-
-def _switch(_name: str, value: Any) -> bool | None:
-    return True if value else None
-
-
-def _boolean(name: str, value: Any) -> bool:
-    if not isinstance(value, bool):
-        raise BadOption(f"{name} must be True, False or None; got {value!r:.100}")
-    return value
-
-
-def truth(text: str) -> bool:
-    """The value of a flag that can turn something on or off. Raises ValueError."""
-    if text.lower() not in ("true", "false"):
-        raise ValueError(f"{text!r} is neither true nor false")
-    return text.lower() == "true"
-
-
-def _unless_empty(check: Check) -> Check:
-    """A check for which an empty value, or 0, means that the option is not set."""
-    return lambda name, value: check(name, value) if value else None
-
-
-def _unless_zero(check: Check) -> Check:
-    """A check whose result 0, or an empty one, means that the option is not set."""
-    return lambda name, value: check(name, value) or None
-
-
-def _function(name: str, value: Any) -> Any:
-    if not callable(value):
-        raise BadOption(f"{name} must be a function; got {value!r:.100}")
-    check_not_async(name, value)
-    return value
-
-
-def check_not_async(name: str, function: Any) -> None:
-    """Raises BadOption for an `async def`."""
-    if iscoroutinefunction(function) or isasyncgenfunction(function):
-        raise BadOption(f"{name} {NOT_ASYNC}")
-
-
-def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
-    """A chain of streams; a single function is a chain, too. Raises BadOption."""
-    chain = streams if isinstance(streams, list | tuple) else (streams,)
-    if not all(map(callable, chain)):
-        raise BadOption(f"{name} must be a list of functions; got {streams!r:.100}")
-    for stream in chain:
-        check_not_async(name, stream)
-    return tuple(chain)
-
-
-def _named_inputs(name: str, inputs: Any) -> dict[str, Any]:
-    if not isinstance(inputs, Mapping) or not inputs:
-        raise BadOption(
-            f"{name} must map names to inputs, as in {{'orders': 'orders.csv'}}; got "
-            f"{inputs!r:.100}. For inputs without names, use input"
-        )
-    for one in inputs:
-        is_text = isinstance(one, str) and one.isprintable()
-        if not is_text or not 0 < len(one) <= INPUT_NAME_CHARACTERS_MAX:
-            raise BadOption(
-                f"invalid name of an input, {one!r:.100}: use 1-{INPUT_NAME_CHARACTERS_MAX} "
-                "printable characters"
-            )
-    return dict(inputs)
-
-
-def _partitions(name: str, value: Any) -> Any:
-    if isinstance(value, str) and value == AUTO:
-        return AUTO
-    if not amounts.is_integer(value) or value < 0:
-        raise BadOption(f"{name} must be an integer, {AUTO!r} or None; got {value!r}")
-    return value
-
-
-def sort_kind(text: str) -> bool | str:
-    """The value of `--sort`. Raises ValueError."""
-    kinds: dict[str, bool | str] = {"true": True, "false": False, TOTAL: TOTAL}
-    if text.lower() not in kinds:
-        raise ValueError(f"{text!r} is none of {', '.join(kinds)}")
-    return kinds[text.lower()]
-
-
-def number_or_auto(text: str) -> int | str:
-    """The value of `--partitions`. Raises ValueError."""
-    if text.lower() == AUTO:
-        return AUTO
-    if not text.isdecimal():
-        raise ValueError(f"{text!r} is neither a number from 0 on nor {AUTO}")
-    return int(text)
-
-
-def _encoding(_name: str, value: Any) -> Any:
-    try:
-        if value == BYTES or (isinstance(value, str) and "".encode(value) is not None):
-            return value
-    except LookupError:
-        pass
-    raise BadOption(
-        f"unknown text encoding {value!r}: use one that Python supports, such as 'latin-1'"
-    )
-
-
-def _text(name: str, value: Any) -> str:
-    if not isinstance(value, str):
-        raise BadOption(f"{name} must be a string; got {value!r:.100}")
-    return value
-
-
-def _runner(name: str, value: Any) -> Any:
-    if value != "inline":
-        raise BadOption(f"{name} must be 'inline' or None; got {value!r:.100}")
-    return value
-
-
-def _files(name: str, files: Any) -> dict[str, bytes]:
-    """Contents by their paths in the working directory of a task."""
-    if isinstance(files, Mapping):
-        for path, content in files.items():
-            parts = PurePosixPath(path).parts if isinstance(path, str) else ()
-            if not parts or parts[0] == "/" or ".." in parts or not isinstance(content, bytes):
-                raise BadOption(f"{name} must map relative paths to bytes; got {path!r:.100}")
-        return dict(files)
-    try:
-        paths = list(map(Path, [files] if isinstance(files, str | os.PathLike) else files))
-        found = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}
-    except TypeError:
-        raise BadOption(
-            f"{name} must be a list of files or a mapping; got {files!r:.100}"
-        ) from None
-    except OSError as error:
-        raise BadOption(f"cannot read {error.filename}, one of {name}: {error.strerror}") from None
-    if len(found) < len(set(paths)):
-        raise BadOption(f"two of {name} have the same name: map paths to contents instead")
-    return found
-
-
-def _modules(name: str, modules: Any) -> tuple[str, ...]:
-    names = [modules] if isinstance(modules, str) else list(modules)
-    if not all(isinstance(module, str) for module in names):
-        raise BadOption(f"{name} must be a list of names of modules; got {modules!r:.100}")
-    for module in names:
-        try:
-            import_module(module)
-        except Exception as error:
-            raise BadOption(f"cannot import {module}, one of {name}: {error}") from error
-    return tuple(names)
-
-
-def _schemes(name: str, schemes: Any) -> dict[str, Callable[..., Any]]:
-    if not isinstance(schemes, Mapping) or not all(map(callable, schemes.values())):
-        raise BadOption(f"{name} must map schemes of URLs to functions; got {schemes!r:.100}")
-    return dict(schemes)
-
-
-def _output(name: str, value: Any) -> str:
-    url = _text(name, os.fspath(value) if isinstance(value, os.PathLike) else value)
-    if split_token(url)[1] is not None:
-        raise BadOption(f"{name} cannot have a tag's token, since every user can read a job")
-    if url.startswith(TAG) and not re.fullmatch(
-        r"(?!disco:)[\w@:-]{1,511}", tag_name(url), re.ASCII
-    ):
-        raise BadOption(
-            f"invalid {name} {shown(url)!r:.100}: a tag's name has A-Z a-z 0-9 _ - @ : and does "
-            "not begin with disco:"
-        )
-    if not (url.startswith((TAG, f"{FILE}/")) or is_foreign(url)):
-        raise BadOption(
-            f"{name} must be tag://name, file:///folder if all nodes share that, or a URL such as "
-            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file on this machine, "
-            "leave it out, and redirect what the command prints or use result().save() in Python"
-        )
-    return url
-
-
-def _output_format(name: str, value: Any) -> Any:
-    if not isinstance(value, str) or value not in FORMATS:
-        raise BadOption(f"{name} must be one of {', '.join(FORMATS)}; got {value!r:.100}")
-    return value
-
-
-def _columns(name: str, value: Any) -> list[str]:
-    names = [one.strip() for one in value.split(",")] if isinstance(value, str) else value
-    names = list(names) if isinstance(names, Iterable) else []
-    if not names or not all(one and isinstance(one, str) for one in names):
-        raise BadOption(f"{name} must be a list of names; got {value!r:.100}")
-    if len(set(names)) < len(names):
-        raise BadOption(f"{name} must be unique names; got {value!r:.100}")
-    return names
-
-
-def _entry_count(name: str, value: Any) -> Any:
-    if not amounts.is_integer(value) or value < 0:
-        raise BadOption(f"{name} must be a number of entries; got {value!r:.100}")
-    return value
-
-
-def _exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
-    classes = tuple(value) if isinstance(value, Iterable) else (value,)
-    if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
-        raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
-    return classes
-
-
 # The table. Values for workers are pickled, and therefore unpickled, in its order.
 
 _function_option = partial(
-    Option, destination=Destination.WORKER, check=_function, sources=Source.BOTH
+    Option, destination=Destination.WORKER, check=checks.one_function, sources=Source.BOTH
 )
 _stream_option = partial(
     Option,
     destination=Destination.WORKER,
-    check=_unless_empty(stream_chain),
+    check=checks.unless_empty(checks.stream_chain),
     default=(),
     wire=2,
     sources=Source.BOTH,
@@ -389,7 +166,7 @@ _TABLE = (
         "`map`, `map_reader`, `reduce_reader` and the `input_chain` of a first stage may be "
         "mappings by the same names.",
         Destination.CLIENT,
-        _named_inputs,
+        checks.named_inputs,
         wire=3,
     ),
     _function_option(
@@ -409,10 +186,10 @@ _TABLE = (
         "Number of partitions of the map output, and so of reduce tasks. With `auto` they are "
         "sized by what the maps write.",
         Destination.SPEC,
-        _partitions,
+        checks.partitions,
         default=1,
         sources=Source.BOTH,
-        flag=Flag("Number of reduce tasks, or auto.", number_or_auto, metavar="N|auto"),
+        flag=Flag("Number of reduce tasks, or auto.", checks.number_or_auto, metavar="N|auto"),
     ),
     _function_option(
         "combiner",
@@ -443,7 +220,9 @@ _TABLE = (
         default=False,
         sources=Source.BOTH,
         stage="reduce",
-        flag=Flag("Sort each partition, or all results.", sort_kind, metavar="true|false|total"),
+        flag=Flag(
+            "Sort each partition, or all results.", checks.sort_kind, metavar="true|false|total"
+        ),
     ),
     Option(
         "by_ranges",
@@ -476,7 +255,7 @@ _TABLE = (
         "Encoding of the text in the inputs. Default: UTF-8, or as a byte order mark says. With "
         "`bytes`, lines are not decoded.",
         Destination.WORKER,
-        _encoding,
+        checks.encoding,
         wire=2,
         sources=Source.MODULE,
     ),
@@ -485,7 +264,7 @@ _TABLE = (
         "Whether each task, however short, has a process of its own, and the job loads its "
         "libraries anew.",
         Destination.WORKER,
-        _switch,  # nodes look for its name; see `worker/process/libraries.py`
+        checks.switch,  # nodes look for its name; see `worker/process/libraries.py`
         default=False,
         wire=2,
         sources=Source.MODULE,
@@ -532,7 +311,7 @@ _TABLE = (
         "Files that each task finds in `lib/` of its working directory, or a mapping from paths "
         "in that directory to contents.",
         Destination.WORKER,
-        _unless_empty(_files),
+        checks.unless_empty(checks.required_files),
         default=(),
         wire=2,
         sources=Source.BOTH,
@@ -541,7 +320,7 @@ _TABLE = (
         "required_modules",
         "Your own modules that are imported by a computed name; all others are found and sent.",
         Destination.WORKER,
-        _unless_empty(_modules),
+        checks.unless_empty(checks.required_modules),
         default=(),
         wire=2,
         sources=Source.BOTH,
@@ -551,7 +330,7 @@ _TABLE = (
         'Functions that open inputs: `{"db": open_row}` for `db://...`, where `open_row(url)` '
         "returns a binary file. fsspec opens all other schemes that nodes do not know.",
         Destination.WORKER,
-        _unless_empty(_schemes),
+        checks.unless_empty(checks.scheme_openers),
         wire=2,
     ),
     Option(
@@ -566,7 +345,7 @@ _TABLE = (
         "save_results",
         "Keep the results under the tag `disco:results:<job>`.",
         Destination.SPEC,
-        _switch,
+        checks.switch,
         default=False,
         sources=Source.BOTH,
     ),
@@ -574,7 +353,7 @@ _TABLE = (
         "save",
         "Another name for `save_results`.",
         Destination.SPEC,
-        _switch,
+        checks.switch,
         default=False,
         field="save_results",
         sources=Source.CLASS,
@@ -585,7 +364,7 @@ _TABLE = (
         "Where the tasks write the records, in parts: `tag://name`, or the URL of a folder that "
         "fsspec can write on the nodes. It is replaced if the job succeeds.",
         Destination.WORKER,
-        _output,
+        checks.output_url,
         wire=3,
         flag=Flag("A tag or a folder that the tasks write.", metavar="URL"),
     ),
@@ -593,7 +372,7 @@ _TABLE = (
         "output_format",
         "`parquet`, `csv`, `jsonl` or `text`. Default: as the extension of `output` says.",
         Destination.WORKER,
-        _output_format,
+        checks.output_format,
         wire=3,
         flag=Flag("Format of the output.", metavar="|".join(FORMATS)),
     ),
@@ -601,7 +380,7 @@ _TABLE = (
         "output_columns",
         "The columns of the output, as in `Records.save`: a list, or names with commas between.",
         Destination.WORKER,
-        _columns,
+        checks.columns,
         wire=3,
         flag=Flag("Columns of the output.", metavar="NAME,..."),
     ),
@@ -610,7 +389,7 @@ _TABLE = (
         "Whether the results stay on the nodes that made them, for jobs that read them next. Lost "
         "ones are recomputed until the job is killed or purged.",
         Destination.SPEC,
-        _switch,
+        checks.switch,
         default=False,
         wire=2,
     ),
@@ -618,7 +397,7 @@ _TABLE = (
         "owner",
         "Displayed owner of the job. Default: `user@host`.",
         Destination.SPEC,
-        _unless_empty(_text),
+        checks.unless_empty(checks.string),
         default="",
         sources=Source.CLASS,
     ),
@@ -626,7 +405,7 @@ _TABLE = (
         "status_interval",
         "A task reports its progress after this many entries.",
         Destination.WORKER,
-        _unless_empty(_entry_count),
+        checks.unless_empty(checks.entry_count),
         default=0,
         wire=2,
         sources=Source.CLASS,
@@ -635,7 +414,7 @@ _TABLE = (
         "profile",
         "Whether to profile the functions; `job.profile_stats().print_stats(20)` shows the result.",
         Destination.WORKER,
-        _switch,
+        checks.switch,
         default=False,
         wire=2,
         sources=Source.CLASS,
@@ -647,7 +426,7 @@ _TABLE = (
         "sees their exceptions. There are at least two maps, if the input can be split, and two "
         "reduces; `partitions=None` gives one reduce.",
         Destination.CLIENT,
-        _runner,
+        checks.runner,
     ),
     Option(
         "retries",
@@ -661,7 +440,7 @@ _TABLE = (
         "retry_on",
         "Exceptions of the functions that count as transient, in addition to system errors.",
         Destination.WORKER,
-        _unless_empty(_exception_classes),
+        checks.unless_empty(checks.exception_classes),
         default=(),
         wire=2,
     ),
@@ -688,7 +467,7 @@ _TABLE = (
         "The GPUs of each task: whole devices, or a fraction of one such as 0.25. "
         "`CUDA_VISIBLE_DEVICES` names them.",
         Destination.RUN_OPTIONS,
-        _unless_zero(amounts.gpus),
+        checks.unless_zero(amounts.gpus),
         wire=3,
         flag=Flag("GPUs of each task, or a fraction of one.", float, metavar="NUMBER"),
     ),
@@ -696,7 +475,7 @@ _TABLE = (
         "labels",
         "Tasks run only on nodes that have all these labels, such as `['ssd', 'gpu=a100']`.",
         Destination.RUN_OPTIONS,
-        _unless_zero(amounts.labels),
+        checks.unless_zero(amounts.labels),
         wire=3,
         flag=Flag("Labels that a task's node must have.", metavar="NAME[=VALUE],..."),
     ),
@@ -740,9 +519,9 @@ _TABLE = (
         "Whether idle nodes run copies of slow tasks. Default: yes, except in `map`, the Executor "
         "and stages with GPUs.",
         Destination.RUN_OPTIONS,
-        _boolean,
+        checks.boolean,
         wire=3,
-        flag=Flag("Whether slow tasks get speculative copies.", truth, metavar="true|false"),
+        flag=Flag("Whether slow tasks get speculative copies.", checks.truth, metavar="true|false"),
     ),
 )
 

@@ -40,10 +40,11 @@ from peerdisco.dataflow.values.item_results import Failure as Failure
 from peerdisco.items.blocks import BlockMaker, Call, Function
 from peerdisco.items.parcels import Part
 from peerdisco.items.sharing import Changed, Sharer
-from peerdisco.job_options import OPTIONS, BadOption, check_not_async, checked
+from peerdisco.job_options import OPTIONS, BadOption, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.limits import OverLimit
 from peerdisco.messages import Block
+from peerdisco.option_checks import check_not_async
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
 

@@ -10,8 +10,9 @@ from typing import Any
 from peerdisco import amounts, messages
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import warn
-from peerdisco.job_options import OPTIONS, Check, check_not_async, stream_chain
+from peerdisco.job_options import OPTIONS
 from peerdisco.messages import Grouping
+from peerdisco.option_checks import Check, check_not_async, stream_chain
 
 FUNCTIONS = {
     "init": ("interface", "params"),
