@@ -14,6 +14,8 @@ PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20
 """Python and its libraries alone need about this much."""
 SPLIT_BYTES_MIN = 1 << 10
+DAY_S = 86_400
+RETENTION_DAYS_MAX = 365
 
 
 class BadOption(ValueError):
@@ -41,6 +43,16 @@ def seconds(name: str, value: Any) -> float:
             f"got {value!r:.100}"
         )
     return 0.0 if value == math.inf else float(value)
+
+
+def retention(name: str, value: Any) -> float:
+    """Seconds for which something stays; 0 for not at all."""
+    if not _is_number(value) or not 0 <= value <= RETENTION_DAYS_MAX * DAY_S:
+        raise BadOption(
+            f"{name} must be a number of seconds from 0 to {RETENTION_DAYS_MAX * DAY_S} "
+            f"({RETENTION_DAYS_MAX} days); got {value!r:.100}"
+        )
+    return float(value)
 
 
 def share(name: str, value: Any) -> float:

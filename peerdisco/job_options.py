@@ -523,6 +523,33 @@ _TABLE = (
         wire=3,
         flag=Flag("Whether slow tasks get speculative copies.", checks.truth, metavar="true|false"),
     ),
+    Option(
+        "resume",
+        "A job that has failed or was killed, or its name. Its finished tasks are taken over where "
+        "their inputs are the same, whatever has changed in the functions.",
+        Destination.CLIENT,
+        checks.job_name,
+        wire=3,
+        flag=Flag("Take over the finished tasks of a failed or killed job.", metavar="JOB"),
+    ),
+    Option(
+        "recompute_from",
+        "With `resume`, the name of the first stage of which no task is taken over.",
+        Destination.CLIENT,
+        checks.string,
+        wire=3,
+        flag=Flag("With --resume, run this stage and all later ones again.", metavar="STAGE"),
+    ),
+    Option(
+        "resumable_for",
+        "For how many seconds the finished tasks stay if the job fails or is killed; with 0 they "
+        "are deleted at once. Default: a day.",
+        Destination.SPEC,
+        amounts.retention,
+        field="resumable_s",
+        wire=3,
+        flag=Flag("How long a failed job can be resumed [86400].", float, metavar="SECONDS"),
+    ),
 )
 
 OPTIONS = {option.name: option for option in _TABLE if not option.internal}

@@ -290,6 +290,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         output_format: That of the files there.
         blocks: Its items, if it is a job over items and not over `inputs`.
         is_open: Whether further items may be added.
+        resumable_s: How long its finished tasks stay if it dies or is killed.
         environment: Where its workers run; None for the node's own installation.
     """
 
@@ -321,6 +322,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     is_open: bool = False
     reuse: Reuse | None = None
     environment: Environment | None = None
+    resumable_s: float = 0.0
 
 
 class Input(Message, frozen=True, array_like=True):

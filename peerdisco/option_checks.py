@@ -149,6 +149,14 @@ def string(name: str, value: Any) -> str:
     return value
 
 
+def job_name(name: str, value: Any) -> str:
+    """The name of a job, from itself or from the object that stands for it."""
+    text = value if isinstance(value, str | os.PathLike) else getattr(value, "name", None)
+    if not isinstance(text, str) or not text:
+        raise BadOption(f"{name} must be a job, or the name of one; got {value!r:.100}")
+    return text
+
+
 def runner(name: str, value: Any) -> Any:
     """The name of a runner."""
     if value != "inline":

@@ -164,6 +164,9 @@ class Job(Future):
         cpus: int | None = None,
         gpus: float | None = None,
         labels: str | Collection[str] | None = None,
+        resume: Job | str | None = None,
+        recompute_from: str | None = None,
+        resumable_for: float | None = None,
     ) -> Self:
         """Submit the job under a new unique name; returns when the cluster has stored it durably.
 
