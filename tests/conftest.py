@@ -65,6 +65,20 @@ def nodes():
     _nodes[0].clear()
 
 
+@pytest.fixture(scope="module")
+def wheels(tmp_path_factory):
+    """A folder of wheels: all that uv knows, here and in processes that are started from now on."""
+    from tests.wheels import Wheels
+
+    made = Wheels(tmp_path_factory.mktemp("index"))
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("UV_")]:
+            patch.delenv(name)
+        for name, value in made.variables.items():
+            patch.setenv(name, value)
+        yield made
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_teardown(item, nextitem):
     """Stop the shared nodes before the tests of another folder, which may simulate clusters."""
