@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import random
 import ssl
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from peerdisco.addresses import Address
+from peerdisco.messages import Environment
 from peerdisco.resources import Variables
 
 T = TypeVar("T")
@@ -173,6 +175,60 @@ class Processes(Protocol):
         """End all processes."""
 
 
+ReadBlob = Callable[[str], AbstractAsyncContextManager[AsyncIterator[bytes]]]
+"""Opens a blob of DDFS, by its id."""
+OnProgress = Callable[[str], object]
+"""Gets a line for the job's events, which never has credentials."""
+
+
+class NoEnvironment(Exception):
+    """This node cannot have a job's environment. The message says why, and what to do."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """An environment that is ready for tasks. It never changes.
+
+    Attributes:
+        processes: Starts workers in it.
+        python: The full version of its interpreter, such as `3.13.1`.
+        versions: Of its distributions, by their normalised names (PEP 503).
+    """
+
+    processes: Processes
+    python: str
+    versions: Mapping[str, str]
+
+
+class Environments(Protocol):
+    """The Python environments that jobs bring."""
+
+    async def run(self) -> None:
+        """Build and remove environments until cancelled; then end their processes."""
+
+    def prepare(
+        self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
+    ) -> AbstractAsyncContextManager[Prepared]:
+        """An environment, which is kept within the block. Raises NoEnvironment on entering.
+
+        All who want the same one share one build, and its failure; a later call tries again. If it
+        is there and was used recently, entering neither waits nor reports progress.
+        """
+
+
+class NoEnvironments:
+    """The `Environments` of a machine that has none."""
+
+    async def run(self) -> None:
+        pass
+
+    def prepare(
+        self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
+    ) -> AbstractAsyncContextManager[Prepared]:
+        del environment, read_blob, on_progress
+        raise NoEnvironment("this node builds no environments")
+
+
 class TransportSecurity(Protocol):
     """How peers authenticate each other on TCP.
 
@@ -230,6 +286,7 @@ class Machine:
             given the addresses of its client and its server.
         setting: Looks up the value of a setting; see `peerdisco.overrides`.
         own_host: The machine's current address, given its previous one; polled regularly.
+        environments: Builds and keeps the environments of jobs.
     """
 
     disk: Disk
@@ -242,3 +299,4 @@ class Machine:
     from_own_user: Callable[[Address, Address], bool]
     setting: SettingLookup = default_setting
     own_host: Callable[[str], str] = str
+    environments: Environments = field(default_factory=NoEnvironments)

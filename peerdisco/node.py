@@ -255,6 +255,7 @@ class Node:
             self.peers,
             self._with_overrides("execution", execution),
         )
+        runner.environments = self._machine.environments
         runner.offer(config.memory_bytes, config.gpus, config.labels)
         return runner
 

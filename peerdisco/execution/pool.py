@@ -70,6 +70,7 @@ class Pool:
 
     Attributes:
         memory_bytes: What the node has for the tasks that reserve memory; 0 if that is unknown.
+        environments: What starts the processes of a job that has an environment, by its name.
     """
 
     def __init__(self, processes: Processes, config: ExecutionConfig) -> None:
@@ -87,6 +88,9 @@ class Pool:
         self._holds: list[Hold] = []
         """Those of the tasks that have a process, or are starting one."""
         self.memory_bytes = 0
+        self.environments: dict[str, Processes] = {}
+        self._starters: dict[str, Processes] = {}
+        """What has started the processes of a job, by its pack."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
 
@@ -154,12 +158,13 @@ class Pool:
 
     def forget(self, pack: str) -> None:
         """The job is over: end its idle processes and the one that they were forked from."""
+        processes = self._starters.pop(pack, self._processes)
         if self._tasks.pop(pack, None) is None:
             return
         self._paths.pop(pack, None)
         for worker in [worker for worker in self._idle if worker.pack == pack]:
             self._discard(worker)
-        self._processes.forget(pack)
+        processes.forget(pack)
 
     async def _execute(
         self, request: RunTask, hold: Hold, output: Output, respond: Respond
@@ -318,9 +323,12 @@ class Pool:
         return WorkerLost(f"the worker process was killed by {_signal_name(-status)}")
 
     async def _start(self, pack: str, path: str, hold: Hold) -> _Worker:
+        if hold.job in self.environments:
+            self._starters[pack] = self.environments[hold.job]
+        processes = self._starters.get(pack, self._processes)
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
-                process = await self._processes.start_worker(pack, path, hold.variables)
+                process = await processes.start_worker(pack, path, hold.variables)
                 return _Worker(process, pack, hold)
         except TimeoutError:
             raise OSError(

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate, islice
@@ -36,11 +36,12 @@ from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.publishing import Publisher, PublishFailed
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
-from peerdisco.machine import Disk, Processes
+from peerdisco.machine import Disk, Environments, NoEnvironments, OnProgress, Prepared, Processes
 from peerdisco.messages import (
     YIELDED,
     Assignment,
     Capacity,
+    Environment,
     ErrorKind,
     Failed,
     Finished,
@@ -217,6 +218,7 @@ class Runner:
         side_result: Finds what tasks of a job have `put`; set by `node.py`.
         more_inputs: Finds inputs that are made while the attempt runs; set by `node.py`.
         logged_pack: Finds the pack of a job that has it in its log; set by `node.py`.
+        environments: Those of the machine; set by `node.py`.
         shuffle: Reads the outputs of all nodes.
         outputs: Serves those of this node.
         client: Where clients in tasks reach the cluster, if they need no client string.
@@ -239,6 +241,7 @@ class Runner:
     ) -> None:
         self._name = name
         self._disk = disk
+        self._blobs = blobs
         self._config = config
         self._slots = config.slots
         self._offered = Capacity()
@@ -262,6 +265,7 @@ class Runner:
         self.side_result: SideResult = _no_side_result
         self.more_inputs: MoreInputsOf = _no_more_inputs
         self.logged_pack: LoggedPack = _no_logged_pack
+        self.environments: Environments = NoEnvironments()
         self.client = ""
         self.ended = (0, 0, 0)
 
@@ -295,6 +299,22 @@ class Runner:
             group.create_task(self._pool.supervise())
             group.create_task(self._collect_garbage())
             group.create_task(self.outputs.run())
+            group.create_task(self.environments.run())
+
+    @asynccontextmanager
+    async def prepare(
+        self, job: str, environment: Environment, on_progress: OnProgress
+    ) -> AsyncIterator[Prepared]:
+        """Within this block a job's attempts run in its environment, which is built if need be.
+
+        Raises NoEnvironment on entering; see `Environments.prepare`.
+        """
+        async with self.environments.prepare(environment, self._blobs.get, on_progress) as ready:
+            self._pool.environments[job] = ready.processes
+            try:
+                yield ready
+            finally:
+                self._pool.environments.pop(job, None)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
         """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome.
