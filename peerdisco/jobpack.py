@@ -28,6 +28,7 @@ from peerdisco.messages import (
     AUTO_LABELS_MIN,
     BLOCK_LOGGED_BYTES_MAX,
     INPUTS_MAX,
+    LIBRARIES_MAX,
     WIRE,
     Block,
     Grouping,
@@ -37,6 +38,7 @@ from peerdisco.messages import (
 )
 from peerdisco.program.extras import STAGES, pickled_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
+from peerdisco.program.libraries import Imports, imports_of, libraries_of, merged
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickled
 from peerdisco.program.pickling import Unpicklable as Unpicklable
@@ -177,13 +179,17 @@ def new_spec(
 
 
 def build(
-    spec: JobSpec, functions: Mapping[str, Any], warn: Callable[[str], None] = lambda _: None
+    spec: JobSpec,
+    functions: Mapping[str, Any],
+    warn: Callable[[str], None] = lambda _: None,
+    imports: Imports | None = None,
 ) -> bytes:
     """Pack a job.
 
     `functions` maps the names of the options that go to workers, `params` among them, to their
     values. The user's own modules are pickled by value. `warn` is told what will differ in
-    the tasks. Raises Unpicklable, and BadPack as `check_new` does.
+    the tasks. The spec gets the `libraries` of the functions, and of `imports` that are pickled
+    elsewhere. Raises Unpicklable, and BadPack as `check_new` does.
     """
     import cloudpickle
 
@@ -204,6 +210,8 @@ def build(
         )
         if contents.generators:
             warn(contents.about_generators())
+        if libraries := libraries_of(merged(imports or {}, imports_of(contents)), functions):
+            spec = msgspec.structs.replace(spec, libraries=libraries)
     if is_named(READY_MADE_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
     writes_tables = STAGES in functions and any(map(_TABLE_WRITERS.search, pickles))
@@ -269,6 +277,8 @@ def check_new(spec: JobSpec) -> None:
     if spec.blocks is not None:
         _check_items(spec)
         check_blocks(spec.blocks)
+    if len(spec.libraries) > LIBRARIES_MAX:
+        raise BadPack(f"a job can name at most {LIBRARIES_MAX} libraries")
     counts = [split.count for _, _, split in spec.splits]
     if min(counts, default=1) < 1 or sum(counts) > SPLITS_MAX:
         raise BadPack(f"a job's files can have 1 to {SPLITS_MAX} splits: raise split_size")

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from peerdisco.addresses import Address
-from peerdisco.messages import Environment
+from peerdisco.messages import Environment, Library
 from peerdisco.resources import Variables
 
 T = TypeVar("T")
@@ -175,6 +175,33 @@ class Processes(Protocol):
         """End all processes."""
 
 
+class Installation(Protocol):
+    """The libraries that this node's workers have, unless their job has an environment.
+
+    Nothing is imported, answers are cached, and they change when something is installed. Methods
+    raise OSError, also TimeoutError, if the answer is unknown.
+    """
+
+    async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
+        """The versions by module, without the missing ones; empty for one without metadata."""
+
+    async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
+        """Those of their distributions, of all that these require, and of `python`, by name.
+
+        In an environment, `Prepared` has these.
+        """
+
+
+class SameInstallation:
+    """The `Installation` of a machine that has whatever a client has."""
+
+    async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
+        return {one.module: one.version for one in libraries}
+
+    async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
+        return {one.name: one.version for one in libraries if one.name}
+
+
 ReadBlob = Callable[[str], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 """Opens a blob of DDFS, by its id."""
 OnProgress = Callable[[str], object]
@@ -287,6 +314,7 @@ class Machine:
         setting: Looks up the value of a setting; see `peerdisco.overrides`.
         own_host: The machine's current address, given its previous one; polled regularly.
         environments: Builds and keeps the environments of jobs.
+        installation: The libraries of all other jobs.
     """
 
     disk: Disk
@@ -300,3 +328,4 @@ class Machine:
     setting: SettingLookup = default_setting
     own_host: Callable[[str], str] = str
     environments: Environments = field(default_factory=NoEnvironments)
+    installation: Installation = field(default_factory=SameInstallation)

@@ -227,6 +227,36 @@ class Reuse(Message, frozen=True, array_like=True):
     ranges: str | None = None
 
 
+LIBRARIES_MAX = 200
+"""Of one job; those that it needs least are left out."""
+
+
+class Need(enum.IntEnum):
+    """What a job needs a library for, and so what becomes of a node without it."""
+
+    RUN = 0
+    """A function may import it when it runs. The node gets tasks."""
+    ITEMS = 1
+    """Some items or calls cannot be loaded without it. Nodes that have it are preferred."""
+    LOAD = 2
+    """No task can begin without it. The node gets none."""
+
+
+class Library(Message, frozen=True, array_like=True):
+    """An installed module that a job imports, as its client has it; see `program/libraries.py`.
+
+    Attributes:
+        module: Its top-level package; within a namespace package, the first real one.
+        name: Of its distribution, normalised (PEP 503). Empty, like `version`, if the client has no
+            such module, or no metadata of it. Several modules may have the same.
+    """
+
+    module: str
+    name: str = ""
+    version: str = ""
+    need: Need = Need.RUN
+
+
 class Wheel(Message, frozen=True, array_like=True):
     """A wheel that travels through DDFS.
 
@@ -292,6 +322,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         is_open: Whether further items may be added.
         resumable_s: How long its finished tasks stay if it dies or is killed.
         environment: Where its workers run; None for the node's own installation.
+        libraries: What its functions import, by module. Below wire 3 this is ignored.
     """
 
     name: str
@@ -322,6 +353,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     is_open: bool = False
     reuse: Reuse | None = None
     environment: Environment | None = None
+    libraries: tuple[Library, ...] = ()
     resumable_s: float = 0.0
 
 

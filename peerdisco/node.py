@@ -256,6 +256,7 @@ class Node:
             self._with_overrides("execution", execution),
         )
         runner.environments = self._machine.environments
+        runner.installation = self._machine.installation
         runner.offer(config.memory_bytes, config.gpus, config.labels)
         return runner
 

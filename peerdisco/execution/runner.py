@@ -36,7 +36,16 @@ from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.publishing import Publisher, PublishFailed
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
-from peerdisco.machine import Disk, Environments, NoEnvironments, OnProgress, Prepared, Processes
+from peerdisco.machine import (
+    Disk,
+    Environments,
+    Installation,
+    NoEnvironments,
+    OnProgress,
+    Prepared,
+    Processes,
+    SameInstallation,
+)
 from peerdisco.messages import (
     YIELDED,
     Assignment,
@@ -218,7 +227,7 @@ class Runner:
         side_result: Finds what tasks of a job have `put`; set by `node.py`.
         more_inputs: Finds inputs that are made while the attempt runs; set by `node.py`.
         logged_pack: Finds the pack of a job that has it in its log; set by `node.py`.
-        environments: Those of the machine; set by `node.py`.
+        environments, installation: Those of the machine; set by `node.py`.
         shuffle: Reads the outputs of all nodes.
         outputs: Serves those of this node.
         client: Where clients in tasks reach the cluster, if they need no client string.
@@ -266,6 +275,7 @@ class Runner:
         self.more_inputs: MoreInputsOf = _no_more_inputs
         self.logged_pack: LoggedPack = _no_logged_pack
         self.environments: Environments = NoEnvironments()
+        self.installation: Installation = SameInstallation()
         self.client = ""
         self.ended = (0, 0, 0)
 

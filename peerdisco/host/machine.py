@@ -13,6 +13,7 @@ from pathlib import Path
 
 from peerdisco.disk_space import reserve_of
 from peerdisco.host.disk import HostDisk, sync_directory
+from peerdisco.host.installation import HostInstallation
 from peerdisco.host.reserve import Reserve
 from peerdisco.host.store import SqliteStore
 from peerdisco.host.task_processes import HostProcesses
@@ -52,6 +53,7 @@ def host_machine(
             transport_security=partial(MutualTls, directory=root),
             from_own_user=owners.from_own_user,
             setting=setting,
+            installation=HostInstallation(root),
         )
     finally:
         owners.close()

@@ -165,7 +165,7 @@ class HostProcesses:
                 stdout=log,
                 stderr=log,
                 cwd=self._root,
-                env=_environment() | mark | self._worker_user,
+                env=worker_variables() | mark | self._worker_user,
                 pass_fds=(theirs.fileno(),),
                 start_new_session=True,
             )
@@ -310,7 +310,7 @@ class HostProcess:
                     os.kill(self._pid, signal.SIGKILL)
 
 
-def _environment() -> dict[str, str]:
+def worker_variables() -> dict[str, str]:
     """This process's environment, in which the worker finds the same peerdisco."""
     packages = str(Path(__file__).parents[2])
     known = os.environ.get("PYTHONPATH", "")

@@ -22,7 +22,8 @@ from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Rol
 from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, Sharer
 from peerdisco.job_options import Destination, sent_to
 from peerdisco.limits import OverLimit
-from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Stage
+from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, Stage
+from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import Unpicklable, culprit_in
 
 STAGES = (Stage("map", Grouping.SPLIT),)
@@ -48,6 +49,9 @@ PLAIN_PAUSE_MAX = 256
 
 NAMED_BYTES_MAX = 16 << 10
 """How much of the first block's parcels is repeated in the pack."""
+
+_NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
+"""In the pickle of a group that has numbers of numpy."""
 
 _INERT = (list, tuple, type(iter([0])), type(iter((0,))), type(iter(range(0))), repeat)
 """Iterables that cannot change their items."""
@@ -120,6 +124,8 @@ class BlockMaker:
         self._initializer: tuple[Function | None, tuple[Any, ...]] = None, ()
         self._common: Table = {}
         self._named = b""
+        self._pinned_imports: Imports = {}
+        self._plain_imports: Imports = {}
         self._plain: _PlainPickler | None = None
         self._begin()
         self.count = 0
@@ -144,6 +150,12 @@ class BlockMaker:
     def is_open(self) -> bool:
         """Whether it is for calls."""
         return self._function is None
+
+    def imports(self) -> Imports:
+        """Those of the function, the initializer and the items so far."""
+        of_items = {name: min(need, Need.ITEMS) for name, need in self._sharer.imports().items()}
+        required = dict.fromkeys(self._values.get("required_modules", ()), Need.RUN)
+        return merged(required, of_items, self._plain_imports, self._pinned_imports)
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
         """All blocks of a map. Raises Unpicklable, Changed, OverLimit and what `items` raises."""
@@ -208,7 +220,7 @@ class BlockMaker:
         options.pop("required_modules", None)  # they are in the preparation
         retries = values.get("retries")
         setup = Setup(self._function, self._preparation, self._common, retries, self._named)
-        return jobpack.build(spec, {**options, "items": tuple(setup)})
+        return jobpack.build(spec, {**options, "items": tuple(setup)}, imports=self.imports())
 
     def _pin_preparation(self) -> None:
         initializer, modules = self._initializer[0], self._values.get("required_modules", ())
@@ -227,6 +239,7 @@ class BlockMaker:
                 f"inside the {what}"
             ) from error
         self._common.update((one.key, self._place(one)) for one in with_needs([parcel]))
+        self._pinned_imports = self._sharer.imports()  # no item has been pickled yet
         return reference
 
     def _take_group(self, function: Function, items: Iterator[tuple[Any, ...]]) -> bool:
@@ -309,6 +322,8 @@ class BlockMaker:
     def _end_group(self) -> None:
         if self._group:
             data = pickle.dumps(self._group, 5)
+            if _NUMPY_SCALAR in data:
+                self._plain_imports["numpy"] = Need.ITEMS
             self._groups.append((len(self._group), data))
             self.count += len(self._group)
             self._block_bytes += len(data)

@@ -35,6 +35,7 @@ from peerdisco.items.parcels import (
 from peerdisco.jobpack import is_named
 from peerdisco.program.extras import dumped_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
+from peerdisco.program.libraries import Imports, imports_of, merged, named_imports
 from peerdisco.program.modules import find_own_modules, own_modules_by_value, own_names
 from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import LOCKS, CachedFunction, Contents, new_pickler
@@ -142,6 +143,7 @@ class Sharer:
     Attributes:
         repeated: Objects of recent large items, which may be shared by the next ones.
         may_change: Whether the program's code runs between two items.
+        named: The `Contents.imports` of all items, outside of their functions and classes.
     """
 
     def __init__(
@@ -167,6 +169,12 @@ class Sharer:
         self._checked: _Shared | None = None
         self.repeated: _Objects = {}
         self.may_change = False
+        self.named: dict[str, bool] = {}
+        self._imports: Imports = {}
+
+    def imports(self) -> Imports:
+        """Those of all that it has pickled."""
+        return merged(self._imports, named_imports(self.named))
 
     def pin(self, value: object, required_modules: Sequence[str] = ()) -> tuple[Reference, Parcel]:
         """Make a parcel of a value of any size, for all items. Raises what pickling raises."""
@@ -286,6 +294,7 @@ class Sharer:
                 splitter = _Splitter(self, splits & ~Role.DEFINITION, contents, has_buffers=True)
                 dumped = dumped_with_extras(named, contents, self._warn, splitter.dump)
                 trailer = self._trailer(contents, dumped.parts)
+                self._imports = merged(self._imports, imports_of(contents))
                 contents.definitions.clear()  # the pickler's class holds it until it is collected
         return dumped, trailer
 
@@ -437,7 +446,10 @@ class _Splitter:
         self._is_for_parcel = has_buffers
         self._holders: list[tuple[_Shared, _Way, _Shared]] = []
         self._pickler = new_pickler(
-            self, contents or Contents(), self._reference, self._is_in_band if has_buffers else None
+            self,
+            contents or Contents(imports=sharer.named),
+            self._reference,
+            self._is_in_band if has_buffers else None,
         )
 
     def dump(self, value: object) -> _Dumped:

@@ -3,5 +3,6 @@
 `modules.py` tells its own modules from libraries, and `pickling.py` pickles what its functions
 refer to. `extras.py` adds what they find by other means, and `files.py` their source lines and data
 files. `per_process.py` stands for what is built on the nodes instead of being sent.
+`libraries.py` lists what is not sent, and `distributions.py` finds its versions.
 Next: `peerdisco/worker/definitions.py`, which loads it all.
 """

@@ -77,11 +77,12 @@ def dumped_with_extras(
         extras = wanted
         # A class of a library would keep the subclasses that an earlier task has loaded.
         options = {"isolated": functions.get("isolated") or UNLESS_LASTING} if sent else {}
+        imports = dict(contents.imports)
         try:
             # Modules come first, because unpickling `surroundings` needs them.
             code = dump({EXTRAS: extras, **functions, **options})
         except Exception:
-            sent = []
+            sent, contents.imports = [], imports
             break  # the job may run without these extras
     if lost := [one.__qualname__ for one in subclasses if one not in sent]:
         warn(

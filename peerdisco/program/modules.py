@@ -10,7 +10,7 @@ import functools
 import os
 import sys
 import sysconfig
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -26,6 +26,8 @@ OURS = {
 
 LOAD_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
 """These load the operands of IMPORT_NAME: its level, and then the names after `import`."""
+
+_IMPORT = dis.opmap["IMPORT_NAME"]
 
 MODULES_REMEMBERED_MAX = 10_000
 FOLDERS_REMEMBERED_MAX = 1000
@@ -77,6 +79,16 @@ def own_package_folder(top: str) -> str:
     return ""
 
 
+def installed_among(tops: Collection[str]) -> set[str]:
+    """The top-level modules that are not the program's own, also those that are missing here."""
+    libraries, installed = _library_directories() if tops else (), set()
+    for top in sorted(tops):
+        with suppress(Exception):  # a module without a spec, or the import hook of a library
+            if top.isidentifier() and not _is_own_package(top, libraries):
+                installed.add(top)
+    return installed
+
+
 def imported_modules(
     definitions: Iterable[object], required: Iterable[str]
 ) -> Iterator[ModuleType]:
@@ -91,7 +103,7 @@ def imported_modules(
     functions = [
         one for one in definitions if isinstance(one, FunctionType) and one.__module__ in own
     ]
-    for name in dict.fromkeys(chain(required, *map(_inner_imports, functions))):
+    for name in dict.fromkeys(chain(required, *map(inner_imports, functions))):
         try:
             if not _is_own_package(name.partition(".")[0], libraries):
                 continue  # it may take long to import, and is not needed here
@@ -112,7 +124,7 @@ def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
     return any(place and not _is_installed(place, libraries) for place in places)
 
 
-def _inner_imports(function: FunctionType) -> Iterator[str]:
+def inner_imports(function: FunctionType) -> Iterator[str]:
     """Names that may be those of modules: of `from a import b`, `a` and `a.b`."""
     package = function.__globals__.get("__package__") or ""
     for written, names in import_statements(function):
@@ -130,6 +142,8 @@ def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, 
     The module of a relative import has its leading dots.
     """
     for code in codes(function.__code__):
+        if _IMPORT not in code.co_code[::2]:  # decoding takes long
+            continue
         loaded: list[object] = []
         for step in dis.get_instructions(code):
             if step.opname in LOAD_OPCODES:

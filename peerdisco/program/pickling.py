@@ -8,13 +8,14 @@ from __future__ import annotations
 import _thread
 import io
 import operator
+import pickle
 import sys
 from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial, singledispatch
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -45,6 +46,7 @@ SHARED_GENERATORS = {
 """The variable in which a library has its own generator, by module. Functions such as
 `random.random` are its methods. It is pickled by name, since each task process seeds it anew."""
 
+_MODULE = "builtins.module"
 CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
 LOCKS: dict[type, Callable[[], object]] = {
@@ -65,10 +67,12 @@ class Contents:
     Attributes:
         definitions: Functions and classes, by their ids.
         generators: Generators of random numbers that were pickled with their state.
+        imports: The modules of their objects, and whether unpickling is sure to import each.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
     generators: list[object] = field(default_factory=list)
+    imports: dict[str, bool] = field(default_factory=dict)
 
     def own_functions(self) -> list[FunctionType]:
         """The functions that the program's own modules define."""
@@ -154,6 +158,7 @@ def new_pickler(
             if (classes := class_names.get(id(kind))) is None:
                 names = (f"{one.__module__}.{one.__name__}" for one in kind.__mro__)
                 classes = class_names[id(kind)] = frozenset(names)
+                found.imports.setdefault(str(kind.__module__), False)
             if THREAD_CLASS in classes:
                 raise TypeError(f"{value} cannot leave this process")
             if classes & STATELESS_CLASSES:
@@ -167,7 +172,11 @@ def new_pickler(
                 found.definitions[id(value)] = value
                 if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
                     vars(value)["_clear_cache"]()
-            return super().reducer_override(value)
+            reduced = super().reducer_override(value)
+            may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
+            if may_be_named and (module := _home(value)):
+                found.imports[module] = True
+            return reduced
 
     if reference is not None:  # Python 3.13.0 refuses it as an attribute of the pickler itself
         ProgramPickler.persistent_id = staticmethod(reference)
@@ -184,6 +193,18 @@ def shared_generators() -> Iterator[tuple[object, str, str]]:
 def is_dispatcher(value: object) -> bool:
     """Whether it is a function that `functools.singledispatch` has made."""
     return isinstance(value, FunctionType) and value.__code__ is _DISPATCHER
+
+
+def _home(value: Any) -> str:
+    """The module by whose name something is pickled; empty if there is none."""
+    with suppress(Exception):  # any object may be callable
+        if isinstance(value, ModuleType):
+            return value.__name__ if value.__name__ in sys.modules else ""
+        if type(value).__name__ == "ufunc":  # those of SciPy do not know theirs
+            return str(pickle.whichmodule(value, value.__name__))  # type: ignore[attr-defined]
+        if operator.attrgetter(value.__qualname__)(sys.modules[value.__module__]) is value:
+            return str(value.__module__)
+    return ""
 
 
 def _with_items(mapping: Any) -> tuple[Any, ...]:

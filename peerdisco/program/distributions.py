@@ -1,0 +1,198 @@
+"""Which installed distribution has a module, in which version, and what that one requires.
+
+Nothing is imported for it, and only folders that have the module are read. Clients call it; nodes
+run this file as a script in their workers' environment (`host/installation.py`), so it imports only
+the standard library, and not `importlib.metadata`, which takes longer to load than a small job.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import sys
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from importlib.machinery import all_suffixes
+from importlib.util import find_spec
+from pathlib import Path
+from typing import NamedTuple
+
+LOOKUPS_REMEMBERED_MAX = 1000
+
+_METADATA_FOLDERS = (".dist-info", ".egg-info")
+_NAME = re.compile(r"[A-Za-z0-9][\w.-]*")
+_FOR_EXTRA = re.compile(r";.*\bextra\s*==")
+_SECTION_OF_EXTRA = re.compile(r"^\[[^:][^[]*", re.MULTILINE)
+
+
+class Distribution(NamedTuple):
+    """What an installer has recorded. The name is normalised (PEP 503); all is empty if unknown."""
+
+    name: str = ""
+    version: str = ""
+    requires: tuple[str, ...] = ()
+
+
+class Found(NamedTuple):
+    """A module that can be imported.
+
+    Attributes:
+        module: Its top-level package; within a namespace package, the first real one.
+        folder: The entry of `sys.path` that has it; empty if it has no file, as a namespace.
+    """
+
+    module: str
+    folder: str = ""
+    file: str = ""
+    distribution: Distribution = Distribution()
+
+
+def find(module: str) -> Found | None:
+    """Where an import of that dotted name would begin; None if it would certainly fail."""
+    top, *inner = module.split(".")
+    try:
+        spec = find_spec(top)
+    except Exception:  # a module without a spec, or the import hook of a library
+        return Found(top)
+    if spec is None:
+        return None
+    if spec.has_location and spec.origin:
+        return _found(top, spec.origin)
+    name, folders = top, list(spec.submodule_search_locations or ())
+    for part in inner if folders else ():
+        name, places = f"{name}.{part}", [os.path.join(folder, part) for folder in folders]
+        for place in places:
+            for file in (f"{place}{os.sep}__init__", place):
+                for suffix in all_suffixes():
+                    if os.path.isfile(file + suffix):
+                        return _found(name, file + suffix)
+        if not any(map(os.path.isdir, places)):
+            return None if all(map(os.path.isdir, folders)) else Found(name)  # a hook may have it
+        folders = list(filter(os.path.isdir, places))
+    return Found(name)
+
+
+def versions_with_requirements(modules: Iterable[str]) -> dict[str, str]:
+    """The versions of all distributions that these modules need, without extras, by sorted names.
+
+    A module without metadata stands for itself, with a checksum of its first file.
+    """
+    versions: dict[str, str] = {}
+    pending: list[Distribution] = []
+    for found in filter(None, map(find, modules)):
+        if found.distribution.name:
+            pending.append(found.distribution)
+        elif found.file:
+            versions[found.module] = f"crc32:{zlib.crc32(_content(found.file)):08x}"
+    while pending:
+        one = pending.pop()
+        if one.name and one.name not in versions:
+            versions[one.name] = one.version
+            pending += map(named, one.requires)
+    return dict(sorted(versions.items()))
+
+
+def named(name: str) -> Distribution:
+    """The first distribution of that name on `sys.path`."""
+    for folder in map(str, sys.path):
+        if entries := _entries(folder, stamp_of(folder)).get(normalised(name)):
+            return _read(os.path.join(folder, entries[-1]))
+    return Distribution()
+
+
+def normalised(name: str) -> str:
+    """The one spelling of a distribution's name."""
+    return re.sub(r"[-_.]+", "-", name).lower()
+
+
+def stamp_of(folder: str) -> int:
+    """A number that changes when something is installed into a folder, or removed from it."""
+    try:
+        return os.stat(folder or os.curdir).st_ctime_ns
+    except (OSError, ValueError):
+        return 0
+
+
+def _found(module: str, file: str) -> Found:
+    folder = file
+    for _ in range(module.count(".") + 1 + os.path.basename(file).startswith("__init__.")):
+        folder = os.path.dirname(folder)
+    return Found(module, folder, file, _owner(module, file, folder, stamp_of(folder)))
+
+
+@functools.lru_cache(LOOKUPS_REMEMBERED_MAX)
+def _owner(module: str, file: str, folder: str, stamp: int) -> Distribution:
+    """The distribution that has installed a file. Those with a similar name are tried first."""
+    wanted, entries = normalised(module), _entries(folder, stamp)
+    line = os.fsencode(f"\n{file[len(folder) + 1 :]},")
+    for name in sorted(
+        entries, key=lambda one: (one != wanted, wanted not in one, one[0] != wanted[0])
+    ):
+        for path in (os.path.join(folder, entry) for entry in reversed(entries[name])):
+            if record := _content(os.path.join(path, "RECORD")):
+                if line in b"\n" + record:
+                    return _read(path)
+            # Debian removes the list of files, and an egg-info never had one.
+            elif name == wanted or module.encode() in _content(f"{path}/top_level.txt").split():
+                return _read(path)
+    return named(wanted)  # an editable installation has its files elsewhere
+
+
+@functools.lru_cache(LOOKUPS_REMEMBERED_MAX)
+def _entries(folder: str, stamp: int) -> dict[str, list[str]]:
+    """The metadata in a folder, by the names of the distributions; the newest of each last."""
+    del stamp
+    entries: dict[str, list[str]] = {}
+    with suppress(OSError, ValueError):
+        for entry in sorted(os.listdir(folder or os.curdir)):
+            if entry.endswith(_METADATA_FOLDERS) and _NAME.match(entry):
+                name = entry.rpartition(".")[0].partition("-")[0]
+                entries.setdefault(normalised(name), []).append(entry)
+    for several in (one for one in entries.values() if len(one) > 1):  # `--target` leaves old ones
+        several.sort(key=lambda entry: stamp_of(os.path.join(folder, entry)))
+    return entries
+
+
+def _read(path: str) -> Distribution:
+    content = _content(f"{path}/METADATA") or _content(f"{path}/PKG-INFO") or _content(path)
+    head = content.replace(b"\r\n", b"\n").partition(b"\n\n")[0].decode(errors="replace")
+    name, version = (next(_values(head, key), "") for key in ("Name", "Version"))
+    listed = _content(f"{path}/requires.txt").decode(errors="replace")
+    lines = [*_values(head, "Requires-Dist"), *_SECTION_OF_EXTRA.sub("", listed).splitlines()]
+    names = (_NAME.match(line) for line in lines if not _FOR_EXTRA.search(line))
+    return Distribution(normalised(name), version, tuple(one[0] for one in names if one))
+
+
+def _values(head: str, key: str) -> Iterator[str]:
+    return (one[1].strip() for one in re.finditer(rf"^{key}:(.*)$", head, re.MULTILINE))
+
+
+def _content(file: str) -> bytes:
+    try:
+        return Path(file).read_bytes()
+    except OSError:
+        return b""
+
+
+def _report(question: str, *modules: str) -> None:
+    """Print, as the last line, the answer and the stamps of the folders on which it depends."""
+    import json
+    import site
+
+    folders = [*sys.path, *filter(None, [site.USER_SITE])]  # that one may not exist yet
+    stamps = {folder: stamp_of(folder) for folder in folders}  # first: an installer may be at work
+    for module in modules:
+        for end in re.finditer(r"\.", module):  # what is added to a namespace package
+            inner = module[: end.start()].replace(".", os.sep)
+            stamps |= {path: stamp_of(path) for path in (f"{one}/{inner}" for one in folders)}
+    if question == "requirements":
+        answer = versions_with_requirements(modules)
+    else:
+        answer = {name: one.distribution.version for name in modules if (one := find(name))}
+    sys.stdout.write(f"\n{json.dumps([answer, stamps])}\n")
+
+
+if __name__ == "__main__":
+    _report(*sys.argv[1:])

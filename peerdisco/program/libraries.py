@@ -1,0 +1,110 @@
+"""The libraries that a job imports: installed modules, which are not sent with its functions.
+
+Pickling notes the modules that it names (`Contents.imports`). `imports_of` adds those that are
+imported when tasks run, and `libraries_of` looks up their distributions, for the job's spec. Nodes
+compare these with their own: see `coordination/readiness.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from peerdisco.messages import LIBRARIES_MAX, Library, Need
+from peerdisco.program.distributions import Found, find, versions_with_requirements
+from peerdisco.program.modules import OURS, inner_imports, installed_among, own_names
+from peerdisco.program.pickling import Contents
+
+Imports = dict[str, Need]
+"""By the dotted names of modules."""
+
+ALWAYS_THERE = frozenset({*sys.stdlib_module_names, *OURS, "__main__", "cloudpickle", "disco"})
+
+_ARROW = ("numpy", "pyarrow")
+IMPORTED_BY_OURS = {
+    "parquet_reader": _ARROW,
+    "arrow_reader": _ARROW,
+    "Columns": _ARROW,
+    "partitioned_output": _ARROW,
+}
+"""What our own functions and classes import when they run."""
+
+
+def imports_of(contents: Contents) -> Imports:
+    """What the pickles of a job import. Call it within `own_modules_by_value`."""
+    inner = [name for function in contents.own_functions() for name in inner_imports(function)]
+    for one in contents.definitions.values():
+        if one.__name__ in IMPORTED_BY_OURS and str(one.__module__).startswith("peerdisco."):
+            inner += IMPORTED_BY_OURS[one.__name__]
+    own = set(map(_top, own_names()))
+    imports = dict.fromkeys(inner, Need.RUN) | named_imports(contents.imports)
+    return {name: need for name, need in imports.items() if _top(name) not in own}
+
+
+def named_imports(named: Mapping[str, bool]) -> Imports:
+    """Those of `Contents.imports`."""
+    return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in named.items()}
+
+
+def merged(*parts: Imports) -> Imports:
+    """All of these, each with its highest need."""
+    pairs = (pair for part in parts for pair in part.items())
+    return dict(sorted(pairs, key=lambda pair: pair[1]))
+
+
+def libraries_of(
+    imports: Mapping[str, Need], options: Mapping[str, Any] = {}
+) -> tuple[Library, ...]:
+    """The libraries behind these imports and the job's `options` for workers, by module.
+
+    Those of a whole job are in the spec of its pack: `jobpack.parse(pack).spec.libraries`.
+    """
+    wanted = dict.fromkeys(_imports_of_options(options), Need.RUN) | dict(imports)
+    tops = installed_among(set(map(_top, wanted)) - ALWAYS_THERE)
+    libraries: dict[str, Library] = {}
+    for name, need in wanted.items():
+        if _top(name) not in tops:
+            continue
+        found = find(name)
+        if found is None and _top(name) not in sys.modules:  # only nodes may have it
+            libraries.setdefault(_top(name), Library(_top(name)))
+        elif found is not None and found.file:
+            known = libraries.get(found.module)
+            need = need if _is_plain(found, options) else Need.RUN
+            if known is None or need > known.need:
+                libraries[found.module] = Library(found.module, *found.distribution[:2], need)
+    most_needed = sorted(libraries.values(), key=lambda one: -one.need)[:LIBRARIES_MAX]
+    return tuple(sorted(most_needed, key=lambda one: one.module))
+
+
+def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:
+    """This program's versions of the libraries and of all that they require. It reads many files.
+
+    A node's are `Installation.versions`.
+    """
+    return versions_with_requirements(one.module for one in libraries)
+
+
+def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
+    yield from options.get("required_modules") or ()
+    if options.get("output_format") == "parquet":
+        yield from _ARROW
+
+
+def _is_plain(found: Found, options: Mapping[str, Any]) -> bool:
+    """Whether workers can only get it from their node's `sys.path`.
+
+    They might also from a file of the job, or from a folder that another library adds.
+    """
+    if any(_top(found.module) in path for path in options.get("required_files") or ()):
+        return False
+    if os.path.basename(found.folder) in ("site-packages", "dist-packages"):
+        return True
+    named = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    return found.folder in map(os.path.normpath, named)
+
+
+def _top(module: str) -> str:
+    return module.partition(".")[0]
