@@ -35,6 +35,8 @@ from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine, Store
 from peerdisco.overrides import C, with_overrides
 from peerdisco.peers import Peers
+from peerdisco.reuse.entries import Entries
+from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
 from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.pauses import Pauses
@@ -166,6 +168,7 @@ class Node:
             generation=generation,
         )
         self.storage = self._make_storage(log, index, datagrams)
+        self.entries = Entries(self.storage, machine.wall_time, machine.entropy)
         self.layout_group = LayoutGroup(
             StorageNode(me, config.zone, config.capacity),
             config.stores,
@@ -260,6 +263,12 @@ class Node:
         runner.offer(config.memory_bytes, config.gpus, config.labels)
         return runner
 
+    def _make_sweeper(self) -> Sweeper:
+        config = self._with_overrides("reuse", ReuseConfig())
+        return Sweeper(
+            self.entries, self.storage.collector.is_first, self._machine.wall_time, config
+        )
+
     def _coordination_ports(self) -> Ports:
         return Ports(
             me=self.identity.node_id,
@@ -269,6 +278,7 @@ class Node:
             registers=self.storage.registers,
             blobs=self.storage.blobs,
             tags=self.storage.tags,
+            entries=self.entries,
             execution=self.runner,
             pauses=self.pauses,
             wall_time=self._machine.wall_time,
@@ -360,6 +370,7 @@ class Node:
                 self._clock.run(),
                 self.runner.serve(),
                 self.coordination.run(),
+                self._make_sweeper().run(),
             )
         ]
 

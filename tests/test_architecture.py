@@ -49,6 +49,8 @@ PURE = (
     "webui/peerdisco_webui/rest/tasks.py",
     "webui/peerdisco_webui/rest/upkeep.py",
     "peerdisco/limits.py",
+    "peerdisco/reuse/names.py",
+    "peerdisco/reuse/rows.py",
     "common/peerdisco_common/backoff.py",
     "common/peerdisco_common/bounded.py",
     "common/peerdisco_common/plural.py",

@@ -26,6 +26,7 @@ from peerdisco.daemon.settings import known_settings
 from peerdisco.execution import ExecutionConfig
 from peerdisco.functions.task import TaskFacts
 from peerdisco.job_options import OPTIONS, Option
+from peerdisco.reuse.sweeper import ReuseConfig
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig
@@ -37,6 +38,7 @@ COMPONENTS = {
     "layout": PlannerConfig(),
     "coordination": CoordinationConfig(),
     "execution": ExecutionConfig(),
+    "reuse": ReuseConfig(),
     "gossip": GossipConfig(),
     "raft": RaftConfig(),
 }

@@ -10,6 +10,7 @@ from peerdisco.execution import Runner
 from peerdisco.joining.entrance import ClusterMembers
 from peerdisco.messages import JobSpec
 from peerdisco.peers import Peers
+from peerdisco.reuse.entries import Entries
 from peerdisco.status.pauses import Pauses
 from peerdisco_dht import Blobs, Registers, StorageError, Tags
 from peerdisco_election import Groups, RaftError
@@ -39,6 +40,7 @@ class Ports:
     registers: Registers
     blobs: Blobs
     tags: Tags
+    entries: Entries
     execution: Runner
     pauses: Pauses
     wall_time: Callable[[], float]

@@ -16,6 +16,7 @@ from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
 from peerdisco.machine import SettingLookup
 from peerdisco.overrides import with_overrides
+from peerdisco.reuse.sweeper import ReuseConfig
 from peerdisco.sizes import UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
@@ -85,6 +86,7 @@ def _configure(setting: SettingLookup) -> None:
     with_overrides(setting, "layout", PlannerConfig())
     with_overrides(setting, "coordination", CoordinationConfig())
     with_overrides(setting, "execution", ExecutionConfig())
+    with_overrides(setting, "reuse", ReuseConfig())
 
 
 def number(name: str, text: str, kind: type) -> Number:

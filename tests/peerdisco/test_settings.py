@@ -12,7 +12,15 @@ from peerdisco_dht import StorageConfig
 def test_every_component_has_settings_with_defaults():
     known = known_settings()
     components = {name.partition(".")[0] for name in known}
-    assert components == {"gossip", "raft", "storage", "layout", "coordination", "execution"}
+    assert components == {
+        "gossip",
+        "raft",
+        "storage",
+        "layout",
+        "coordination",
+        "execution",
+        "reuse",
+    }
     assert known["storage.repair_concurrency"] == StorageConfig().repair_concurrency
 
 

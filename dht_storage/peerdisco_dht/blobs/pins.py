@@ -40,8 +40,9 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
     """The merged pins of two replicas. An owner needs only one live pin, the older one.
 
     So an owner that deletes a blob and then puts it again can lose the copy of a replica that
-    missed the delete, until repair sends another. No owner does this: a job's claims end with its
-    purge, after which its name is refused, and those of tags end only with garbage collection.
+    missed the delete, until repair sends another. Only caches do this, which may lose blobs:
+    a job's claims end with its purge, after which its name is refused, and those of tags end only
+    with garbage collection.
     """
     gone = sorted({*ours.gone, *theirs.gone})
     live: dict[str, str] = {}

@@ -89,7 +89,7 @@ class Collector:
         while True:
             await asyncio.sleep(pause_s)
             pause_s = usual_s
-            if self._is_first():
+            if self.is_first():
                 try:
                     if not await self._due():
                         continue
@@ -140,7 +140,8 @@ class Collector:
 
     # -- scheduling
 
-    def _is_first(self) -> bool:
+    def is_first(self) -> bool:
+        """Whether this is the first live node of the layout, which starts collections."""
         alive = dict.fromkeys(self._site.members.alive())
         nodes = [node.id for node in self._site.layouts.layout.nodes if node.id in alive]
         return nodes[:1] == [self._site.me]

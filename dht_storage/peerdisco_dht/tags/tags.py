@@ -210,12 +210,14 @@ class Tags:
         op_id: OpId | None = None,
         replicas: int = USUAL,
         owner: str = TAG_OWNER,
+        missing_ok: bool = False,
         caller: Caller = ANONYMOUS,
     ) -> TagInfo:
         """Prepend entries, in the given order; creates the tag.
 
-        Blobs among the URLs must exist: NoSuchBlob is raised, and nothing is changed, when one
-        does not. They are pinned for `owner`, so that no other owner's delete takes them away.
+        Blobs among the URLs must exist, unless `missing_ok`: NoSuchBlob is raised, and nothing is
+        changed, when one does not. They are pinned for `owner`, so that no other owner's delete
+        takes them away.
 
         With `unique`, entries that the tag has already, or that repeat, are left out (see
         `head.entry_name`); the new ones are prepended one by one, as Disco does, and so
@@ -229,7 +231,7 @@ class Tags:
             check_replicas(str(replicas))
         claim = self._claim(caller)
         entries = [tuple(entry) for entry in urls]
-        await self._pinner.pin_urls(entries, owner)
+        await self._pinner.pin_urls(entries, owner, missing_ok=missing_ok)
         usual = self._site.layouts.layout.replicas
         base = Append((), self._site.wall_time(), if_version, claim, replicas=replicas, usual=usual)
         if unique:
@@ -260,6 +262,18 @@ class Tags:
         return await self._write(
             name, Replace(items, self._site.wall_time(), if_version, claim), op_id
         )
+
+    async def rewrite(
+        self, name: str, urls: Sequence[Urls], version: int, *, caller: Caller = ANONYMOUS
+    ) -> TagInfo:
+        """Replace a version of a tag with entries that name no other blobs than it does.
+
+        The tag names them without a gap, so they need no pins. Raises Conflict if it has changed.
+        """
+        action = Replace(
+            await self._items(urls), self._site.wall_time(), version, self._claim(caller)
+        )
+        return await self._write(check_name(name), action, None)
 
     async def record(self, name: str, urls: Sequence[Sequence[str]], *, owner: str) -> TagInfo:
         """Replace a tag that belongs to an owner and records its blobs, even if they are gone."""

@@ -386,6 +386,19 @@ class FakeTags:
         return SimpleNamespace(names=found[:limit], next=following, missing=self.missing)
 
 
+class NoEntries:
+    """Keeps no outputs for later jobs."""
+
+    async def read(self, _tag):
+        return {}
+
+    async def keep(self, _spec, _stage, _entries):
+        pass
+
+    async def drop(self, _tag):
+        return []
+
+
 class Fault(enum.Enum):
     """What may happen to a call: it does not arrive, or its answer does not."""
 
@@ -618,6 +631,7 @@ class Node:
             registers=world.registers,
             blobs=world.blobs,
             tags=world.tags,
+            entries=NoEntries(),
             execution=self.execution,
             pauses=self.pauses,
             wall_time=lambda: 1000.0 + asyncio.get_running_loop().time(),

@@ -107,6 +107,7 @@ class Site:
             registers=self.registers,
             blobs=cast("Any", None),
             tags=cast("Any", None),
+            entries=cast("Any", None),
             execution=cast("Any", None),
             pauses=cast("Any", None),
             wall_time=lambda: 0.0,

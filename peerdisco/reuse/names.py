@@ -1,0 +1,38 @@
+"""The names of the tags that hold entries, and of jobs without their unique part. Pure."""
+
+from __future__ import annotations
+
+from blake3 import blake3
+
+from peerdisco.messages import JobSpec
+from peerdisco_common.codec import encode
+
+REUSE_TAG = "disco:reuse:"
+CACHE_TAG = REUSE_TAG + "cache:"
+PROTECTED_CACHE_TAG = CACHE_TAG + "protected:"
+"""Of jobs that read tags with a token. It outlives their purge, so only nodes may read it."""
+RESUME_TAG = REUSE_TAG + "resume:"
+HASH_BYTES = 16
+
+
+def cache_tag(spec: JobSpec, stage: int) -> str:
+    """The tag of a cached stage: the same for all jobs of an owner that have its recipe."""
+    assert spec.reuse is not None
+    is_last = stage == len(spec.stages) - 1
+    name = hashed(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
+    return (PROTECTED_CACHE_TAG if spec.protected_tags else CACHE_TAG) + name
+
+
+def resume_tag(job: str, stage: int) -> str:
+    """The tag of what a stage had finished when its job failed or was killed."""
+    return f"{RESUME_TAG}{job}:{stage}"
+
+
+def plain_name(job: str) -> str:
+    """The name that the user gave to a job."""
+    return job.partition("@")[0]
+
+
+def hashed(*parts: object) -> str:
+    """A part of a name that stands for values of any length."""
+    return blake3(encode(parts)).hexdigest(HASH_BYTES)

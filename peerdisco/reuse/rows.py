@@ -1,0 +1,133 @@
+"""How entries and their uses are written in a tag. Pure.
+
+A *row* is one entry of the tag, and rows are only appended, newest first:
+
+    ("stored:AT:SIZE:KEY:DATA", "blob:...", ...)    an entry, and the blobs that it keeps
+    ("used:AT:KEYS",)                               a job has taken these entries
+
+`Table` folds the rows into one for each key. Only DATA is costly to decode, and it has a checksum.
+"""
+
+from __future__ import annotations
+
+import math
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from peerdisco.messages import Output, SideResults, Stored
+from peerdisco_common.codec import decode, encode
+from peerdisco_common.urls import BLOB
+
+STORED = "stored"
+USED = "used"
+USED_KEY_BYTES = 8
+"""A use names only the beginning of a key: a collision just lets an entry stay longer."""
+USES_PER_ROW_MAX = 16_384
+DECODED_BYTES_MAX = 16 << 20
+"""An entry that is larger without compression is a miss."""
+
+Row = tuple[str, ...]
+
+
+@dataclass(slots=True)
+class Entry:
+    """A `Stored` that is not decoded.
+
+    Attributes:
+        at: Wall time of its last use.
+        size: Bytes of its outputs and side results.
+        blobs: URLs of those that it keeps.
+    """
+
+    key: bytes
+    at: float
+    size: int
+    data: str
+    blobs: tuple[str, ...]
+
+    @classmethod
+    def of(cls, stored: Stored, at: float) -> Entry:
+        """The entry of a task's outputs."""
+        outcome = stored.outcome
+        files: list[Output | SideResults] = [*outcome.outputs]
+        files += [outcome.side_results] if outcome.side_results else []
+        urls = dict.fromkeys([stored.blob, *(file.url for file in files)])
+        size = sum(file.size for file in files)
+        data = _text(zlib.compress(encode(stored), 1))
+        return cls(stored.key, at, size, data, tuple(url for url in urls if url.startswith(BLOB)))
+
+    @property
+    def row(self) -> Row:
+        """It, as its tag holds it."""
+        return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
+
+    def stored(self) -> Stored | None:
+        """What it holds; None if it is damaged."""
+        with suppress(ValueError, zlib.error):
+            stream = zlib.decompressobj()
+            data = stream.decompress(b64decode(self.data), DECODED_BYTES_MAX)
+            if stream.eof and (stored := decode(data, Stored)).key == self.key:
+                return replace(stored, at=self.at)
+        return None
+
+
+class Table:
+    """The newest entry of each key, with its last use.
+
+    Attributes:
+        characters: Of all rows.
+    """
+
+    def __init__(self) -> None:
+        self.entries: dict[bytes, Entry] = {}
+        self.characters = 0
+        self._uses: dict[bytes, float] = {}
+
+    def take(self, row: Sequence[str]) -> None:
+        """Add the next older row. A damaged one is skipped."""
+        self.characters += characters(row)
+        with suppress(ValueError):
+            match row[0].split(":") if row else ():
+                case [kind, at, size, key, data] if kind == STORED:
+                    entry = Entry(bytes.fromhex(key), _time(at), int(size), data, tuple(row[1:]))
+                    entry.at = max(entry.at, self._uses.get(_short(entry.key), 0.0))
+                    self.entries.setdefault(entry.key, entry)
+                case [kind, at, keys] if kind == USED:
+                    self._take_use(_time(at), b64decode(keys))
+
+    def _take_use(self, at: float, keys: bytes) -> None:
+        for start in range(0, len(keys), USED_KEY_BYTES):
+            self._uses.setdefault(keys[start : start + USED_KEY_BYTES], at)
+
+
+def use_rows(keys: Iterable[bytes], at: float) -> list[Row]:
+    """The rows which say that entries were used."""
+    short = [_short(key) for key in keys]
+    return [
+        (f"{USED}:{at!r}:{_text(b''.join(short[start : start + USES_PER_ROW_MAX]))}",)
+        for start in range(0, len(short), USES_PER_ROW_MAX)
+    ]
+
+
+def characters(row: Sequence[str]) -> int:
+    """The size of a row."""
+    return sum(map(len, row))
+
+
+def _short(key: bytes) -> bytes:
+    return key[:USED_KEY_BYTES].ljust(USED_KEY_BYTES)
+
+
+def _text(data: bytes) -> str:
+    return b64encode(data).decode()
+
+
+def _time(text: str) -> float:
+    if not math.isfinite(at := float(text)):
+        raise ValueError(text)
+    return at
