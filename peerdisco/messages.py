@@ -659,12 +659,14 @@ class Stored(Message, frozen=True, array_like=True):
         at: Wall time at which it was made or last used.
         blob: The URL of the blob with its kept outputs. Without one they are results, or still
             on the node of a job that has failed.
+        node: Where its task ran.
     """
 
     key: bytes
     outcome: Finished
     at: float
     blob: str = ""
+    node: str = ""
 
 
 class CachePlace(Message, frozen=True, array_like=True):

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -24,6 +25,7 @@ from peerdisco.coordination.inputs.resolving import locator, named_inputs, names
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
+from peerdisco.coordination.reusing import Reusing
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore, DueResponse, Turn
 from peerdisco.coordination.state.fitness import ALL_FIT, Fitness, judge_fitness
@@ -410,11 +412,13 @@ class Coordinator:
         self._changed.ring()
         self._finalizer.take_over(spawn)
         spawn(self._list_inputs(core))
+        reusing = Reusing(core, self._ports, self._config)
+        spawn(self._reuse(core, reusing))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
         spawn(self._end_abandoned(core))
         logger.info("event=coordinating job=%s term=%d", self._job, self._group.term)
-        return await self._turns(core, pins, spawn)
+        return await self._turns(core, partial(self._close, pins, reusing), spawn)
 
     async def _begin(self) -> bool:
         """Commit that this node coordinates now; False when that failed.
@@ -434,7 +438,9 @@ class Coordinator:
     def _elected(self) -> CoordinatorElected:
         return CoordinatorElected(self._ports.me, self._group.term, self._ports.wall_time())
 
-    async def _turns(self, core: CoordinatorCore, pins: InputPins, spawn: Spawn) -> bool:
+    async def _turns(
+        self, core: CoordinatorCore, close: Callable[[], Coroutine[None, None, None]], spawn: Spawn
+    ) -> bool:
         """Run turns until the end. Calls are still served while an ended job is archived."""
         closing: asyncio.Future[None] | None = None
         while not self._over.is_set():
@@ -443,7 +449,7 @@ class Coordinator:
             if again_at == FAILED:
                 return False
             if closing is None and self._replica.state.ended:
-                closing = spawn(self._close(pins))
+                closing = spawn(close())
             if self._closed:
                 return True
             await self._wait(again_at)
@@ -594,6 +600,15 @@ class Coordinator:
         if error is not None:
             self._dead(core, error)
 
+    async def _reuse(self, core: CoordinatorCore, reusing: Reusing) -> None:
+        """Read the stored outputs that the job may take, as soon as it is known."""
+        while core.spec is None:
+            await self._changed.wait(self._config.upkeep_interval_s)
+        if core.reusable.is_awaited and core.spec.reuse is not None and not core.ended:
+            is_open = self._replica.state.recipe_changes is not None
+            await reusing.read(core.spec, core.spec.reuse, is_open=is_open)
+            self._work.set()
+
     def _dead(self, core: CoordinatorCore, error: TaskError) -> None:
         core.end(JobPhase.DEAD, error, self._ports.wall_time())
         self._work.set()
@@ -606,10 +621,12 @@ class Coordinator:
 
     # The end.
 
-    async def _close(self, pins: InputPins) -> None:
-        self._closed = await self._finalizer.close(
-            self._committed_status, pins, is_new=self._is_new
-        )
+    async def _close(self, pins: InputPins, reusing: Reusing) -> None:
+        async with background() as spawn:
+            renewal = spawn(reusing.renew())
+            closed = await self._finalizer.close(self._committed_status, pins, is_new=self._is_new)
+            await renewal
+        self._closed = closed
         if not self._closed:
             self.depose()
         self._work.set()

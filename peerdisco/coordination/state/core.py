@@ -34,6 +34,7 @@ from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
+    CacheOpened,
     CoordinatorElected,
     ForecastMade,
     InputsListed,
@@ -58,6 +59,7 @@ from peerdisco.coordination.state.messages import AddItems, Heartbeat, Heartbeat
 from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.placement import Placement
+from peerdisco.coordination.state.reuse import Reusable
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
@@ -87,7 +89,6 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.resources import memory_limit, resources_of
-from peerdisco.sampling import keys_per_task
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
 
@@ -154,6 +155,7 @@ class CoordinatorCore:
         self._locate = locate
         self._peers: dict[str, Peer] = {}
         self._placement = Placement()
+        self.reusable = Reusable(draft, locate)
         self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
         self._batcher = CommitBatcher(draft, config)
@@ -183,7 +185,9 @@ class CoordinatorCore:
 
     def _begin_to_schedule(self) -> None:
         """Start without any knowledge of the job's tasks."""
-        self._scheduler = Scheduler(self._config.scheduler, self._locate, self._placement)
+        self._scheduler = Scheduler(
+            self._config.scheduler, self._locate, self._placement, self.reusable
+        )
         self._offers = Offers(self._job, self._draft, self._peers, self._scheduler, self._config)
         self._faults = NodeFaults()
         self._failed_sums = 0
@@ -280,6 +284,11 @@ class CoordinatorCore:
         if self.wants_inputs is not None:
             data, is_first = encode(tuple(inputs)), self._draft.inputs is None
             self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
+
+    def cache_opened(self, changes: Sequence[str], wall: float) -> None:
+        """See `CacheOpened`."""
+        if not self._draft.ended:
+            self._record(CacheOpened(tuple(changes), wall))
 
     def end(self, phase: JobPhase, error: TaskError | None, wall: float) -> None:
         """The job ends here, without results."""
@@ -505,12 +514,12 @@ class CoordinatorCore:
         for report in request.reports:
             number, outcome = report.attempt, report.outcome
             attempt = draft.attempts.get(number) or draft.lost_attempts.get(number)
-            stage, size = None, 0
+            stage = size = None
             batch = self._unfinished_batch(attempt)
             if batch is not None and isinstance(outcome, Finished):
                 outcome = checked_batch(outcome, draft.item_range(batch)[1])
             if attempt is not None and isinstance(outcome, Finished):
-                stage, size = attempt.stage, outcome.bytes_in
+                stage, size = attempt.stage, None if outcome.made_by else outcome.bytes_in
                 self._compare(attempt)
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
                 if stage == 0 and not (draft.ended or draft.is_sampling or draft.items):
@@ -694,7 +703,7 @@ class CoordinatorCore:
             self._bundles[stage] = draft.bundles(stage)
         self._record(Assigned(stage, task, number, node, self._wall, choice.backup))
         self._began(number, stage, now)
-        sample_keys = keys_per_task(draft.partitions, len(draft.stages[0].tasks))
+        stored, cache = self.reusable.for_attempt(key)
         return Assignment(
             job=self._job,
             pack=draft.pack,
@@ -712,13 +721,15 @@ class CoordinatorCore:
             missing=given.missing,
             logged_bytes_max=draft.logged_bytes_max(stage),
             indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
-            sample_keys=sample_keys if draft.is_sampling else 0,
+            sample_keys=draft.sample_keys,
             ranges="" if stage else draft.ranges or "",
             bundled=draft.bundled(key),
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
             batch=None if self._cutter is None else self._cutter.batch(task),
             resources=resources_of(draft.spec, stage),
             queued_s_max=self._queued_s_max(stage),
+            stored=stored,
+            cache=cache,
         )
 
     def _queued_s_max(self, stage: int) -> float:

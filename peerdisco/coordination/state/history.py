@@ -25,6 +25,8 @@ LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 FORECAST = "WARNING: forecast: "
 """Begins the warnings of `forecasts.py`, which a waiting client shows at once."""
+REUSED = "Tasks: "
+"""Begins the event that says how much a job has reused."""
 
 
 @dataclass(slots=True)

@@ -7,7 +7,7 @@ state, so that another version comes to the same state. Events that are committe
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`OutputsSummed`, `ForecastMade`, `NodesLacking`, `RangesFixed` and `ItemsAdded`: 3).
+`OutputsSummed`, `ForecastMade`, `NodesLacking`, `RangesFixed`, `ItemsAdded` and `CacheOpened`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -110,6 +110,13 @@ class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
     """
 
     url: str
+    at: float
+
+
+class CacheOpened(Message, frozen=True, array_like=True, tag="cache"):
+    """The job has found its tags in the cache, and what has changed since its name last ran."""
+
+    changes: tuple[str, ...]
     at: float
 
 
@@ -265,6 +272,7 @@ LogEvent = (
     | ItemsAdded
     | StageOpened
     | RangesFixed
+    | CacheOpened
     | Assigned
     | AttemptEnded
     | AttemptLost

@@ -47,6 +47,7 @@ class StageStatus(Message, frozen=True, array_like=True):
         failed: Attempts that failed.
         records_in: Records that the done tasks read.
         opened: Whether its tasks are known yet.
+        reused: Done tasks whose outputs an earlier job has made.
     """
 
     name: str
@@ -59,6 +60,7 @@ class StageStatus(Message, frozen=True, array_like=True):
     records_out: int = 0
     cpu_s: float = 0.0
     opened: bool = False
+    reused: int = 0
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):

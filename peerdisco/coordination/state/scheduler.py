@@ -2,7 +2,7 @@
 
 Nothing is planned ahead: a node with a free slot gets the best task of that moment, in this order:
 
-1. a task whose inputs lie on the node, or on no node;
+1. a task whose inputs, or stored outputs, lie on the node, or on no node;
 2. a task that has waited for a local node for `locality_delay_s`, or has none alive;
 3. when no task is ready, a backup of an attempt that is much slower than its stage, given the size
    of its inputs; another one after twice that time, since both workers may hang. A node gets a
@@ -41,6 +41,7 @@ from heapq import heappop, heappush
 from itertools import islice
 
 from peerdisco.coordination.state.placement import Placement
+from peerdisco.coordination.state.reuse import Reusable
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, Idle, Task, TaskKey
 from peerdisco.messages import ErrorKind, Grouping, Input, Resources
@@ -173,10 +174,12 @@ class Scheduler:
         config: SchedulerConfig,
         locate: Callable[[Input], Sequence[str]],
         placement: Placement | None = None,
+        reusable: Reusable | None = None,
     ) -> None:
         self.placement = placement or Placement()
         self._config = config
         self._locate = locate
+        self._reusable = reusable
         self._untried: dict[int, _Untried] = {}
         self._waits: dict[TaskKey, _Wait] = {}
         self._pausing: dict[int, list[tuple[float, int]]] = {}
@@ -197,13 +200,13 @@ class Scheduler:
         """An attempt was assigned with all its inputs, or was found running by a new leader."""
         self._started[attempt] = now
 
-    def ended(self, attempt: int, stage: int | None, now: float, size: int = 0) -> None:
+    def ended(self, attempt: int, stage: int | None, now: float, size: int | None = 0) -> None:
         """An attempt ended; `stage` is given for a success, which counts for the medians.
 
-        `size` says how many bytes it read.
+        `size` says how many bytes it read. None: it has only restored outputs, and does not count.
         """
         began = self._started.pop(attempt, None)
-        if began is not None and stage is not None:
+        if began is not None and stage is not None and size is not None:
             self._durations.setdefault(stage, _Median()).add(now - began)
             self._sizes.setdefault(stage, _Median()).add(size)
         if stage is not None:
@@ -240,7 +243,7 @@ class Scheduler:
 
         Changes only the times of waiting tasks.
         """
-        if state.is_at_limit:
+        if state.is_at_limit or (self._reusable is not None and self._reusable.is_awaited):
             return Choice()
         admits = self.placement.admits
         if (first := self._due_first(state, node, alive, now)) and admits(first[0], node, need):
@@ -369,6 +372,8 @@ class Scheduler:
     def _local(self, state: JobState, key: TaskKey) -> frozenset[str]:
         """Nodes that hold at least half as many bytes of a task's inputs as the best one."""
         stage, task = key[0], state.task(key)
+        if self._reusable is not None and (nodes := self._reusable.nodes(key)) is not None:
+            return frozenset(nodes)
         if stage == 0:
             weights: dict[str, int] = {}
             for item in state.inputs_of(key):

@@ -49,10 +49,11 @@ from peerdisco.messages import (
     Input,
     JobSpec,
     MoreInputs,
+    Reuse,
     TaskError,
 )
 from peerdisco.resources import memory_limit, resources_of
-from peerdisco.sampling import STAGE_NAMES
+from peerdisco.sampling import STAGE_NAMES, keys_per_task
 from peerdisco.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
 
@@ -97,6 +98,8 @@ class JobState:
         ranges: As in `RangesFixed`; None before that.
         items: Those of a job over items, whose `inputs` are its batches.
         lacks: As in the latest `NodesLacking`.
+        recipe_changes: As in `CacheOpened`; None before that.
+        common_inputs: Cached for `task_keys.py`, by stage.
     """
 
     def __init__(self) -> None:
@@ -108,6 +111,7 @@ class JobState:
         self.ranges: str | None = None
         self.items: Items | None = None
         self.lacks: tuple[str, ...] = ()
+        self.recipe_changes: tuple[str, ...] | None = None
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
@@ -135,6 +139,7 @@ class JobState:
         self.segments_on: dict[str, None] = {}
         self.with_side_results: dict[TaskKey, None] = {}
         self.blocks = TaskBlocks()
+        self.common_inputs: dict[int, bytes] = {}
         self._totals: dict[int, Totals] = {}
         """Cached for the stages whose totals were requested."""
         self._grouped: dict[int, dict[tuple[int, str], int]] = {}
@@ -158,6 +163,16 @@ class JobState:
         return self.ranges is None and self.spec is not None and self.spec.by_ranges
 
     @property
+    def sample_keys(self) -> int:
+        """As in an Assignment."""
+        return keys_per_task(self.partitions, len(self.stages[0].tasks)) if self.is_sampling else 0
+
+    @property
+    def reuse(self) -> Reuse | None:
+        """What the job may reuse, if anything."""
+        return self.spec.reuse if self.spec is not None and self.wire >= EXACT_WIRE else None
+
+    @property
     def sampled_ranges(self) -> str | None:
         """The URL for `RangesFixed`, if that is due."""
         if not self.is_sampling or len(self.stages) < 2 or not self.stages[1].complete:
@@ -176,7 +191,7 @@ class JobState:
         if is_commit(self.spec, number):
             is_settled = all(stage.complete for stage in self.stages) and not self.is_sampling
             return number if is_settled else None
-        may_open = self.spec.stages[number].concurrent or self.stages[number - 1].complete
+        may_open = self.is_concurrent(number) or self.stages[number - 1].complete
         return number if may_open else None
 
     @property
@@ -210,8 +225,9 @@ class JobState:
     def partitions(self) -> int:
         """How many labels the first stage may write."""
         assert self.spec is not None
-        is_auto = self.has_auto_partitions
-        return label_count(len(self.inputs or ())) if is_auto else self.spec.partitions
+        if not self.has_auto_partitions:
+            return self.spec.partitions
+        return (self.reuse and self.reuse.labels) or label_count(len(self.inputs or ()))
 
     @property
     def is_kept(self) -> bool:
@@ -509,9 +525,9 @@ class JobState:
         return [*concurrent, *(number for number in stages if number not in concurrent)]
 
     def is_concurrent(self, stage: int) -> bool:
-        """Whether a stage may begin while the one before it runs."""
+        """Whether a stage may begin while the one before it runs; a key needs all inputs."""
         assert self.spec is not None
-        return stage > 0 and self.spec.stages[stage].concurrent
+        return stage > 0 and self.spec.stages[stage].concurrent and self.reuse is None
 
     def has_task(self, stage: int, task: int) -> bool:
         """Whether a stage is open and has a task with this number."""
@@ -543,11 +559,16 @@ class JobState:
         tasks = self.stages[stage].tasks
         task = tasks[number] = msgspec.structs.replace(tasks[number], **changes)
         self.blocks.changed(stage, number)
+        if self.common_inputs and "digest" in changes:
+            self._forget_common_inputs(stage)
         return task
+
+    def _forget_common_inputs(self, changed: int) -> None:
+        self.common_inputs = {n: one for n, one in self.common_inputs.items() if n <= changed}
 
     def forget_tasks(self) -> None:
         """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
-        self.ranges = None
+        self.ranges = self.reuse.ranges if self.reuse else None
         self.segments_on.clear()
         self.attempts.clear()
         self.attempts_on.clear()
@@ -556,6 +577,7 @@ class JobState:
         self.stages.clear()
         self.idle.clear()
         self.with_side_results.clear()
+        self.common_inputs.clear()
         self._totals.clear()
         self._grouped.clear()
         self._bundles.clear()
@@ -579,6 +601,7 @@ class JobState:
 
     def invalidate(self, stage: int) -> None:
         """Drop what is cached of a stage, since its tasks were regrouped."""
+        self._forget_common_inputs(stage)
         self._totals.pop(stage, None)
         self._grouped.pop(stage, None)
         self._bundles.pop(stage, None)

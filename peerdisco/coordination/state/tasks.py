@@ -111,6 +111,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
         is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
         put_version: The job's version when it first had these side results.
         last_label: If it reads a range of labels, which begins with `label`.
+        stamp: As in its `Finished`, and so is `made_by`.
     """
 
     label: int
@@ -142,6 +143,8 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     is_void: bool = False
     put_version: int = 0
     last_label: int | None = None
+    stamp: bytes = b""
+    made_by: str = ""
 
     @property
     def labels(self) -> Iterable[int]:
@@ -232,6 +235,7 @@ class Totals:
     records_out: int = 0
     cpu_s: float = 0.0
     bytes_out: int = 0
+    reused: int = 0
 
     def add(self, task: Task, times: int = 1) -> None:
         """Another task is done; with -1, it is not any more."""
@@ -239,6 +243,7 @@ class Totals:
         self.records_out += times * task.records_out
         self.cpu_s += times * task.cpu_s
         self.bytes_out += times * task.bytes_out
+        self.reused += times * bool(task.made_by)
 
 
 class Idle:
@@ -313,6 +318,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     ranges: str | None = None
     items: Items | None = None
     lacks: tuple[str, ...] = ()
+    recipe_changes: tuple[str, ...] | None = None
 
 
 def input_task(number: int) -> Task:

@@ -15,6 +15,7 @@ from typing import assert_never
 
 import msgspec
 
+from peerdisco.coordination.state.announcements import add_opened, add_ready, add_reused, why_again
 from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
@@ -25,6 +26,7 @@ from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
     AttemptLost,
+    CacheOpened,
     CoordinatorElected,
     ForecastMade,
     InputsListed,
@@ -91,6 +93,7 @@ VOID = {
     "side_results": None,
     "records_in": 0,
     "records_out": 0,
+    "made_by": "",
 }
 INPUTS_CHANGED = "its inputs have changed"
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
@@ -129,6 +132,8 @@ def apply(state: JobState, event: LogEvent) -> None:
             _opened(state, event)
         case RangesFixed():
             _ranges_fixed(state, event)
+        case CacheOpened():
+            _cache_opened(state, event)
         case OutputsLost():
             _outputs_lost(state, event)
         case OutputsReleased():
@@ -155,7 +160,7 @@ def apply(state: JobState, event: LogEvent) -> None:
     is_temporary = state.spec is not None and state.spec.temporary
     if is_temporary and not state.ready_at and not state.ended and state.complete:
         state.ready_at, state.results = event.at, state.final_results()
-        _add_ready(state, event.at)
+        add_ready(state, event.at)
 
 
 def _elected(state: JobState, event: CoordinatorElected) -> None:
@@ -171,9 +176,16 @@ def _submitted(state: JobState, event: JobSubmitted) -> None:
         state.spec, state.pack, state.submitted_at = event.spec, event.pack, event.at
         state.wire, state.logged_pack = event.wire, event.logged_pack
         state.history.add_event(event.at, "", "New job initialized!")
+        state.ranges = state.reuse.ranges if state.reuse else None
         if event.spec.blocks is not None:
             state.items = Items(event.spec.is_open)
             state.items.add(event.spec.blocks)
+
+
+def _cache_opened(state: JobState, event: CacheOpened) -> None:
+    state.recipe_changes = event.changes
+    for text in event.changes:
+        state.history.add_event(event.at, "", text)
 
 
 def _items_added(state: JobState, event: ItemsAdded) -> None:
@@ -237,7 +249,7 @@ def _grow(state: JobState, at: float) -> None:
     stage.is_growing = state.lacks_inputs
     if not stage.is_growing:
         if state.items is None:
-            _add_opened(state, 0, at)
+            add_opened(state, 0, at)
         if stage.complete:
             _add_complete(state, 0, at)
 
@@ -257,7 +269,7 @@ def _opened(state: JobState, event: StageOpened) -> None:
         for number, task in enumerate(before.tasks):
             if task.done:
                 _pass_on(state, event.stage - 1, number)
-        _add_opened(state, event.stage, event.at)
+        add_opened(state, event.stage, event.at)
         return
     grouping = state.grouping(event.stage)
     if state.stages and state.stages[-1].is_bundled:
@@ -270,15 +282,7 @@ def _opened(state: JobState, event: StageOpened) -> None:
         tasks = [Task(0, "", ())]  # also without any part
     state.stages.append(Stage(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
-    _add_opened(state, event.stage, event.at)
-
-
-def _add_opened(state: JobState, stage: int, at: float) -> None:
-    tasks = len(state.stages[stage].tasks)
-    message = "Stage %s scheduled with %d tasks"
-    if state.stages[stage].is_growing:
-        message += "; more follow"
-    state.history.add_event(at, "", message, state.stage_name(stage), tasks)
+    add_opened(state, event.stage, event.at)
 
 
 def _add_complete(state: JobState, stage: int, at: float) -> None:
@@ -357,8 +361,9 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     if task.done:
         return
     name, seconds = state.stage_name(attempt.stage), at - attempt.at
-    message = "DONE: [%s:%d] Task finished in %.3f s"
-    state.history.add_event(at, attempt.node, message, name, attempt.task, seconds)
+    message = "DONE: [%s:%d] Task finished in %.3f s%s"
+    how = outcome.made_by and f", with the outputs of job {outcome.made_by}"
+    state.history.add_event(at, attempt.node, message, name, attempt.task, seconds, how)
     state.logged_results += outcome.logged_results
     if state.items is not None:
         first, _ = state.item_range(attempt.task)
@@ -381,6 +386,8 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
         records_out=outcome.records_out,
         cpu_s=outcome.cpu_s,
         bytes_in=outcome.bytes_in,
+        stamp=outcome.stamp,
+        made_by=outcome.made_by,
     )
 
 
@@ -469,19 +476,7 @@ def _revise(state: JobState, number: int, at: float) -> None:
     for task in changed:
         state.change_task(number - 1, task, is_changed=False)
     if begun:
-        state.history.warn(at, (_why_again(state, number, changed, begun),), "")
-
-
-def _why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -> str:
-    what = "side results of an earlier stage"
-    if changed:
-        others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
-        what = f"the outputs of {state.task_name(stage - 1, changed[0])}{others}"
-    tasks = "1 task" if begun == 1 else f"{begun} tasks"
-    return (
-        f"{what} were recomputed and differ from the first version, so the work of {tasks} of "
-        f"{state.stage_name(stage)} is discarded and done again"
-    )
+        state.history.warn(at, (why_again(state, number, changed, begun),), "")
 
 
 def _undo(state: JobState, key: TaskKey, at: float) -> None:
@@ -576,7 +571,8 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
         state.failed_inputs + 1,
         state.attributed(attempt, error),
     )
-    _complete(state, attempt, at, NO_OUTPUTS if state.wire >= EXACT_WIRE else "", None, outputs=())
+    digest = NO_OUTPUTS if state.wire >= EXACT_WIRE else ""
+    _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="")
     _check_failed_inputs(state)
 
 
@@ -690,9 +686,11 @@ def _job_ended(state: JobState, event: JobEnded) -> None:
         state.history.add_event(event.at, "", "The temporary results are deleted%s", why)
         return
     state.results = event.results
+    if state.phase is not JobPhase.READY:
+        add_reused(state, event.at)
     match state.phase:
         case JobPhase.READY:
-            _add_ready(state, event.at)
+            add_ready(state, event.at)
         case JobPhase.KILLED:
             state.history.add_event(event.at, "", "WARN: Job killed")
         case _:
@@ -737,10 +735,6 @@ def _past(state: JobState, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAt
     past = state.task((attempt.stage, attempt.task)).past
     others = (one for one in past if one.number != ended.number)
     return past if state.is_draft else (*others, ended)[-PAST_MAX:]
-
-
-def _add_ready(state: JobState, at: float) -> None:
-    state.history.add_event(at, "", "READY: Job done in %.3f s", at - state.submitted_at)
 
 
 def _retire(

@@ -174,6 +174,7 @@ def _stage(state: JobState, number: int) -> StageStatus:
         records_out=totals.records_out,
         cpu_s=totals.cpu_s,
         opened=True,
+        reused=totals.reused,
     )
 
 

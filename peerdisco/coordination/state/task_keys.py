@@ -1,0 +1,98 @@
+"""The *key* of a task: a hash of its inputs, by which its outputs are stored and found again. Pure.
+
+Inputs count by their content and names, and never by the numbers of tasks, which shift when an
+input is added. What a job does with them is not in the key: the tag that holds an entry stands for
+that (`peerdisco/reuse/`). Next: `reuse.py`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from blake3 import blake3
+
+from peerdisco.coordination.state.kept_outputs import output_address
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import READING_ALL, Task, TaskKey
+from peerdisco.coordination.state.wire_versions import EXACT_WIRE
+from peerdisco.messages import Finished, Input, Stored
+from peerdisco.output_index import NO_OUTPUTS
+from peerdisco.written_output import is_commit
+from peerdisco_common.codec import encode
+from peerdisco_common.urls import JOB
+
+KEY_BYTES = 16
+
+
+def key_of(state: JobState, task: TaskKey) -> bytes:
+    """The key of a task, by the versions of the outputs that it reads or has read."""
+    stage, known = task[0], state.task(task)
+    reads: list[object] = []
+    if stage == 0:
+        assert state.inputs is not None
+        reads += (_identity(state.inputs[number]) for number, _ in known.sources)
+    elif state.grouping(stage) not in READING_ALL:
+        producers = state.stages[stage - 1].tasks
+        reads += ((producers[number].digest, label) for number, label in known.sources)
+    layout = state.wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
+    parts = layout, state.grouping(stage), known.label_range, _common_inputs(state, stage), reads
+    return blake3(encode(parts)).digest(KEY_BYTES)
+
+
+def has_keys(state: JobState, stage: int) -> bool:
+    """Whether the tasks of a stage can be reused at all."""
+    if state.spec is None or state.wire < EXACT_WIRE or state.items is not None:
+        return False
+    return not is_commit(state.spec, stage)
+
+
+def finished_tasks(state: JobState) -> list[list[Stored]]:
+    """For each stage of a job that has ended, the tasks that another job may take over."""
+    stages: list[list[Stored]] = []
+    for number, stage in enumerate(state.stages):
+        if stage.is_outdated or not has_keys(state, number):
+            break
+        stages.append(
+            [
+                Stored(key_of(state, (number, n)), _outcome(task), state.ended_at, node=task.holder)
+                for n, task in enumerate(stage.tasks)
+                if task.done and task.available and task.holder  # one that was given up has none
+            ]
+        )
+    return stages
+
+
+def _identity(one: Input) -> object:
+    """An input of the job. Another job's output is the same whichever job has made it."""
+    source: object = one.urls
+    if one.urls and one.urls[0].startswith(JOB):
+        with suppress(ValueError):  # the task reports it
+            address = output_address(one.urls[0])
+            source = (address.digest, address.label, address.file) if address.digest else source
+    return source, one.label, one.origin, one.name, one.split
+
+
+def _common_inputs(state: JobState, stage: int) -> bytes:
+    """A hash of what all tasks of a stage may read: side results, and perhaps all outputs."""
+    if stage not in state.common_inputs:
+        putters = (state.task(key) for key in sorted(state.with_side_results) if key[0] < stage)
+        versions = [task.side_results.url for task in putters if task.side_results]
+        if stage and state.grouping(stage) in READING_ALL:
+            before = state.stages[stage - 1]
+            digests = (before.tasks[number].digest for number in before.numbers)
+            versions += (digest for digest in digests if digest != NO_OUTPUTS)
+        state.common_inputs[stage] = blake3(" ".join(versions).encode()).digest()
+    return state.common_inputs[stage]
+
+
+def _outcome(task: Task) -> Finished:
+    return Finished(
+        task.outputs,
+        task.records_in,
+        task.records_out,
+        side_results=task.side_results,
+        bytes_in=task.bytes_in,
+        digest=task.digest,
+        stamp=task.stamp,
+        made_by=task.made_by,
+    )
