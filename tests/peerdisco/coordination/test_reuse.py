@@ -46,7 +46,7 @@ class Run:
         self.core = CoordinatorCore("new", JobState(), lambda _: (), CoordinationConfig(), 0.0)
         self.core.start(spec, "b3-pack", 1.0, wire=WIRE)
         self.core.listed(inputs, (), 1.0, is_last=True)
-        if cached is not None:
+        if reuse is not None and cached is not None:
             self.core.reusable.found(cached, resumed)
         self.made = [{}, {}]
 
