@@ -79,6 +79,9 @@ class Disk(Protocol):
     async def rename(self, source: str, target: str) -> None:
         """Rename durably: the directories are synced before this returns."""
 
+    async def link(self, source: str, target: str) -> None:
+        """Give a file a second name, which must be new; neither is synced."""
+
     async def remove(self, path: str) -> None:
         """Delete a file, if it exists."""
 

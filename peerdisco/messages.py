@@ -496,6 +496,7 @@ class Assignment(Message, frozen=True, array_like=True):
         queued_s_max: If it cannot begin within this time, its node returns it; 0 for no limit.
         stored: What an earlier task has made of the same inputs. The node restores it if it can.
         cache: Where the node stores what it makes.
+        writes_output: Whether its stage writes or commits the job's `output`.
     """
 
     job: str
@@ -523,6 +524,7 @@ class Assignment(Message, frozen=True, array_like=True):
     queued_s_max: float = 0.0
     stored: Stored | None = None
     cache: CachePlace | None = None
+    writes_output: bool = False
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -670,10 +672,15 @@ class Stored(Message, frozen=True, array_like=True):
 
 
 class CachePlace(Message, frozen=True, array_like=True):
-    """The tag in which a task's outputs are cached, and their key there."""
+    """The tag in which a task's outputs are cached, and their key there.
+
+    Attributes:
+        libraries: Those of its job; an entry counts only where they have the same versions.
+    """
 
     tag: str
     key: bytes
+    libraries: tuple[Library, ...] = ()
 
 
 class Failed(Message, frozen=True, array_like=True, tag="failed"):

@@ -201,6 +201,8 @@ class Node:
         self.runner.side_result = self.coordination.outputs.side_result
         self.runner.outputs.find_bundle = self.coordination.outputs.bundle
         self.runner.more_inputs = self.coordination.agent.more_inputs
+        self.runner.reuser.add_entries = self.entries.add
+        self.runner.reuser.wall_time = self._machine.wall_time
         self.runner.logged_pack = self.coordination.jobs.logged_pack
 
     def _coordination_config(self) -> CoordinationConfig:

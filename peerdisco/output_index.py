@@ -18,6 +18,8 @@ from typing import NamedTuple
 
 from blake3 import blake3
 
+from peerdisco.messages import Output
+
 DATA, INDEX = "data", "index"
 CHECKSUM_BYTES = 8
 """Enough to detect accidental corruption; it is no protection against tampering."""
@@ -94,6 +96,19 @@ def entry_at(index: bytes, position: int) -> Entry:
     """One entry."""
     key, *rest = ENTRY.unpack_from(index, position * ENTRY.size)
     return Entry(label_of(key), *rest)
+
+
+def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Output, ...]:
+    """The outputs in an index, named by their positions; more than `listed_max` as one."""
+    entries = list(ENTRY.iter_unpack(index))
+    if 0 < listed_max < len(entries):
+        size, records = (sum(entry[field] for entry in entries) for field in (2, 3))
+        label = label_of(entries[0][0])
+        return (Output(label, f"{directory}/0", size, records, count=len(entries)),)
+    return tuple(
+        Output(label_of(key), f"{directory}/{position}", size, records, by_url)
+        for position, (key, _, size, records, _, by_url) in enumerate(entries)
+    )
 
 
 class IndexPart(NamedTuple):

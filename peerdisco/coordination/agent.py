@@ -487,7 +487,7 @@ class Agent:
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            async with self._slot_queue.slot(claim, assignment.queued_s_max) as devices:
+            async with self._slot_queue.slot(claim, self._wait_s(claim, assignment)) as devices:
                 began = loop.time()
                 if devices is None:
                     outcome = RETURNED
@@ -509,6 +509,13 @@ class Agent:
             job.wake.set()
             self._wake_next(job)
 
+    def _wait_s(self, claim: Claim, assignment: Assignment) -> float:
+        """How long an attempt may wait here. Those that came with restored ones may all be long."""
+        if not (claim.is_restoring and assignment.queued_s_max):
+            return assignment.queued_s_max
+        config = self._config
+        return config.slot_work_s if assignment.stored is None else config.queued_s_max
+
     def _set_width(self, claim: Claim, last: Assignment, outcome: Outcome, took_s: float) -> None:
         """Set how many attempts of the job a slot takes, by the duration of the last one.
 
@@ -518,6 +525,7 @@ class Agent:
         fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
         may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
         claim.width = max(1, min(2 * claim.width, int(fitting))) if may_queue else 1
+        claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
 
     def _narrow(self) -> None:
         """An attempt could not begin, so some that count as short are long: count each in full."""

@@ -50,6 +50,8 @@ class Claim:
         recent: The devices that its attempts have had, the last to be released first.
         asking: Attempts that the heartbeat in transit has asked for.
         width: How many attempts one slot takes, to run them one after the other.
+        is_restoring: Whether its last attempt has restored outputs, which says nothing about how
+            long the others take.
         has_work: Whether its coordinator may have tasks for another slot.
         may_ask: Whether it may have slots; else other jobs could have them.
         counted: How many of its tasks `Shares` counts as running at the same time.
@@ -68,6 +70,7 @@ class Claim:
     recent: Devices = ()
     asking: int = 0
     width: int = 1
+    is_restoring: bool = False
     has_work: bool = True
     may_ask: bool = True
     counted: int = 0

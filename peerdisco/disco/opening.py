@@ -37,7 +37,8 @@ def input_url(name: str) -> str:
 
     Raises ValueError if different inputs have the name.
     """
-    inputs = list(zip(getattr(Task, "inputs", ()), getattr(Task, "urls", ()), strict=True))
+    facts = Task.unasked
+    inputs = list(zip(facts.inputs, facts.urls, strict=True)) if facts else []
     found: list[str] = [url for shown, url in inputs if name in (shown, origin_of(shown)[0])]
     if len(set(found)) > 1:
         raise ValueError(f"{len(found)} inputs of this task are named {name}: open `Task.urls`")

@@ -30,6 +30,8 @@ class ExecutionConfig:
         fetch_timeout_s: How long a source may send nothing.
         fetch_tries: How often a segment is requested when its node drops the connection.
         fetch_pause_s: Pause before the second request for a segment; it doubles with each.
+        restore_timeout_s: How long a source of stored outputs, or of the version of an input, may
+            send nothing before the task runs instead.
         spool_bytes_max: Maximum disk space for the fetched inputs of one attempt. The node's
             reserve for metadata is kept free in any case.
         shared_bytes_max: Disk space for fetched items and their large values, which stay for a
@@ -56,6 +58,7 @@ class ExecutionConfig:
     fetch_timeout_s: float = 10.0
     fetch_tries: int = 3
     fetch_pause_s: float = 0.1
+    restore_timeout_s: float = 5.0
     spool_bytes_max: int = 1 << 50
     shared_bytes_max: int = 4 << 30
     log_lines_max: int = 500

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
@@ -21,6 +21,7 @@ from peerdisco.connection_errors import reason_of
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import OtherVersion
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
+from peerdisco.input_versions import version_of_document
 from peerdisco.proxies import parsed, proxy_for, via_proxy
 from peerdisco.splits import CHANGED, stamp_of_headers
 from peerdisco_webui.http.wire import WINDOW_BITS, decompressed
@@ -43,6 +44,10 @@ REDIRECTS_MAX = 10
 WAITS_MAX = 3
 WAIT_S_MAX = 120.0
 """How often and how long an attempt waits for a server that sends `Retry-After`."""
+
+
+Note = Callable[[str], object]
+"""Gets the version of a document that is read; see `input_versions.py`."""
 
 
 class BadResponse(OSError):
@@ -82,35 +87,67 @@ class Document:
 
 
 async def open_http(
-    url: str, file: SpoolFile, config: ExecutionConfig, stamp: str = ""
+    url: str, file: SpoolFile, config: ExecutionConfig, stamp: str, note: Note
 ) -> Document | None:
     """A large document that can be read in ranges; any other is copied, as by `fetch_http`."""
-    first = {"Range": "bytes=0-0"} if stamp else {"Range": f"bytes=0-{SMALL_BYTES - 1}", **GZIP}
-    async with _response(url, first, config) as response:
+    async with _response(url, _first_headers(stamp, in_ranges=True), config) as response:
         found = stamp_of_headers(response.headers.get)
         if response.status == WHOLE:
             await _copy(response, file, stamp)
+            note(_version(response, file.size))
             return None
         match _range_in(response):
             case (0, end, size) if end == size:
                 await _copy(response, file, stamp)
                 if file.size != size:
                     raise BadResponse(f"the server sent {file.size} of {size} bytes")
+                note(_version(response, size))
                 return None
             case (0, _, size) if found:
                 _check(found, stamp)
+                note(_version(response, size))
                 return Document(url, size, found)
-    await fetch_http(url, file, config, stamp)
+    await fetch_http(url, file, config, stamp, note)
     return None
 
 
-async def fetch_http(url: str, file: SpoolFile, config: ExecutionConfig, stamp: str = "") -> None:
+async def fetch_http(
+    url: str, file: SpoolFile, config: ExecutionConfig, stamp: str = "", note: Note | None = None
+) -> None:
     """Copy the document at a URL, in the version with this stamp if there is one.
 
     Raises OSError with a reason for the user.
     """
-    async with _response(url, {} if stamp else GZIP, config) as response:
+    async with _response(url, _first_headers(stamp, in_ranges=False), config) as response:
         await _copy(response, file, stamp)
+        if note is not None:
+            note(_version(response, file.size))
+
+
+async def current_version(url: str, config: ExecutionConfig, stamp: str, *, in_ranges: bool) -> str:
+    """What `open_http`, or else `fetch_http`, would note now. Raises OSError.
+
+    It asks as they do, since an ETag depends on the coding. A compressed body hides its size.
+    """
+    for headers in (_first_headers(stamp, in_ranges=in_ranges), {}):
+        async with _response(url, headers, config) as response:
+            size = None
+            if found := _range_in(response):
+                size = found[2]
+            elif response.status == WHOLE and _coding(response) not in WINDOW_BITS:
+                size = response.content_length
+            if response.status in (WHOLE, PARTIAL) and (version := _version(response, size)):
+                return version
+    return ""
+
+
+def _first_headers(stamp: str, *, in_ranges: bool) -> dict[str, str]:
+    wanted = {"Range": f"bytes=0-{0 if stamp else SMALL_BYTES - 1}"} if in_ranges else {}
+    return wanted if stamp else wanted | GZIP
+
+
+def _version(response: aiohttp.ClientResponse, size: int | None) -> str:
+    return version_of_document(str(response.url), response.headers.get, size)
 
 
 @asynccontextmanager

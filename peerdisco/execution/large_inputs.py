@@ -11,7 +11,7 @@ from functools import partial
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads
-from peerdisco.execution.http import fetch_http, open_http
+from peerdisco.execution.http import Note, current_version, fetch_http, open_http
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
 from peerdisco.messages import Input
 from peerdisco.worker.messages import Stream
@@ -45,15 +45,25 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
 
 
 async def open_document(
-    url: str, one: Input, downloads: Downloads, name: str, config: ExecutionConfig
+    url: str, one: Input, downloads: Downloads, name: str, config: ExecutionConfig, note: Note
 ) -> Stream | SpoolFile:
     """A document as a stream, or its copy with this name. Raises OSError."""
     stamp = one.split.stamp if one.split else ""
-    copy = partial(fetch_http, url, config=config, stamp=stamp)
+    copy = partial(fetch_http, url, config=config, stamp=stamp, note=note)
     async with downloads.spool.creating(name) as file:
-        # A stream could not continue at a mirror, nor once a signature in the query has expired.
-        if len(one.urls) > 1 or ("?" in url and not one.split):
+        if not _may_stream(url, one):
             await copy(file)
-        elif document := await open_http(url, file, config, stamp):
+        elif document := await open_http(url, file, config, stamp, note):
             return downloads.add_file(document.size, partial(document.pieces, config), copy)
     return file
+
+
+async def document_version(url: str, one: Input, config: ExecutionConfig) -> str:
+    """The version that `open_document` would note now. Raises OSError."""
+    stamp = one.split.stamp if one.split else ""
+    return await current_version(url, config, stamp, in_ranges=_may_stream(url, one))
+
+
+def _may_stream(url: str, one: Input) -> bool:
+    """A stream could not continue at a mirror, nor once a signature in the query has expired."""
+    return len(one.urls) == 1 and ("?" not in url or one.split is not None)

@@ -10,9 +10,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import accumulate, islice
 
@@ -34,8 +42,11 @@ from peerdisco.execution.paths import (
 )
 from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.publishing import Publisher, PublishFailed
+from peerdisco.execution.restoring import Restorer
+from peerdisco.execution.reusing import Attempt, Reuser
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
+from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
 from peerdisco.machine import (
     Disk,
     Environments,
@@ -56,6 +67,7 @@ from peerdisco.messages import (
     Finished,
     Input,
     InputsLost,
+    Library,
     MoreInputs,
     Outcome,
     TaskError,
@@ -63,6 +75,7 @@ from peerdisco.messages import (
 from peerdisco.peers import Peers
 from peerdisco.resources import Taken, taken_by, task_variables
 from peerdisco.worker.messages import (
+    Check,
     Extent,
     ExtentWanted,
     InputKind,
@@ -157,6 +170,7 @@ class Running:
         blob_paths: Those of the blobs that its batch needs, by their URLs.
         held: Keeps these until it ends.
         devices: The numbers of the GPUs that it was given.
+        check: What its worker does in place of the task.
     """
 
     assignment: Assignment
@@ -169,6 +183,7 @@ class Running:
     blob_paths: dict[str, str] = field(default_factory=dict)
     held: AsyncExitStack = field(default_factory=AsyncExitStack)
     devices: tuple[int, ...] = ()
+    check: Check | None = None
 
     def report(self, progress: Progress) -> None:
         """Update the counts from a worker's report."""
@@ -230,6 +245,7 @@ class Runner:
         environments, installation: Those of the machine; set by `node.py`.
         shuffle: Reads the outputs of all nodes.
         outputs: Serves those of this node.
+        reuser: Restores and caches outputs.
         client: Where clients in tasks reach the cluster, if they need no client string.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
 
@@ -260,6 +276,9 @@ class Runner:
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
         self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
+        restorer = Restorer(me, disk, blobs, self.shuffle, config)
+        self.reuser = Reuser(name, disk, restorer, self._versions, config)
+        self._prepared: dict[str, Prepared] = {}
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
         self._left: dict[str, None] = {}
@@ -320,11 +339,17 @@ class Runner:
         Raises NoEnvironment on entering; see `Environments.prepare`.
         """
         async with self.environments.prepare(environment, self._blobs.get, on_progress) as ready:
-            self._pool.environments[job] = ready.processes
+            self._pool.environments[job], self._prepared[job] = ready.processes, ready
             try:
                 yield ready
             finally:
                 self._pool.environments.pop(job, None)
+                self._prepared.pop(job, None)
+
+    async def _versions(self, job: str, libraries: Sequence[Library]) -> Mapping[str, str]:
+        if (ready := self._prepared.get(job)) is not None:
+            return {**ready.versions, "python": ready.python}
+        return await self.installation.versions(libraries)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
         """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome.
@@ -342,8 +367,8 @@ class Runner:
         garbage = [target, work]
         try:
             async with background() as spawn, running.held:
-                staging = Staging(Downloads(spool, spawn, self._config))
-                outcome = await self._attempt(running, staging, target, work)
+                downloads = Downloads(spool, spawn, self._config)
+                outcome = await self._restore_or_run(running, downloads, target, work)
             if isinstance(outcome, Finished):
                 is_copied = assignment.final and bool(outcome.outputs)
                 garbage = [target] if is_copied or running.forgotten else []
@@ -442,13 +467,27 @@ class Runner:
             self._left[job] = None
             raise
 
-    async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
-        assignment = running.assignment
+    async def _restore_or_run(
+        self, running: Running, downloads: Downloads, target: str, work: str
+    ) -> Outcome:
+        async def run(assignment: Assignment, notes: Notes, check: Check | None) -> Outcome:
+            doing = (
+                running if check is None else replace(running, assignment=assignment, check=check)
+            )
+            return await self._attempt(doing, Staging(downloads, notes=notes), target, work)
+
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
                 await self._ready.wait()
         except TimeoutError:
             return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
+        try:
+            return await self.reuser.run(Attempt(running.assignment, target, run, self.side_result))
+        except OSError as error:
+            return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
+
+    async def _attempt(self, running: Running, staging: Staging, target: str, work: str) -> Outcome:
+        assignment = running.assignment
         try:
             pack = await self._pack(assignment)
         except Exception as error:  # any error of the storage
@@ -505,6 +544,8 @@ class Runner:
             ranges_path=running.ranges,
             blob_paths=running.blob_paths,
             streams=staging.take_streams(),
+            check=running.check,
+            began_at=self.reuser.wall_time(),
             variables=task_variables(
                 assignment.resources, [self._gpus[n] for n in running.devices]
             ),
@@ -532,6 +573,7 @@ class Runner:
         if not assignment.final:
             for path in completed.opaque:  # or a power cut could shorten it unnoticed
                 await self._disk.sync(path)
+        staging.notes.add(completed.observed)
         return completed.outcome
 
     async def _respond(
@@ -548,6 +590,9 @@ class Runner:
             found = SideResultFound(await self.side_result(running.assignment, response.key))
         except Exception as error:  # of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
+        if len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
+            version = "" if found.error else hash_of(found.records)
+            staging.notes.side_results.note(response.key, version)
         return encode(found)
 
     async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:

@@ -15,7 +15,7 @@ All replicas of an input are tried, those on this node first. A bundle becomes a
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
@@ -38,6 +38,7 @@ from peerdisco.execution.shuffle.client import BundleUnknown, OutputsMissing, Sh
 from peerdisco.execution.shuffle.messages import Selection
 from peerdisco.execution.shuffle.server import ShuffleServer
 from peerdisco.execution.spool import Spool, SpoolFile, SpoolFull
+from peerdisco.execution.stamps import FIXED, Notes, can_change
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Bundle, Input
 from peerdisco.output_index import outputs_in
@@ -87,11 +88,13 @@ class Staging:
     Attributes:
         streams: Those that its worker does not know yet.
         blames: For each stream, by its number.
+        notes: For its stamp.
     """
 
     downloads: Downloads
     streams: list[Stream] = field(default_factory=list)
     blames: dict[int, Blame] = field(default_factory=dict)
+    notes: Notes = field(default_factory=Notes)
 
     @property
     def spool(self) -> Spool:
@@ -165,7 +168,7 @@ class Stager:
         for number, one in enumerate(given):
             if one.digest:
                 by_node.setdefault(split_segment_url(one.urls[0])[0], []).append(number)
-            elif all(_prefix(url) in (RAW, FILE) for url in one.urls):
+            elif all(prefix_of(url) in (RAW, FILE) for url in one.urls):
                 here.append(number)
             else:
                 batches.append(("", [number]))
@@ -258,29 +261,26 @@ class Stager:
 
     async def _stage(self, one: Input, staging: Staging, name: str) -> LocalInput | Unreadable:
         reasons, is_gone = [], True
-        for url in self._nearest_first(one.urls):
+        for url in nearest_first(one.urls, self._me):
             try:
-                return await self._open(url, one, staging, name)
+                local = await self._open(url, one, staging, name)
             except SpoolFull:
                 raise
             except Exception as error:  # any error of a source; the next replica may work
                 reasons.append(f"{_scheme(url)}: {error}" if str(error) else type(error).__name__)
                 is_gone = is_gone and isinstance(error, GONE)
+            else:
+                if url.startswith(FIXED) and can_change(one):  # by its mirrors
+                    staging.notes.versions.note(url, url)
+                return local
         return Unreadable(one, tuple(reasons) or ("it has no replica",), is_gone)
 
-    def _nearest_first(self, urls: tuple[str, ...]) -> Iterator[str]:
-        """Local segments first; last what only the worker knows to be readable or not."""
-        ours = segment_url(self._me, "")
-        return iter(
-            sorted(urls, key=lambda url: (not url.startswith(ours), _prefix(url) not in STAGED))
-        )
-
     async def _open(self, url: str, one: Input, staging: Staging, name: str) -> LocalInput:
-        prefix, spool = _prefix(url), staging.spool
+        prefix, spool = prefix_of(url), staging.spool
         if prefix == RAW:
             return LocalInput(url, InputKind.TEXT, text=raw_text(url))
         if prefix == FILE:
-            others = [other for other in one.urls if _prefix(other) == FILE and other != url]
+            others = [other for other in one.urls if prefix_of(other) == FILE and other != url]
             replicas = tuple(map(_file_path, others))
             return LocalInput(
                 url, InputKind.LINES, _file_path(url), size=one.size, replicas=replicas
@@ -294,7 +294,8 @@ class Stager:
             path = await self._segment(url, spool, name)
             return LocalInput(url, InputKind.RECORDS, path, size=one.size)
         if prefix in WEB:
-            opened = await open_document(url, one, staging.downloads, name, self._config)
+            note = partial(staging.notes.versions.note, url)
+            opened = await open_document(url, one, staging.downloads, name, self._config, note)
             return _remote(url, one, opened, staging)
         if "://" in url:
             return LocalInput(url, InputKind.LINES, size=one.size)
@@ -310,10 +311,16 @@ class Stager:
         return path
 
 
+def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
+    """Local segments first; last what only the worker knows to be readable or not."""
+    ours = segment_url(me, "")
+    return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
+
+
 def _remote(url: str, one: Input, opened: Stream | SpoolFile, staging: Staging) -> LocalInput:
     """An input of the job that is a stream, or was copied."""
     if not isinstance(opened, Stream):
-        size = one.size if _prefix(url) == BLOB else opened.size  # as on a node that has the blob
+        size = one.size if prefix_of(url) == BLOB else opened.size  # as on a node that has the blob
         return LocalInput(url, InputKind.LINES, opened.path, size=size)
 
     async def blame(error: Exception | None) -> list[Unreadable]:
@@ -329,7 +336,7 @@ def _scheme(url: str) -> str:
     return url.partition(":")[0].lower()
 
 
-def _prefix(url: str) -> str:
+def prefix_of(url: str) -> str:
     """The prefix in `peerdisco_common.urls` that has the scheme of a URL, in whatever case."""
     prefix = f"{_scheme(url)}:"
     return prefix if prefix == BLOB else f"{prefix}//"

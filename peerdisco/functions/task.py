@@ -32,6 +32,9 @@ class TaskFacts:
         urls: Where each of them is, for clients.
         side_results: What `put` has kept so far.
         input_name: Returns the name of the input being read; empty if there is none.
+        asked: Which of these the functions have used, so that outputs are reused only where the
+            answers are the same.
+        programs: The command lines of the programs that were told about the task.
     """
 
     jobname: str
@@ -44,6 +47,8 @@ class TaskFacts:
     urls: tuple[str, ...] = ()
     side_results: dict[str, bytes] = field(default_factory=dict)
     input_name: Callable[[], str] = str
+    asked: dict[str, None] = field(default_factory=dict)
+    programs: dict[str, None] = field(default_factory=dict)
 
 
 Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]
@@ -77,9 +82,15 @@ class RunningTask:
         finally:
             self._facts, self.ask, self.pipe = before
 
+    @property
+    def unasked(self) -> TaskFacts | None:
+        """Its facts for peerdisco's own use, on which no output depends."""
+        return self._facts
+
     def __getattr__(self, name: str) -> Any:
         if self._facts is None:
             raise AttributeError(f"Task.{name} exists only while a task runs")
+        self._facts.asked[name] = None
         return getattr(self._facts, name)
 
     def __reduce__(self) -> str:

@@ -71,6 +71,9 @@ class HostDisk:
         paths = self._resolve(source), self._resolve(target)
         await self.begin(_rename_durably, self._directories, *paths)
 
+    async def link(self, source: str, target: str) -> None:
+        await self.begin(_link, self._resolve(source), self._resolve(target))
+
     async def remove(self, path: str) -> None:
         await self.begin(_remove, self._resolve(path))
 
@@ -327,6 +330,11 @@ def sync_descriptor(descriptor: int) -> None:
         else:
             return
     os.fsync(descriptor)
+
+
+def _link(source: Path, target: Path) -> None:
+    make_private(target.parent)
+    target.hardlink_to(source)
 
 
 def _remove(path: Path) -> None:

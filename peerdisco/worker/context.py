@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import cProfile
 import importlib
+import os
 from collections.abc import Generator, Sequence
 from dataclasses import replace
 from typing import Any
@@ -20,7 +21,7 @@ from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
-from peerdisco.worker.messages import LocalInput, RunTask
+from peerdisco.worker.messages import LocalInput, Observed, RunTask
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import encode
 from peerdisco_common.plural import plural
@@ -29,6 +30,11 @@ PROFILE_KEY = "profile-{stage}-{task}"
 """The key of a task's profile among the side results, if the job asks for profiles."""
 PROFILED_MAX = 2000
 """Maximum number of functions in a profile; those that took longest are kept."""
+
+VARYING = ("jobname", "host", "stage", "taskid", "attempt", "inputs")
+"""What functions may ask that is not in the key of their task."""
+VARIABLES = {"PEERDISCO_JOB": "jobname", "PEERDISCO_TASK": "taskid"}
+"""A program counts as asking if its command line or a required file names the variable."""
 
 
 class TaskContext:
@@ -47,8 +53,11 @@ class TaskContext:
         self._request = request
         self._required_files = {} if has_files else functions.options.required_files
         self._objects = functions.objects
+        self._scripts = functions.options.required_files.values()
         self._files = files
-        self._profile = cProfile.Profile() if functions.options.profile else None
+        self._profile = (
+            cProfile.Profile() if functions.options.profile and not request.check else None
+        )
         self._interval = functions.options.status_interval
         self.side_results: SideResults | None = None
         task = request.assignment
@@ -61,6 +70,7 @@ class TaskContext:
             group_label=task.label,
             inputs=tuple(local.origin or local.url for local in request.inputs),
             urls=tuple(local.url for local in request.inputs),
+            asked=functions.kept.setdefault(TaskFacts, {}),  # objects that last keep the answers
         )
 
     def add_inputs(self, inputs: Sequence[LocalInput]) -> None:
@@ -92,6 +102,31 @@ class TaskContext:
                 yield
         finally:
             steps.close()
+
+    def observed(self, task: Task) -> Observed:
+        """What the task has depended on, once it is done."""
+        facts, assignment = self._facts, self._request.assignment
+        asked = set(facts.asked)
+        if facts.programs:
+            texts = [*map(os.fsencode, facts.programs), *self._scripts]
+            named = (one for one in VARIABLES if any(one.encode() in text for text in texts))
+            asked.update(map(VARIABLES.__getitem__, named))
+        if self._profile is not None:  # its key has the number
+            asked.add("taskid")
+        # The key of a task has the names of the job's inputs, but not those of kept outputs.
+        reads_kept = assignment.stage or any(one.digest for one in assignment.inputs)
+        if reads_kept and ("urls" in asked or (assignment.stage and "inputs" in asked)):
+            asked.add("jobname")
+        if not reads_kept:
+            asked.discard("inputs")
+        elif not assignment.stage and (task.has_reader or facts.programs):
+            asked.add("inputs")
+        return Observed(
+            task.versions.by_url,
+            tuple(name for name in VARYING if name in asked),
+            bool(facts.programs),
+            task.parts.settings if task.parts is not None else "",
+        )
 
     def _write_side_results(self) -> SideResults | None:
         kept = self._facts.side_results

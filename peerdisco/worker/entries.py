@@ -60,6 +60,7 @@ from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measured
 from peerdisco.file_versions import FileChanged, unchanged
 from peerdisco.functions.commands import feeds_command
+from peerdisco.input_versions import InputVersions
 from peerdisco.job_options import BYTES
 from peerdisco.program.per_process import built
 from peerdisco.splits import CHANGED, checksum, reading_at
@@ -263,7 +264,7 @@ class Entries:
                 continue  # the first split stands for the whole file
             with (
                 open_input(self._files, local, self._remote) as raw,
-                _one_version(local, raw) as file,
+                _one_version(local, raw, self._remote.versions) as file,
             ):
                 self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
                 if self.gauge is not None:
@@ -421,10 +422,11 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 
 
 @contextmanager
-def _one_version(local: LocalInput, file: BinaryIO) -> Iterator[BinaryIO]:
+def _one_version(local: LocalInput, file: BinaryIO, versions: InputVersions) -> Iterator[BinaryIO]:
     """The file to read. Raises InputError, also after the block, if it has changed."""
     try:
-        is_local = local.url.startswith(FILE)
+        if is_local := local.url.startswith(FILE):
+            versions.note_file(local.url, file)
         with unchanged(file, _name(local)) if is_local else nullcontext(file) as checked:
             if local.split and local.split.checksum:
                 found = checksum(reading_at(checked), _length(checked), local.split.stamp)
@@ -433,6 +435,8 @@ def _one_version(local: LocalInput, file: BinaryIO) -> Iterator[BinaryIO]:
                 checked.seek(0)
             yield checked
         check_whole(file)
+        if is_local:
+            versions.note_file(local.url, file)
     except FileChanged as error:
         raise InputError(str(error)) from None
 

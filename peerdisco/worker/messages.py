@@ -89,6 +89,35 @@ class LocalInput(Message, frozen=True, array_like=True):
     label: int | None = None
 
 
+class Check(Message, frozen=True, array_like=True):
+    """What a worker does in place of a task whose outputs are stored; see `checking.py`.
+
+    Attributes:
+        manifest: Of the parts in a folder to take over; without one it only observes.
+    """
+
+    manifest: bytes = b""
+
+
+IN_FOLDER = "folder "
+
+
+class Observed(Message, frozen=True, array_like=True):
+    """What a worker has seen a task depend on; see `execution/stamps.py`.
+
+    Attributes:
+        versions: Of the inputs that it has opened, by their URLs; see `input_versions.py`.
+        asked: The attributes of `Task` that its functions have used, as far as they vary.
+        ran_program: Whether another program was told about the task.
+        output: How it writes the job's output, if it does; for a folder it begins with IN_FOLDER.
+    """
+
+    versions: Mapping[str, str] = {}
+    asked: tuple[str, ...] = ()
+    ran_program: bool = False
+    output: str = ""
+
+
 class RunTask(Message, frozen=True, array_like=True, tag="run"):
     """Run one attempt.
 
@@ -102,6 +131,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         ranges_path: The file of the assignment's `ranges`.
         blob_paths: The files of the blobs that its batch needs, by their URLs.
         variables: Those with which its process must have been started.
+        began_at: Wall time before it opens any input.
     """
 
     assignment: Assignment
@@ -116,6 +146,8 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     streams: tuple[Stream, ...] = ()
     blob_paths: Mapping[str, str] = {}
     variables: Variables = ()
+    check: Check | None = None
+    began_at: float = 0.0
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):
@@ -142,6 +174,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
     opaque: tuple[str, ...] = ()
     damaged: int = 0
     lasts: bool = False
+    observed: Observed = Observed()
 
 
 class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
@@ -227,6 +260,9 @@ def escape_surrogates(text: str) -> str:
 
 __all__ = [
     "RunTask",
+    "Check",
+    "Observed",
+    "IN_FOLDER",
     "LocalInput",
     "InputKind",
     "Progress",

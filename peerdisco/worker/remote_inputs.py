@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.file_versions import FileChanged
+from peerdisco.input_versions import InputVersions
 from peerdisco.splits import CHANGED, stamp_of_info
 from peerdisco.worker.ranged_file import STREAMED_BYTES_MIN, open_ranged
 
@@ -25,9 +27,16 @@ VERSION_KEYS = ("size", "ETag", "etag", "generation", "version", "mtime", "modif
 
 
 class RemoteInputs:
-    """The remote inputs of one task, whose copies are in `directory`."""
+    """The remote inputs of one task, whose copies are in `directory`.
 
-    def __init__(self, files: Files, directory: str, schemes: Schemes) -> None:
+    Attributes:
+        versions: Gets those that are read. What the job's own functions open has none.
+    """
+
+    def __init__(
+        self, files: Files, directory: str, schemes: Schemes, versions: InputVersions | None = None
+    ) -> None:
+        self.versions = versions or InputVersions()
         self._files = files
         self._directory = directory
         self._schemes = schemes
@@ -43,10 +52,15 @@ class RemoteInputs:
         if (opener := self._schemes.get(url.partition(":")[0])) is not None:
             _copy(opener(url), self._files, copy)
             return self._files.open_read(copy)
-        source = _Source(url, stamp, self._files, copy)
+        source = _Source(url, stamp, self._files, copy, partial(self.versions.note_info, url))
         if source.size >= STREAMED_BYTES_MIN and source.open():
             return open_ranged(source, url)
         return source.copy()
+
+    def look_up(self, url: str) -> None:
+        """Note the version that `open` would read now. Raises as that does."""
+        if url.partition(":")[0] not in self._schemes:
+            _Source(url, "", self._files, "", partial(self.versions.note_info, url))
 
 
 class _Source:
@@ -54,14 +68,22 @@ class _Source:
 
     block_bytes = 1
 
-    def __init__(self, url: str, stamp: str, files: Files, copy: str) -> None:
+    def __init__(
+        self,
+        url: str,
+        stamp: str,
+        files: Files,
+        copy: str,
+        note: Callable[[Mapping[str, Any]], None],
+    ) -> None:
         from fsspec.core import url_to_fs  # the node may do without
 
         self._system, self._path = url_to_fs(url)  # an archive closes when its system is collected
         self._files = files
         self._copy = copy
         self._opened = ExitStack()
-        self._before = current_info(self._system, self._path)
+        self._note = note
+        self._before = self._info()
         if self._before.get("type") == "directory":  # s3fs would open it as an empty file
             raise IsADirectoryError("it is a folder; pass the files in it, as in FOLDER/*")
         if stamp and self._before and stamp != stamp_of_info(self._before):
@@ -87,7 +109,7 @@ class _Source:
         while end < offset + size and (part := self._file.read(offset + size - end)):
             parts.append(part)
             end += len(part)
-        if self._has_changed(now := current_info(self._system, self._path)):
+        if self._has_changed(now := self._info()):
             if (now.get("size") or 0) <= self.size:
                 raise FileChanged("it", "changed")
             return None  # whether it has only grown is seen in a copy
@@ -97,7 +119,7 @@ class _Source:
 
     def copy(self) -> BinaryIO:
         size = _copy(self._system.open(self._path, "rb"), self._files, self._copy)
-        after = current_info(self._system, self._path)
+        after = self._info()
         if self._has_changed(after):
             has_grown = self.size < (after.get("size") or 0) >= size
             if self._has_stamp or not (has_grown and self._begins()):
@@ -108,6 +130,10 @@ class _Source:
 
     def close(self) -> None:
         self._opened.close()
+
+    def _info(self) -> Mapping[str, Any]:
+        self._note(info := current_info(self._system, self._path))
+        return info
 
     def _has_changed(self, now: Mapping[str, Any]) -> bool:
         differs = any(self._before.get(key) != now.get(key) for key in VERSION_KEYS)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
-from peerdisco.output_index import INDEX, digest_of, encode_index
+from peerdisco.output_index import INDEX, digest_of, encode_index, outputs_of
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain
 from peerdisco.worker.input_streams import Ask, InputStreams
@@ -29,6 +29,7 @@ from peerdisco.worker.messages import (
     Extent,
     InputsArrived,
     InputsWanted,
+    Observed,
     Progress,
     Response,
     RunTask,
@@ -146,7 +147,8 @@ class Service:
                     steps, reported = 0, self._clock()
             if files.damaged:
                 raise InputError(str(files.damaged[1]))  # noqa: TRY301 - it fails like any other
-            segments, digest = attempt.write_index(segments)
+            outputs, digest = attempt.write_index(segments)
+            observed = attempt.observed()
         except GeneratorExit:
             raise
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
@@ -160,13 +162,12 @@ class Service:
             except Exception as error:  # a reader may still hold a view of its input
                 sys.stderr.write(f"cannot close an input: {type(error).__name__}: {error}\n")
         cpu_s = self._cpu_clock() - cpu_start
-        finished = attempt.finished(segments, digest, cpu_s, self._warnings)
+        finished = attempt.finished(outputs, digest, cpu_s, self._warnings)
         opaque = tuple(part.path for part in segments if part.opaque and not digest)
         self.lasting = attempt.lasting
         lasts = self.lasting is not None
-        yield Completed(
-            finished, again=lasts or not attempt.is_isolated, opaque=opaque, lasts=lasts
-        )
+        again = lasts or not attempt.is_isolated
+        yield Completed(finished, again=again, opaque=opaque, lasts=lasts, observed=observed)
 
     def _task_for(self, request: RunTask, functions: Functions, files: Files) -> Task:
         if request.assignment.batch is not None:
@@ -254,10 +255,12 @@ class _Attempt:
     def progress(self) -> Progress:
         return Progress(self.task.records_in, self.task.records_out)
 
-    def write_index(self, segments: list[Segment]) -> tuple[list[Segment], str]:
-        """The segments as they are kept, and their digest; empty if the job asks for no index."""
-        if not self._request.assignment.indexed:
-            return segments, ""
+    def write_index(self, segments: list[Segment]) -> tuple[tuple[Output, ...], str]:
+        """The outputs as they are kept, and their digest; empty if the job asks for no index."""
+        assignment = self._request.assignment
+        if not assignment.indexed:
+            outputs = (Output(s.label, s.path, s.size, s.records, s.by_url) for s in segments)
+            return tuple(outputs), ""
         directory = self._request.output_directory
         segments = in_one_file(self._files, directory, segments)
         index = encode_index(
@@ -267,27 +270,18 @@ class _Attempt:
         if index:
             with self._files.open_write(f"{directory}/{INDEX}") as file:
                 file.write(index)
-        return segments, digest_of(index)
+        return outputs_of(index, directory, assignment.outputs_listed_max), digest_of(index)
 
-    def _outputs(self, segments: list[Segment]) -> tuple[Output, ...]:
-        """Outputs in an index are named by their position in it."""
-        assignment, directory = self._request.assignment, self._request.output_directory
-        if 0 < assignment.outputs_listed_max < len(segments):
-            size, records = sum(one.size for one in segments), sum(one.records for one in segments)
-            label = segments[0].label
-            return (Output(label, f"{directory}/0", size, records, count=len(segments)),)
-        return tuple(
-            Output(one.label, path, one.size, one.records, one.by_url)
-            for position, one in enumerate(segments)
-            for path in (f"{directory}/{position}" if assignment.indexed else one.path,)
-        )
+    def observed(self) -> Observed:
+        assert self._context is not None
+        return self._context.observed(self.task)
 
     def finished(
-        self, segments: list[Segment], digest: str, cpu_s: float, warnings: tuple[str, ...]
+        self, outputs: tuple[Output, ...], digest: str, cpu_s: float, warnings: tuple[str, ...]
     ) -> Finished:
         assert self._context is not None
         return Finished(
-            self._outputs(segments),
+            outputs,
             self.task.records_in,
             self.task.records_out,
             cpu_s,

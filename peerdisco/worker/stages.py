@@ -34,6 +34,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
+from peerdisco.worker.checking import CheckTask
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.output.commit import CommitTask
@@ -57,6 +58,8 @@ class _NoValue:
 
 def task_for(request: RunTask, functions: Functions, files: Files, foreign: TaskKind) -> Task:
     """The task of a pipeline's stage, of a map and a reduce, or of a worker in another language."""
+    if request.check is not None:
+        return CheckTask(request, functions, files)
     if functions.payload.disco_pack:
         return foreign(request, functions, files)
     if functions.options.output and request.assignment.stage_name == COMMIT:

@@ -33,6 +33,7 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
+from peerdisco.input_versions import InputVersions
 from peerdisco.job_options import is_total
 from peerdisco.program.per_process import built
 from peerdisco.util import takes_out
@@ -69,6 +70,8 @@ class Task:
         chunk_records: Number of records in the next chunk.
         copier: Copies the parts of its records.
         work_s: As in `Finished`.
+        versions: Of the inputs that it has opened by itself.
+        has_reader: Whether a function is given the names of its inputs.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -86,6 +89,8 @@ class Task:
         self.arrived = list(zip(labels, request.inputs, strict=True))
         self.lacks_inputs = bool(self._assignment.missing)
         self.is_waiting = False
+        self.versions = InputVersions(request.began_at)
+        self.has_reader = False
         self._ticks = EntryCounter()
         self._key_kinds = self._new_key_kinds()
         self.named = self._named_inputs()
@@ -211,7 +216,8 @@ class Task:
             if self._stage.input_stream or has_own_format(self._options):
                 inputs = with_unknown_format(inputs)
         schemes = self._options.schemes
-        remote = RemoteInputs(self._files, self._request.output_directory, schemes)
+        remote = RemoteInputs(self._files, self._request.output_directory, schemes, self.versions)
+        self.has_reader |= reader is not None or any(self.named.readers.values())
         return Entries(
             self._files,
             inputs,

@@ -8,7 +8,7 @@ Putting is in `putting.py`, reading in `reading.py`, this node's copies in `blob
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 
 from peerdisco_dht.blobs.acknowledgement import Durability
@@ -90,6 +90,10 @@ class Blobs:
         """The id of bytes that are stored elsewhere or later. Raises StorageFull, as `put` does."""
         await self._admit()
         return chunk_list_of(data).id
+
+    async def pin(self, blobs: Sequence[str], *, owner: str) -> None:
+        """Claim existing blobs, as if the owner had put them. Raises NoSuchBlob and Unavailable."""
+        await self._pinner.pin(blobs, owner)
 
     async def _tracked(self, options: PutOptions, storing: Awaitable[BlobInfo]) -> BlobInfo:
         """Store a blob in the foreground, and remember that it is pinned."""

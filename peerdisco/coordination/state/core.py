@@ -730,6 +730,7 @@ class CoordinatorCore:
             queued_s_max=self._queued_s_max(stage),
             stored=stored,
             cache=cache,
+            writes_output=bool(draft.spec.output) and draft.is_final(stage),
         )
 
     def _queued_s_max(self, stage: int) -> float:

@@ -56,7 +56,7 @@ class Reusable:
         tag = cache_tag(spec, stage)
         if stored is not None:
             self.used.setdefault(tag, {})[key] = None
-        return stored, CachePlace(tag, key)
+        return stored, CachePlace(tag, key, spec.libraries)
 
     def nodes(self, task: TaskKey) -> Sequence[str] | None:
         """Where a task's stored outputs are best restored; None if it has none."""

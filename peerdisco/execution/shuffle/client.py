@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import TypeVar
 
 from peerdisco.execution.config import ExecutionConfig
@@ -75,16 +76,23 @@ class ShuffleClient:
             head = await _head(pieces)
             return head.table, await downloads.add(head.size, read, begun=pieces)
 
-        async def read(offset: int, size: int) -> AsyncGenerator[bytes, None]:
-            request = Read(selection, offset, size)
-            async with aclosing(
-                self._exchange(node, READ_METHOD, request, downloads.turns)
-            ) as pieces:
-                await _head(pieces)
-                async for piece in pieces:
-                    yield piece
-
+        read = partial(self.read, node, selection, turns=downloads.turns)
         return await with_retries(begin, self._config)
+
+    async def read(
+        self,
+        node: str,
+        selection: Selection,
+        offset: int,
+        size: int,
+        turns: asyncio.Semaphore | None = None,
+    ) -> AsyncGenerator[bytes, None]:
+        """A range of a selection's stream, unchecked. Raises OSError."""
+        request = Read(selection, offset, size)
+        async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
+            await _head(pieces)
+            async for piece in pieces:
+                yield piece
 
     async def diagnose(self, node: str, selection: Selection, error: Exception | None) -> Exception:
         """The cause of an error in reading a selection; None stands for a wrong checksum.

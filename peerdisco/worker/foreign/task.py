@@ -50,7 +50,7 @@ from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.children import withhold_privileges
 from peerdisco.worker.process.subprocesses import environment
 from peerdisco.worker.tasks import Task
-from peerdisco_common.urls import RAW
+from peerdisco_common.urls import FILE, RAW
 
 HOME_BYTES_MAX = 8 << 30
 """Maximum size of a job's files after unpacking."""
@@ -111,7 +111,7 @@ class ForeignTask(Task):
             yield from self._announce_inputs(known)
             conversation = Conversation(self._facts(), known, _print_as_events, self._record_output)
             os.chdir(self._home)
-            variables = environment(self._pack.environment)
+            variables = environment(command, self._pack.environment)
             if self._user is not None:
                 withhold_privileges()
                 self._user.grant_access(self._home, inputs)
@@ -162,6 +162,8 @@ class ForeignTask(Task):
     def _copy(self, local: LocalInput, target: Path) -> None:
         """Copy an input: as it is, or the text in what only peerdisco can read."""
         with open_input(self._files, local) as file, self._files.open_write(str(target)) as copy:
+            if local.url.startswith(FILE):
+                self.versions.note_file(local.url, file)
             form, source = identify(file)
             if form.is_chunk and form is not DISCO_STREAM:
                 source = form.text(source, ReadOptions())

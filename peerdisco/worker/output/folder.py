@@ -65,6 +65,15 @@ class Folder:
     def remove(self, path: str) -> None:
         self._remove(f"{self._own}/{path}")
 
+    def take_over(self, job: str, theirs: str, ours: str, size: int) -> None:
+        """Make a temporary file of another job one of this job, if it still has that size."""
+        self._system.invalidate_cache()
+        with self._explained():
+            self._system.makedirs(self._path(self._own), exist_ok=True)
+            self._move(f"{TEMPORARY}/{mark_of(job)}/{theirs}", f"{self._own}/{ours}")
+            if self._system.size(self._path(self._own, ours)) != size:
+                raise OSError(f"{theirs} has another size than it was written with")
+
     def check(self) -> list[str]:
         """The parts that it has. Raises BadFunctions if it has other files, which are not ours."""
         names = [name for name in self._names("") if not name.startswith(".")]

@@ -11,6 +11,8 @@ from functools import cached_property, partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
+from msgspec.structs import replace
+
 from peerdisco.dataflow.collect import CHUNK_BYTES, BareCollector, columns, entry_bytes
 from peerdisco.dataflow.columns import ColumnOrder, ManyRecords
 from peerdisco.dataflow.errors import BadRecord, shown
@@ -22,11 +24,12 @@ from peerdisco.dataflow.writing.cells import COLUMNS, chunks_of, selects, with_c
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.worker.loading import MissingHere, WorkerOptions
-from peerdisco.worker.messages import RunTask
+from peerdisco.worker.messages import IN_FOLDER, RunTask
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.streams import CountedFile
 from peerdisco.written_output import MANIFEST, PARQUET, is_tag
-from peerdisco_common.codec import Message, encode
+from peerdisco.written_output import shown as shown_url
+from peerdisco_common.codec import Message, decode, encode
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.writing.parquet import ParquetWriter
@@ -46,11 +49,15 @@ class Manifest(Message, frozen=True, array_like=True):
         parts: The temporary name of each, and its number of records. None has no records.
         columns: Their names as the functions have yielded them; none if they yielded nothing.
         shape: Of all its Parquet files; see `dataflow/writing/parquet.py`.
+        job: Among whose temporary files the parts are, if they are in a folder.
+        sizes: Of these parts.
     """
 
     parts: tuple[tuple[str, int], ...]
     columns: tuple[str, ...]
     shape: bytes = b""
+    job: str = ""
+    sizes: tuple[int, ...] = ()
 
 
 class Parts:
@@ -67,6 +74,10 @@ class Parts:
         self.columns = options.output_columns or COLUMNS
         job = request.assignment.job
         self.folder = None if is_tag(options.output) else Folder(options.output, job)
+        place = "" if self.folder is None else shown_url(options.output)
+        settings = blake2b(encode([place, self.form, self.columns]), digest_size=16).hexdigest()
+        self.settings = (IN_FOLDER if place else "") + settings
+        """Parts can stand for those of another job only if this is equal."""
         self._formulas = Formulas(as_text=False)
         self._order = ColumnOrder()
         self._yielded: tuple[str, ...] = ()
@@ -128,11 +139,30 @@ class Parts:
         manifest = self._manifest() if self._yielded else self._empty_manifest()
         if self._formulas.warning():
             self._warn(FORMULAS)
+        if self.folder is not None:
+            sizes = tuple(self._made[name].size for name, _ in manifest.parts)
+            manifest = replace(manifest, job=self._assignment.job, sizes=sizes)
+        label = 1 + int.from_bytes(blake2b(manifest.shape, digest_size=4).digest()) // 4
+        return [self._saved(manifest), *self.blobs(manifest.parts, label)]
+
+    def take_over(self, stored: bytes) -> list[Segment]:
+        """Move the parts that a task of a failed job has left in the folder; the task's outputs."""
+        assert self.folder is not None
+        self.begin()
+        manifest = decode(stored, Manifest)
+        parts = tuple((self._name(at), count) for at, (_, count) in enumerate(manifest.parts))
+        for (old, _), (new, _), size in zip(manifest.parts, parts, manifest.sizes, strict=True):
+            self.folder.take_over(manifest.job, old, new, size)
+        return [self._saved(replace(manifest, parts=parts, job=self._assignment.job))]
+
+    def _saved(self, manifest: Manifest) -> Segment:
         path, data = f"{self._directory}/manifest", encode(manifest)
         with self._files.open_write(path) as file:
             file.write(data)
-        label = 1 + int.from_bytes(blake2b(manifest.shape, digest_size=4).digest()) // 4
-        return [Segment(MANIFEST, path, len(data), 0), *self.blobs(manifest.parts, label)]
+        return Segment(MANIFEST, path, len(data), 0)
+
+    def _name(self, number: int) -> str:
+        return f"{self._assignment.task}-{self._assignment.attempt}-{number}"
 
     def blobs(self, parts: Sequence[tuple[str, int]], label: int) -> list[Segment]:
         """Complete files as outputs of the task; none if they are in a folder."""
@@ -191,7 +221,7 @@ class Parts:
 
     def _next_file(self) -> BinaryIO:
         self._close()
-        name = f"{self._assignment.task}-{self._assignment.attempt}-{len(self._made)}"
+        name = self._name(len(self._made))
         if self.folder is None:
             file = self._files.open_write(f"{self._directory}/{name}")
         else:

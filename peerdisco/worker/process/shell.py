@@ -82,7 +82,7 @@ class Shell:
         stdout, stderr = bytearray(), bytearray()
         with start_shell(
             line,
-            self._environment(),
+            self._environment(line),
             stderr=subprocess.PIPE,
             directory=self.directory,
             own_group=OWN_GROUP,
@@ -102,8 +102,8 @@ class Shell:
             seconds=round(time.monotonic() - began, 3),
         )
 
-    def _environment(self) -> dict[str, str]:
-        base = os.environ if self.inherits else environment()
+    def _environment(self, line: str) -> dict[str, str]:
+        base = os.environ if self.inherits else environment(line)
         found = {**base, **self.variables, **given_variables}
         return {name: value for name, value in found.items() if value is not None}
 

@@ -17,7 +17,8 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from peerdisco.functions.task import Task, this_inputs
+from peerdisco.dataflow.texts.decoding import origin_of
+from peerdisco.functions.task import Task
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.loading import BadFunctions
 from peerdisco.worker.process.handover import OWNER_VARIABLE
@@ -53,15 +54,19 @@ def basic_environment() -> dict[str, str]:
     }
 
 
-def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The environment of a program of the current task."""
+def environment(line: str, extra: Mapping[str, str] | None = None) -> dict[str, str]:
+    """The environment of a program of the current task, which that command line starts."""
+    task = Task.unasked
+    assert task is not None
+    task.programs[line] = None
+    first = origin_of(task.inputs[0])[0] if task.inputs else ""
     return {
         **basic_environment(),
         **given_variables,
-        "PEERDISCO_JOB": Task.jobname,
-        "PEERDISCO_STAGE": Task.stage,
-        "PEERDISCO_TASK": str(Task.taskid),
-        "PEERDISCO_INPUT": " ".join(this_inputs()[:1])[:INPUT_CHARACTERS_MAX].replace("\0", ""),
+        "PEERDISCO_JOB": task.jobname,
+        "PEERDISCO_STAGE": task.stage,
+        "PEERDISCO_TASK": str(task.taskid),
+        "PEERDISCO_INPUT": first[:INPUT_CHARACTERS_MAX].replace("\0", ""),
         **(extra or {}),
     }
 
@@ -107,7 +112,7 @@ def pipe(
     Raises ProgramFailed.
     """
     programs = make_runnable(line)
-    process = start_shell(line, environment(variables), stderr=subprocess.PIPE)
+    process = start_shell(line, environment(line, variables), stderr=subprocess.PIPE)
     assert process.stdin
     assert process.stdout
     assert process.stderr

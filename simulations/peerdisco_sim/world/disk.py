@@ -102,6 +102,10 @@ class SimDisk:
     async def rename(self, source: str, target: str) -> None:
         await self.call(self._rename(check_path(source), check_path(target)))
 
+    async def link(self, source: str, target: str) -> None:
+        step = ("create", check_path(target), 0)
+        await self.call(_after(step, lambda: self.files.link(check_path(source), target)))
+
     async def remove(self, path: str) -> None:
         await self.call(_after(("remove", check_path(path), 0), lambda: self.files.remove(path)))
 

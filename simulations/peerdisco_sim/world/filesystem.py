@@ -209,6 +209,14 @@ class FileSystem:
         if replaced is not None:
             self._used_bytes -= len(replaced.data)
 
+    def link(self, source: str, target: str) -> None:
+        """Give a file a second name. Unlike on a real disk, its bytes count for each."""
+        inode = self.open(source)
+        if self._tree.find(target) is not None:
+            _fail(errno.EEXIST, target)
+        self._change(lambda tree: tree.link(target, inode))
+        self._used_bytes += len(inode.data)
+
     def remove(self, path: str) -> None:
         """Remove a file or a whole directory; a missing one is not an error."""
         found = self._tree.find(path)

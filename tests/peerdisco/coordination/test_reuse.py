@@ -147,14 +147,21 @@ def fail_b(given, outcome):
 def test_a_failed_job_keeps_what_it_has_finished():
     old = Run([A, B, C], None, options=RunOptions(retries=0)).to_end(fail_b)
     assert old.state.phase is JobPhase.DEAD
-    assert Run([A, B, C], RESUMED, cached=(), resumed=old.kept).to_end().reused[0] == [True, False, True]
+    assert Run([A, B, C], RESUMED, cached=(), resumed=old.kept).to_end().reused[0] == [
+        True,
+        False,
+        True,
+    ]
 
 
 def test_an_input_that_was_skipped_is_not_done():
     options = RunOptions(retries=0, max_failed_inputs=0.9)
     old = Run([A, B], None, options=options).to_end(fail_b)
     assert old.state.phase is JobPhase.READY
-    assert Run([A, B], RESUMED, cached=(), resumed=old.kept).to_end().reused == [[True, False], [False]]
+    assert Run([A, B], RESUMED, cached=(), resumed=old.kept).to_end().reused == [
+        [True, False],
+        [False],
+    ]
 
 
 def test_what_is_resumed_never_enters_the_cache_of_other_code():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import hashlib
 import io
 import os
@@ -54,6 +55,17 @@ class MemoryBlobs:
         blob_id = self.add(data)
         self.owners[blob_id] = owner
         return StoredBlob(blob_id)
+
+    async def put(self, pieces, /, *, owner):
+        if self.away:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return StoredBlob(self.add(b"".join([piece async for piece in pieces])))
+
+    async def pin(self, blob_ids, /, *, owner):
+        for blob_id in blob_ids:
+            if blob_id not in self.contents:
+                raise LookupError(f"no node has {blob_id}")
+            self.owners[blob_id] = owner
 
     @asynccontextmanager
     async def get(self, blob_id, /):

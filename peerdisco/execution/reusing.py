@@ -1,0 +1,260 @@
+"""`Reuser`: lets an attempt restore stored outputs in place of running, and fills the cache.
+
+Whatever is lost, damaged or in doubt is a *miss*: the task runs, in the same attempt, and a warning
+says why. Its text is the same for all tasks, so that a job has it once. A failure to store is a
+warning, too. Next: `stamps.py` (whether outputs still count) and `restoring.py` (their bytes).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.large_inputs import document_version
+from peerdisco.execution.restoring import Restorer
+from peerdisco.execution.staging import STAGED, nearest_first, prefix_of
+from peerdisco.execution.stamps import (
+    FIXED,
+    NO_VERSION,
+    UNKNOWN,
+    Notes,
+    Stamp,
+    can_change,
+    facts_of,
+    hash_of,
+    hash_of_versions,
+)
+from peerdisco.machine import Disk
+from peerdisco.messages import Assignment, Finished, Input, Library, Outcome, Stored
+from peerdisco.worker.messages import IN_FOLDER, Check
+from peerdisco.written_output import COMMIT
+from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import WEB
+from peerdisco_dht import StorageError, StorageFull, Unavailable
+
+logger = logging.getLogger(__name__)
+
+STAMPED_WIRE = 3
+JOBS_MAX = 1000
+
+NOT_REUSED = "some tasks ran again although their outputs were stored, since "
+NOT_CACHED = "the outputs of some tasks are not cached, since "
+NO_LIBRARIES = "a node cannot find out the versions of its libraries"
+LOST = "these are lost or damaged, or cannot be reached"
+
+Installed = tuple[tuple[str, str], ...]
+Versions = Callable[[str, Sequence[Library]], Awaitable[Mapping[str, str]]]
+"""The versions of Python and of some libraries, as the workers of a job have them here."""
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """An attempt, and how its runner does it.
+
+    Attributes:
+        target: The directory of its outputs.
+        run: Has a worker do an assignment, or only a check, and notes what that depends on.
+        side_result: Reads what its functions would `get` now.
+    """
+
+    assignment: Assignment
+    target: str
+    run: Callable[[Assignment, Notes, Check | None], Awaitable[Outcome]]
+    side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
+
+
+class _Miss(Exception):
+    """Outputs are not restored, or not stored; the message completes a warning."""
+
+
+async def _no_cache(_tag: str, _entries: Sequence[Stored]) -> None:
+    raise OSError("this node has no cache")
+
+
+class Reuser:
+    """Restores, stamps and caches the outputs of this node's attempts.
+
+    Attributes:
+        add_entries: Adds entries to a tag of the cache; set by `node.py`, as is the next.
+        wall_time: Seconds since the epoch.
+    """
+
+    def __init__(
+        self, name: str, disk: Disk, restorer: Restorer, versions: Versions, config: ExecutionConfig
+    ) -> None:
+        self._name = name
+        self._disk = disk
+        self._restorer = restorer
+        self._versions = versions
+        self._config = config
+        self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
+        """By job: its processes keep the libraries that they have loaded."""
+        self.add_entries: Callable[[str, Sequence[Stored]], Awaitable[object]] = _no_cache
+        self.wall_time: Callable[[], float] = float
+
+    async def run(self, attempt: Attempt) -> Outcome:
+        """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
+        assignment, notes = attempt.assignment, Notes()
+        if not _may_reuse(assignment):
+            return await attempt.run(assignment, notes, None)
+        installed = await self._installed(assignment)
+        warnings: list[str] = []
+        if (stored := assignment.stored) is not None:
+            try:
+                return await self._restore(attempt, stored, installed)
+            except Exception as error:  # any error of a source
+                logger.debug("event=stored_output_missed job=%s error=%r", assignment.job, error)
+                warnings.append(NOT_REUSED + (str(error) if isinstance(error, _Miss) else LOST))
+                await self._disk.remove_tree(attempt.target)  # writing to a link changes both
+        outcome = await attempt.run(assignment, notes, None)
+        if not isinstance(outcome, Finished):
+            return outcome
+        if stamp := notes.stamp(assignment, self._name).encoded():
+            outcome = replace(outcome, stamp=stamp)
+        try:
+            await self._cache(attempt, outcome, installed)
+        except (_Miss, OSError, StorageError) as error:
+            warnings.append(NOT_CACHED + _reason(error))
+        return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
+
+    async def _restore(self, attempt: Attempt, stored: Stored, installed: Installed) -> Finished:
+        assignment, outcome = attempt.assignment, stored.outcome
+        stamp = Stamp.decoded(outcome.stamp)
+        if assignment.missing or assignment.final == bool(outcome.digest):
+            raise _Miss("results and temporary outputs are not written alike")
+        self._compare_facts(assignment, stamp, installed)
+        for key, found in stamp.side_results:
+            if hash_of(await attempt.side_result(assignment, key)) != found:
+                raise _Miss("a side result that they get has changed")
+        await self._compare_versions(attempt, stamp)
+        outcome = await self._restorer.restore(assignment, stored, attempt.target)
+        if stamp.output.startswith(IN_FOLDER):
+            check = Check(await self._restorer.read(outcome.outputs[0].url))
+            moved = await attempt.run(_reading(assignment, ()), Notes(), check)
+            if not isinstance(moved, Finished):
+                raise _Miss("their parts are no longer in the output folder")
+            outcome = replace(outcome, outputs=moved.outputs)
+        return replace(
+            outcome,
+            cpu_s=0.0,
+            log=(),
+            stamp=replace(stamp, installed=()).encoded(),
+            made_by=outcome.made_by or "an earlier job",
+        )
+
+    def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
+        """Raises _Miss for a difference that takes no time to find."""
+        if reason := stamp.never_holds:
+            raise _Miss(reason)
+        known = facts_of(assignment, self._name) if stamp.asked else {}
+        for name, answer in stamp.asked:
+            if known.get(name) != answer:
+                raise _Miss(f"their functions use Task.{name}, which is another now")
+        if not stamp.installed:  # whoever resumes a job vouches for the rest
+            return
+        if stamp.told_task not in (None, assignment.task):
+            raise _Miss("their programs are told the number of the task, which is another now")
+        if not installed:
+            raise _Miss(NO_LIBRARIES)
+        before, now = dict(stamp.installed), dict(installed)
+        for name in before | now:
+            if before.get(name) != now.get(name):
+                raise _Miss(
+                    f"these were made with {name} {before.get(name) or 'missing'}, and a node has "
+                    f"{now.get(name) or 'none'}"
+                )
+
+    async def _compare_versions(self, attempt: Attempt, stamp: Stamp) -> None:
+        """Raises _Miss unless the task would read the same versions, and write the same output."""
+        assignment, notes = attempt.assignment, Notes()
+        for_worker: list[Input] = []
+
+        async def look_up(one: Input) -> None:
+            for url in nearest_first(one.urls):
+                if (prefix := prefix_of(url)) not in STAGED:
+                    for_worker.append(one)
+                    return
+                with suppress(OSError):  # the task would try the next mirror, too
+                    version = url if prefix in FIXED else ""
+                    if prefix in WEB:
+                        async with asyncio.timeout(self._config.restore_timeout_s):
+                            version = await document_version(url, one, self._config)
+                    notes.versions.note(url, version)
+                    return
+
+        await each(list(filter(can_change, assignment.inputs)), look_up, self._config.fetches_max)
+        if for_worker or assignment.writes_output:
+            unstaged = [
+                replace(one, urls=tuple(url for url in one.urls if prefix_of(url) not in STAGED))
+                for one in for_worker
+            ]
+            checked = await attempt.run(_reading(assignment, unstaged), notes, Check())
+            if not isinstance(checked, Finished):
+                raise _Miss("no worker could check whether these still count")
+        if (found := hash_of_versions(assignment.inputs, notes.versions)) != stamp.inputs:
+            raise _Miss(NO_VERSION if found == UNKNOWN else "an input has changed")
+        if notes.observed.output != stamp.output:
+            raise _Miss("the job's output has another place, format or columns")
+
+    async def _cache(self, attempt: Attempt, outcome: Finished, installed: Installed) -> None:
+        assignment = attempt.assignment
+        if (place := assignment.cache) is None or assignment.missing:
+            return
+        stamp = Stamp.decoded(outcome.stamp)
+        if reason := stamp.never_holds:
+            raise _Miss(reason)
+        if stamp.output.startswith(IN_FOLDER):
+            raise _Miss("they are files of an output folder; those of an output tag are cached")
+        if not installed:
+            raise _Miss(NO_LIBRARIES)
+        now = await self._installed(assignment)
+        if not installed == now == self._first_installed.get(assignment.job):
+            raise _Miss("a library was installed on a node while the job ran")
+        has_kept = outcome.outputs and not assignment.final
+        blob = await self._restorer.store(outcome, attempt.target, place.tag) if has_kept else ""
+        entry = replace(
+            outcome,
+            log=(),
+            stamp=replace(stamp, installed=installed).encoded(),
+            made_by=assignment.job,
+        )
+        await self.add_entries(place.tag, [Stored(place.key, entry, self.wall_time(), blob)])
+
+    async def _installed(self, assignment: Assignment) -> Installed:
+        """Nothing if the task is not cached, or if that is unknown."""
+        if (place := assignment.cache) is not None:
+            with suppress(OSError):
+                versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
+                installed = tuple(sorted(versions.items()))
+                if assignment.job not in self._first_installed:
+                    self._first_installed.put(assignment.job, installed)
+                return installed
+        return ()
+
+
+def _may_reuse(assignment: Assignment) -> bool:
+    """Whether a task is stamped. Batches differ from run to run, and a commit has effects."""
+    is_commit = assignment.writes_output and assignment.stage_name == COMMIT
+    return assignment.wire >= STAMPED_WIRE and assignment.batch is None and not is_commit
+
+
+def _reading(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
+    return replace(assignment, inputs=tuple(inputs), bundled=None, stored=None, indexed=False)
+
+
+def _reason(error: Exception) -> str:
+    """Without the message of a storage error, which names a blob and so differs for each task."""
+    if isinstance(error, Unavailable | TimeoutError):
+        return "too few nodes could store them"
+    if isinstance(error, OSError) and error.strerror:
+        return f"storing them failed: {error.strerror}"
+    if isinstance(error, StorageFull):
+        return "a node's disk is full"
+    return str(error)

@@ -1,0 +1,126 @@
+"""A `Stamp`: what a task's outputs depend on beside its key and its functions.
+
+The node notes it while the task runs, and restores stored outputs only where their stamp still
+holds. Most tasks have an empty one. Next: `reusing.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from blake3 import blake3
+
+from peerdisco.input_versions import InputVersions
+from peerdisco.messages import Assignment, Input
+from peerdisco.worker.messages import Observed
+from peerdisco_common.codec import Message, decode, encode
+from peerdisco_common.urls import BLOB, RAW
+
+FIXED = (BLOB, RAW)
+"""Prefixes of URLs that name their content."""
+UNKNOWN = "?"
+SIDE_RESULTS_MAX = 16
+"""Keys that a task may `get` and still be restored: each is read again for that."""
+
+NO_VERSION = "an input has no validator, such as an ETag, or has changed just now"
+MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
+
+
+class Stamp(Message, frozen=True, array_like=True):
+    """The contents of `Finished.stamp`.
+
+    Attributes:
+        inputs: A hash of the versions of the inputs that can change; UNKNOWN if one has none.
+        asked: What the functions have asked about their task, with the answers.
+        told_task: Its number, if a program was told that, which may or may not have used it.
+        side_results: The keys that it has got from other tasks, with hashes of what it got.
+        output: As in `Observed`.
+        installed: The versions of Python and the job's libraries; only in the cache, and always.
+    """
+
+    inputs: str = ""
+    asked: tuple[tuple[str, str], ...] = ()
+    told_task: int | None = None
+    side_results: tuple[tuple[str, str], ...] = ()
+    output: str = ""
+    installed: tuple[tuple[str, str], ...] = ()
+
+    @classmethod
+    def decoded(cls, data: bytes) -> Stamp:
+        """Raises BadMessage."""
+        return decode(data, cls) if data else cls()
+
+    def encoded(self) -> bytes:
+        """Nothing for the usual task."""
+        return b"" if self == Stamp() else encode(self)
+
+    @property
+    def never_holds(self) -> str:
+        """Why no task of another job can have this stamp; empty if one can."""
+        if self.inputs == UNKNOWN:
+            return NO_VERSION
+        if len(self.side_results) > SIDE_RESULTS_MAX:
+            return MANY_SIDE_RESULTS
+        if once := [name for name, _ in self.asked if name in ("jobname", "attempt")]:
+            return f"their functions use Task.{once[0]}"
+        return ""
+
+
+@dataclass(slots=True)
+class Notes:
+    """What the node and the worker have seen of an attempt so far."""
+
+    versions: InputVersions = field(default_factory=InputVersions)
+    side_results: InputVersions = field(default_factory=InputVersions)
+    observed: Observed = field(default_factory=Observed)
+
+    def add(self, observed: Observed) -> None:
+        """Take what the worker has seen."""
+        self.observed = observed
+        for url, version in observed.versions.items():
+            self.versions.note(url, version)
+
+    def stamp(self, assignment: Assignment, node: str) -> Stamp:
+        """That of an attempt that has finished."""
+        known = facts_of(assignment, node) if self.observed.asked else {}
+        return Stamp(
+            hash_of_versions(assignment.inputs, self.versions),
+            tuple((name, known[name]) for name in self.observed.asked),
+            assignment.task if self.observed.ran_program else None,
+            tuple(self.side_results.by_url.items()),
+            self.observed.output,
+        )
+
+
+def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
+    """What functions may ask that is not in the key of their task; see `Observed.asked`."""
+    return {
+        "jobname": assignment.job,
+        "host": node,
+        "stage": assignment.stage_name,
+        "taskid": str(assignment.task),
+        "attempt": str(assignment.attempt),
+        "inputs": hash_of([one.origin for one in assignment.inputs]),
+    }
+
+
+def can_change(one: Input) -> bool:
+    """Whether the key of a task says too little about an input."""
+    return not one.digest and not all(url.startswith(FIXED) for url in one.urls)
+
+
+def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
+    """As in a Stamp. Of an input with mirrors it has the one that was read."""
+    read = versions.by_url
+    found = [
+        [(url, read[url]) for url in one.urls if url in read] for one in filter(can_change, inputs)
+    ]
+    if not all(mirrors and all(version for _, version in mirrors) for mirrors in found):
+        return UNKNOWN
+    return hash_of(found) if found else ""
+
+
+def hash_of(value: object) -> str:
+    """A short hash, which also keeps the credentials in URLs out of stamps."""
+    return blake3(encode(value)).hexdigest(16)

@@ -1,0 +1,35 @@
+"""`CheckTask`: finds out for the node what only a worker can, before it restores stored outputs.
+
+It calls none of the job's functions. Files are opened here since one that hangs must not block the
+node, and fsspec is loaded only in workers. Next: `execution/reusing.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import suppress
+
+from peerdisco.dataflow.segments import Segment
+from peerdisco.worker.entries import open_input
+from peerdisco.worker.remote_inputs import RemoteInputs
+from peerdisco.worker.tasks import Task
+
+
+class CheckTask(Task):
+    """Notes the present versions of its inputs, or takes over the parts of a manifest."""
+
+    def steps(self) -> Generator[None, None, list[Segment]]:
+        """Pauses between inputs."""
+        assert self._request.check is not None
+        if self._request.check.manifest and self.parts is not None:
+            return self.parts.take_over(self._request.check.manifest)
+        remote = RemoteInputs(self._files, "", self._options.schemes, self.versions)
+        for local in self._request.inputs:
+            with suppress(Exception):  # the task will run, and explain it
+                if local.path:
+                    with open_input(self._files, local) as file:
+                        self.versions.note_file(local.url, file)
+                else:
+                    remote.look_up(local.url)
+            yield
+        return []

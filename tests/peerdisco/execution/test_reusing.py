@@ -1,0 +1,365 @@
+"""Attempts that restore stored outputs get what running would give them, or else run."""
+
+import asyncio
+import os
+import random
+import time
+from email.utils import formatdate
+
+import pytest
+from aiohttp import web
+from msgspec.structs import replace
+
+from peerdisco import functions
+from peerdisco.execution.reusing import NOT_CACHED, NOT_REUSED
+from peerdisco.messages import CachePlace, Finished, Input, InputsLost, Stored
+
+TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))
+
+
+def words(line, params):
+    print("reading")
+    for word in line.split():
+        yield word, 1
+
+
+def unchanged(records, params):
+    yield from records
+
+
+class Jobs:
+    """Runs each task as one of a new job, with the entries that the nodes have added."""
+
+    def __init__(self, world):
+        self.world = world
+        self.entries: list[Stored] = []
+        self.libraries = {"python": "3.11.9"}
+        self.pack = world.pack({"map": words, "reduce": unchanged})
+        self._count = 0
+
+    async def versions(self, libraries):
+        return dict(self.libraries)
+
+    async def start(self, name, **settings):
+        async def add(tag, entries):
+            self.entries += entries
+
+        node = await self.world.start(name, workers_warm=0, **settings)
+        reuser = node.runner.reuser
+        reuser.add_entries, node.runner.installation = add, self
+        reuser.wall_time = lambda: time.time() + 10  # so that no file has changed just now
+        return node
+
+    async def run(self, node, inputs=(TEXT,), *, final=False, cached=True, **fields):
+        """A task that is cached; or else one whose job fails, and that `stored` resumes."""
+        self._count += 1
+        if cached:
+            fields = {"stored": self.entries[-1] if self.entries else None} | fields
+            fields["cache"] = CachePlace("tag", b"key")
+        task = self.world.assignment(self.pack, "map", inputs, partitions=5, final=final)
+        fields = {"job": f"job@{self._count}", "wire": 3, "indexed": not final} | fields
+        outcome = await node.runner.run(replace(task, **fields))
+        assert isinstance(outcome, Finished), outcome
+        return outcome
+
+    async def reduce(self, node, outcome):
+        inputs = [
+            Input((one.url,), one.label, one.size, 0, one.records, digest=outcome.digest)
+            for one in outcome.outputs
+        ]
+        return await node.runner.run(self.world.assignment(self.pack, "reduce", inputs, final=True))
+
+    async def check(self, node, outcome):
+        """A reader gets the words of TEXT."""
+        records = self.world.results(await self.reduce(node, outcome))
+        assert sorted((f"w{number % 70}", 1) for number in range(200)) == sorted(records)
+
+
+@pytest.fixture
+def jobs(world):
+    return Jobs(world)
+
+
+@pytest.fixture
+async def one(jobs):
+    return await jobs.start("one")
+
+
+def left_by(outcome):
+    return Stored(b"key", outcome, 0.0)
+
+
+def file_of(node, outcome, name):
+    return node.root / outcome.outputs[0].url.split("/", 3)[3].rpartition("/")[0] / name
+
+
+def why(outcome, beginning=NOT_REUSED):
+    assert not outcome.made_by
+    [warning] = [one for one in outcome.warnings if one.startswith(beginning)]
+    return warning
+
+
+async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, one):
+    two = await jobs.start("two")
+    first = await jobs.run(one)
+    await one.runner.forget("job@1")
+    again = await jobs.run(two)
+    assert [] == two.processes.started
+    assert ("job@1", first.digest, (), 200) == (
+        again.made_by,
+        again.digest,
+        again.log,
+        again.records_out,
+    )
+    assert (1, b"", b"") == (len(jobs.entries), first.stamp, again.stamp)
+    await jobs.check(one, again)
+
+
+@pytest.mark.parametrize("name", ["one", "two"])
+@pytest.mark.parametrize(("before", "now"), [(0, 2), (2, 0), (2, 2)])
+async def test_outputs_of_a_failed_job_are_listed_as_the_new_one_asks(jobs, one, name, before, now):
+    node = one if name == "one" else await jobs.start(name)
+    first = await jobs.run(one, cached=False, outputs_listed_max=before)
+    again = await jobs.run(node, cached=False, stored=left_by(first), outputs_listed_max=now)
+    fresh = await jobs.run(node, cached=False, outputs_listed_max=now)
+    assert again.made_by
+    assert [replace(output, url="") for output in fresh.outputs] == [
+        replace(output, url="") for output in again.outputs
+    ]
+    assert (node is one) == file_of(one, first, "data").samefile(file_of(node, again, "data"))
+    await one.runner.forget("job@1")
+    for file in ("data", "index"):
+        assert file_of(node, fresh, file).read_bytes() == file_of(node, again, file).read_bytes()
+
+
+@pytest.mark.parametrize("name", ["one", "two"])
+@pytest.mark.parametrize("file", ["data", "index"])
+async def test_any_damage_is_a_miss_that_leaves_the_source_alone(jobs, one, name, file):
+    node = one if name == "one" else await jobs.start(name)
+    first = await jobs.run(one, cached=False)
+    path, draws = file_of(one, first, file), random.Random(1)
+    good = path.read_bytes()
+    places = [0, len(good) - 1, *draws.sample(range(len(good)), 3)]
+    flipped = [good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :] for at in places]
+    for bad in (b"", good[:-1], *flipped):
+        path.write_bytes(bad)
+        again = await jobs.run(node, cached=False, stored=left_by(first))
+        assert "lost or damaged" in why(again)
+        assert bad == path.read_bytes()
+    await jobs.check(node, again)
+
+
+async def test_what_a_reader_has_found_damaged_is_not_restored_again(jobs, one):
+    first = await jobs.run(one, cached=False)
+    again = await jobs.run(one, cached=False, stored=left_by(first))
+    path = file_of(one, again, "data")
+    path.write_bytes(path.read_bytes()[::-1])
+    assert isinstance(await jobs.reduce(one, again), InputsLost)
+    await jobs.check(one, await jobs.run(one, cached=False, stored=left_by(first)))
+
+
+async def test_a_disk_without_links_gets_a_copy(jobs, one, monkeypatch):
+    def refuse(*arguments, **options):
+        raise PermissionError
+
+    monkeypatch.setattr("pathlib.Path.hardlink_to", refuse)
+    first = await jobs.run(one, cached=False)
+    again = await jobs.run(one, cached=False, stored=left_by(first))
+    assert again.made_by
+    await jobs.check(one, again)
+
+
+async def test_a_silent_node_is_waited_for_once(jobs, one, world):
+    async def silence(*arguments):
+        await asyncio.Event().wait()
+
+    two = await jobs.start("two", restore_timeout_s=0.01)
+    first = await jobs.run(one, cached=False)
+    world.network.called["one", "shuffle/index"] = silence
+    for _ in range(3):
+        assert "cannot be reached" in why(await jobs.run(two, cached=False, stored=left_by(first)))
+    assert 1 == world.network.calls
+
+
+@pytest.mark.parametrize("final", [False, True])
+async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, world, final):
+    first = await jobs.run(one, final=final)
+    del world.blobs.contents[(jobs.entries[0].blob or first.outputs[0].url).removeprefix("blob:")]
+    assert "lost" in why(await jobs.run(one, final=final))
+    again = await jobs.run(one, final=final)
+    assert ("job@2", ()) == (again.made_by, again.warnings)
+
+
+async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
+    def putting(line, params):
+        functions.put("seen", b"yes")
+        yield line, 1
+
+    jobs.pack = world.pack({"map": putting})
+    await jobs.run(one, final=True)
+    again = await jobs.run(one, final=True)
+    urls = [again.side_results.url, *(output.url for output in again.outputs)]
+    assert {"job@2"} == {world.blobs.owners[url.removeprefix("blob:")] for url in urls}
+    assert again.made_by
+
+
+@pytest.mark.parametrize("final", [False, True])
+async def test_results_and_kept_outputs_do_not_stand_for_each_other(jobs, one, final):
+    await jobs.run(one, final=final)
+    assert "not written alike" in why(await jobs.run(one, final=not final))
+
+
+async def test_a_task_without_outputs_is_restored(jobs, one):
+    await jobs.run(one, [Input(("raw://",))])
+    again = await jobs.run(one, [Input(("raw://",))])
+    assert ("job@1", ()) == (again.made_by, again.outputs)
+
+
+async def test_a_failure_to_store_is_a_warning(jobs, one, world):
+    await jobs.run(one, cached=False, job="same@1")  # which fetches the pack
+    world.blobs.away = True
+    outcome = await jobs.run(one, job="same@1")
+    assert "No space left" in why(outcome, NOT_CACHED)
+    assert [] == jobs.entries
+
+
+async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jobs, one):
+    jobs.libraries["numpy"] = "2.0"
+    first = await jobs.run(one)
+    jobs.libraries["numpy"] = "2.1"
+    assert "numpy 2.0, and a node has 2.1" in why(await jobs.run(one))
+    assert (await jobs.run(one, cached=False, stored=left_by(first))).made_by
+
+
+@pytest.mark.parametrize("name", ["jobname", "attempt", "taskid", "host"])
+async def test_what_functions_ask_about_their_task_must_be_the_same(jobs, one, world, name):
+    jobs.pack = world.pack({"map": lambda line, params: [(getattr(functions.Task, name), 1)]})
+    stored = left_by(await jobs.run(one, cached=False, task=1))
+    other = await jobs.run(await jobs.start("two"), cached=False, stored=stored, task=2)
+    assert f"Task.{name}" in why(other)
+    same = await jobs.run(one, cached=False, stored=stored, task=1)
+    assert (name in ("taskid", "host")) == bool(same.made_by)
+
+
+async def test_the_name_of_another_jobs_output_counts_if_it_is_used(jobs, one, world):
+    made = await jobs.run(one, cached=False)
+    output = made.outputs[0]
+    kept = Input((output.url,), 0, output.size, 0, output.records, "job://a", made.digest)
+    for function, is_same in (
+        (lambda record, params: [record], True),
+        (lambda record, params: [(functions.this_inputs()[0], 1)], False),
+    ):
+        jobs.pack = world.pack({"map": function})
+        await jobs.run(one, [kept], stored=None)
+        assert (await jobs.run(one, [kept])).made_by
+        assert is_same == bool((await jobs.run(one, [replace(kept, origin="job://b")])).made_by)
+
+
+@pytest.mark.parametrize("scheme", ["file", "local"])
+async def test_a_file_is_restored_until_it_is_rewritten(jobs, one, world, tmp_path, scheme):
+    """Even with its size and its time of modification, as by `cp -p`."""
+    if scheme != "file":
+        pytest.importorskip("fsspec")
+    path = tmp_path / "text"
+    path.write_text("old\n")
+    inputs, before = [Input((f"{scheme}://{path}",))], path.stat()
+    await jobs.run(one, inputs, final=True)
+    assert (await jobs.run(one, inputs, final=True)).made_by
+    while path.stat().st_ctime_ns == before.st_ctime_ns:
+        path.write_text("new\n")
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    again = await jobs.run(one, inputs, final=True)
+    assert "an input has changed" in why(again)
+    assert [("new", 1)] == world.results(again)
+
+
+async def test_files_whose_version_is_in_doubt_are_not_cached(jobs, one, world, tmp_path):
+    def appending(line, params):
+        if line == "first\n":
+            with path.open("a") as file:
+                file.write("second\n")
+        yield line, 1
+
+    path = tmp_path / "text"
+    path.write_text("first\n")
+    for options, url in (
+        ({"map": appending}, path.as_uri()),
+        ({"map": words, "schemes": {"own": lambda url: path.open("rb")}}, "own://text"),
+        ({"map": words}, "file:///dev/null"),
+    ):
+        jobs.pack = world.pack(options)
+        assert "no validator" in why(await jobs.run(one, [Input((url,))]), NOT_CACHED)
+    one.runner.reuser.wall_time = lambda: path.stat().st_ctime
+    assert "just now" in why(await jobs.run(one, [Input((path.as_uri(),))]), NOT_CACHED)
+    assert [] == jobs.entries
+
+
+class Site:
+    """Serves one text under any path but /gone; /latest redirects."""
+
+    def __init__(self):
+        self.text, self.headers, self.compresses, self.latest = "old\n", {}, False, "/a"
+
+    async def serve(self, request):
+        if request.path == "/gone":
+            raise web.HTTPNotFound
+        if request.path == "/latest":
+            raise web.HTTPFound(self.latest)
+        response = web.Response(text=self.text, headers=self.headers)
+        if self.compresses:
+            response.enable_compression()
+        return response
+
+
+@pytest.fixture
+async def site():
+    site = Site()
+    runner = web.ServerRunner(web.Server(site.serve), shutdown_timeout=0.1)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    site.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+    yield site
+    await runner.cleanup()
+
+
+@pytest.mark.parametrize("paths", [["a"], ["gone", "a"]])
+@pytest.mark.parametrize("compresses", [False, True])
+@pytest.mark.parametrize(
+    ("old", "new", "text"),
+    [
+        ({"ETag": '"1"'}, {"ETag": '"2"'}, "new"),
+        (
+            {"Last-Modified": formatdate(1e9, usegmt=True)},
+            {"Last-Modified": formatdate(1e9 + 1, usegmt=True)},
+            "new",
+        ),
+        ({"Last-Modified": formatdate(1e9, usegmt=True), "ETag": 'W/"1"'}, {}, "longer"),
+    ],
+)
+async def test_a_document_is_restored_until_its_validator_changes(
+    jobs, one, world, site, paths, compresses, old, new, text
+):
+    inputs = [Input(tuple(f"{site.url}/{path}" for path in paths))]
+    site.headers, site.compresses = old, compresses
+    await jobs.run(one, inputs, final=True)
+    assert (await jobs.run(one, inputs, final=True)).made_by
+    site.headers, site.text = old | new, f"{text}\n"
+    assert [(text, 1)] == world.results(await jobs.run(one, inputs, final=True))
+
+
+async def test_a_validator_holds_only_where_the_redirects_end(jobs, one, site):
+    site.headers, inputs = {"ETag": '"1"'}, [Input((f"{site.url}/latest",))]
+    await jobs.run(one, inputs)
+    site.latest = "/b"
+    assert "an input has changed" in why(await jobs.run(one, inputs))
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [{}, {"ETag": 'W/"1"'}, dict.fromkeys(("Date", "Last-Modified"), formatdate(1e9, usegmt=True))],
+)
+async def test_a_document_without_a_strong_validator_is_read_each_time(jobs, one, site, headers):
+    site.headers, inputs = headers, [Input((f"{site.url}/a",))]
+    first = await jobs.run(one, inputs)
+    assert "no validator" in why(first, NOT_CACHED)
+    assert "no validator" in why(await jobs.run(one, inputs, cached=False, stored=left_by(first)))
