@@ -62,12 +62,14 @@ class Flag(NamedTuple):
 
     Attributes:
         kind: Converts the text. An option that takes a function gets the one that the text names.
+        alone: The text that the flag stands for without a value, if it needs none.
     """
 
     help: str
     kind: Callable[[str], Any] = str
     metavar: str | None = None
     short: str = ""
+    alone: str = ""
 
 
 def _any(_name: str, value: Any) -> Any:
@@ -522,6 +524,29 @@ _TABLE = (
         checks.boolean,
         wire=3,
         flag=Flag("Whether slow tasks get speculative copies.", checks.truth, metavar="true|false"),
+    ),
+    Option(
+        "cache",
+        "Keep the outputs of tasks, and reuse those that the same code and options have made of "
+        "the same input. Files, clocks and environment that the functions read by themselves are "
+        "not compared. A word such as `'v3'` stands in for the code.",
+        Destination.CLIENT,
+        checks.cache,
+        default=False,
+        wire=3,
+        flag=Flag(
+            "Reuse and keep the outputs of tasks; a word stands in for the code.",
+            checks.cache_word,
+            metavar="[WORD]",
+            alone="true",
+        ),
+    ),
+    Option(
+        "cache_for",
+        "For how many seconds cached outputs stay after their last use. Default: 7 days.",
+        Destination.CLIENT,
+        amounts.retention,
+        flag=Flag("How long unused outputs stay cached [604800].", float, metavar="SECONDS"),
     ),
     Option(
         "resume",

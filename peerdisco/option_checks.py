@@ -149,6 +149,29 @@ def string(name: str, value: Any) -> str:
     return value
 
 
+def cache(name: str, value: Any) -> bool | str | None:
+    """True, or a word that stands in for the code."""
+    if not isinstance(value, bool) and not (isinstance(value, str) and value.strip()):
+        raise BadOption(f"{name} must be True, False or a word such as 'v3'; got {value!r:.100}")
+    if isinstance(value, str) and value.lower() in ("true", "false", "yes", "no", "on", "off"):
+        raise BadOption(
+            f"{name}={value!r} would be a word that stands in for the code, so that changes to it "
+            "go unnoticed: pass True, False or a word such as 'v3'"
+        )
+    return str(value) if isinstance(value, str) else value or None
+
+
+def cache_word(text: str) -> bool | str:
+    """The value of `--cache`, which must not swallow the argument after it. Raises ValueError."""
+    if text.lower() in ("true", "false"):
+        return truth(text)
+    if not re.fullmatch(r"\w[\w.+-]*(?<!\.py)", text) or os.path.isfile(text):
+        raise ValueError(
+            f"{text!r} looks like a program or an input, not a word such as v3: put --cache last"
+        )
+    return text
+
+
 def job_name(name: str, value: Any) -> str:
     """The name of a job, from itself or from the object that stands for it."""
     text = value if isinstance(value, str | os.PathLike) else getattr(value, "name", None)

@@ -51,6 +51,7 @@ def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable
     def add(command: Callable[..., None]) -> Callable[..., None]:
         for option in reversed(OPTIONS.values()):
             if option.name in names and (flag := option.flag) is not None:
+                alone: dict[str, Any] = {"is_flag": False, "flag_value": flag.alone}
                 command = click.option(
                     *filter(None, [flag.short, "--" + option.name.replace("_", "-")]),
                     _PARAMETER + option.name,
@@ -58,6 +59,7 @@ def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable
                     metavar=flag.metavar,
                     callback=_function if option.is_function else None,
                     help=flag.help,
+                    **(alone if flag.alone else {}),
                 )(command)
         return command
 

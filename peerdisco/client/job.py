@@ -164,6 +164,8 @@ class Job(Future):
         cpus: int | None = None,
         gpus: float | None = None,
         labels: str | Collection[str] | None = None,
+        cache: bool | str = False,
+        cache_for: float | None = None,
         resume: Job | str | None = None,
         recompute_from: str | None = None,
         resumable_for: float | None = None,
@@ -190,6 +192,7 @@ class Job(Future):
         files: Iterable[str | Path] = (),
         environment: Mapping[str, str] = {},
         save_results: bool = False,
+        cache: bool | str = False,
     ) -> Self:
         """Submit a job whose tasks a program in any language runs; see `docs/worker-protocol.md`.
 
@@ -200,11 +203,13 @@ class Job(Future):
             files: Copied into the program's working directory.
             environment: Variables for the program.
             save_results: As in `run`.
+            cache: As in `run`; the program and its files count by their content.
 
         Raises what `run` raises.
         """
         pack = worker_pack(program, stages, files, environment)
-        return self._submit_job({"input": input, "save_results": save_results, DISCO_PACK: pack})
+        options = {"input": input, "save_results": save_results, "cache": cache}
+        return self._submit_job({**options, DISCO_PACK: pack})
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
         """Submit a job with all the arguments of `run`."""

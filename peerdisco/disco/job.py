@@ -33,7 +33,7 @@ from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
-RESOURCES = frozenset({"cpus", "gpus", "labels"})
+RESOURCES = frozenset({"cpus", "gpus", "labels", "cache"})
 """Options whose names a program's own worker may use for other things."""
 """The arguments of `run` that have an effect."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")

@@ -62,10 +62,10 @@ def dumped_with_extras(
     extras: list[object] = []
     while True:
         definitions = list(contents.definitions.values())
-        subclasses = {one: is_picklable(one) for one in _subclasses(contents)}
+        subclasses = {one: is_picklable(one) for one in own_subclasses(contents)}
         sent = [one for one, can_be_sent in subclasses.items() if can_be_sent]
         wanted: list[object] = [
-            *(one for one in _hinted(definitions) if id(one) not in referred),
+            *(one for one in hinted_classes(definitions) if id(one) not in referred),
             *map(_WholeModule, imported_modules(definitions, required)),
             *_registrations(definitions),
             *sent,
@@ -101,7 +101,7 @@ def _named_functions(functions: Mapping[str, object], prefix: str = "") -> Itera
             yield prefix + name, value
 
 
-def _hinted(definitions: Iterable[object]) -> Iterator[object]:
+def hinted_classes(definitions: Iterable[object]) -> Iterator[object]:
     """The program's classes that are named in string type hints, where no code uses them."""
     own = own_names() & sys.modules.keys()
     for one in definitions:
@@ -119,7 +119,7 @@ def _hinted(definitions: Iterable[object]) -> Iterator[object]:
                 yield kind
 
 
-def _subclasses(contents: Contents) -> list[type]:
+def own_subclasses(contents: Contents) -> list[type]:
     """The program's subclasses of the pickled classes, if a function looks for subclasses.
 
     They are in an order that agrees with that of each `__subclasses__()`.

@@ -73,6 +73,11 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     plans = plan.by_input or {"": plan}
     sources = [_find(cluster, key, one, protected.append) for key, one in plans.items()]
     spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(one.wire for one in sources)))
+    if "cache" in plan.values:
+        from peerdisco.client.jobs.recipes import with_recipes  # other jobs need not load it
+
+        with PICKLING:
+            spec = with_recipes(spec, plan)
     try:
         if any(isinstance(entry, Path) for one in sources for entry in one.found):
             count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)

@@ -206,6 +206,10 @@ def _plan(arguments: Mapping[str, Any]) -> Plan:
             "max_failed_inputs needs a map, or a first stage with the grouping 'split': other "
             "tasks read all inputs"
         )
+    if "cache_for" in plan.values and "cache" not in plan.values:
+        warn("cache_for has no effect: the job has no cache=True")
+    if "cache" in plan.values and plan.values.get("cache_for") == 0:
+        raise BadJob("cache_for must be above 0: to keep nothing, leave cache out")
     bind_options(plan.functions, plan.values.get("params"))
     return plan
 

@@ -1,0 +1,228 @@
+"""The recipes of a job with `cache`: for each stage, a hash of all that makes its outputs.
+
+An option counts unless `NOT_IN_KEY` names it, so forgetting a new one costs time, never a wrong
+result. Inputs are added by the coordinator (`coordination/state/task_keys.py`), and values are
+hashed by `program/fingerprint.py`.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from pathlib import PurePosixPath
+from typing import Any
+
+import msgspec
+
+from peerdisco import __version__
+from peerdisco.client.errors import BadJob
+from peerdisco.client.jobs.future import Future
+from peerdisco.client.jobs.planning import Plan
+from peerdisco.foreign import DISCO_PACK
+from peerdisco.functions.commands import ReduceCommand
+from peerdisco.job_options import OPTIONS, Source, is_total
+from peerdisco.messages import JobSpec, Need, Recipe, Reuse
+from peerdisco.program.extras import STAGES
+from peerdisco.program.files import needed_packages
+from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable, shared_objects
+from peerdisco.program.libraries import imports_of, libraries_of, with_requirements
+from peerdisco.program.modules import imported_modules, own_modules_by_value, own_names
+
+CACHE_S = 7 * 86_400.0
+"""The default of `cache_for`."""
+AUTO_LABELS = 1024
+"""With `partitions="auto"`, whatever the number of inputs: what a map writes must not depend on
+the others."""
+
+NOT_IN_KEY = frozenset(
+    {
+        *("input", "inputs", "split_size"),  # they are in the keys of the tasks
+        *("retries", "retry_on", "timeout", "max_failed_inputs", "backups"),
+        *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner"),
+        *("owner", "save", "save_results", "status_interval", "warnings"),
+        *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
+    }
+)
+"""The options that do not change what a task writes, if it succeeds."""
+OF_RESULTS = frozenset({"output", "output_format", "output_columns", "temporary"})
+"""Those that only the last stage obeys."""
+_TAKEN_APART = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
+
+_SPARE_ATTRIBUTES = frozenset(
+    {name for name, option in OPTIONS.items() if Source.CLASS in option.sources}
+    | {"name", "_output", "_has_shown_messages", "_shown_forecasts"}
+    | {"_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results"}
+    | {"_extra", "_jobargs", "settings"}  # of a Disco job
+)
+"""A method takes its whole job along, with the other stage, the inputs and the last run's name."""
+
+
+def with_recipes(spec: JobSpec, plan: Plan) -> JobSpec:
+    """The spec of a job with `cache`. Call it with `PICKLING` held. Raises BadJob."""
+    with own_modules_by_value():
+        recipes = tuple(_Recipes(spec, plan))
+    reuse = msgspec.structs.replace(
+        spec.reuse or Reuse(),
+        recipes=recipes,
+        cache_s=plan.values.get("cache_for", CACHE_S),
+        labels=AUTO_LABELS if spec.auto_partitions else 0,
+    )
+    return msgspec.structs.replace(spec, reuse=reuse)
+
+
+class _Recipes:
+    """Those of the stages of one job, except for the one that commits an `output`."""
+
+    def __init__(self, spec: JobSpec, plan: Plan) -> None:
+        self._spec, self._plan = spec, plan
+        self._stages = spec.stages[:-1] if spec.output else spec.stages
+        self._word = word if isinstance(word := plan.values["cache"], str) else ""
+        self._known: dict[tuple[int, bool], tuple[object, Fingerprint]] = {}
+
+    def __iter__(self) -> Iterator[Recipe]:
+        before = ""
+        for number, stage in enumerate(self._stages):
+            parts = self._parts(number)
+            # Records bring their classes along, so the same bytes do not mean the same behaviour.
+            parts |= {"the stage before": before} if before else {}
+            before = _hash((stage.name, sorted(parts.items())), size=32)
+            parts.pop("sharing")
+            yield Recipe(before, tuple(parts.items()))
+
+    def _parts(self, number: int) -> dict[str, str]:
+        values = self._values(number)
+        whole = [self._fingerprint(*item) for item in values.items()]
+        if any(one.is_open for one in whole):  # its process has the functions of all stages
+            for other in range(len(self._stages)):
+                values = self._values(other) | values
+            whole = [self._fingerprint(*item) for item in values.items()]
+        counted = [self._fingerprint(*one, with_code=not self._word) for one in values.items()]
+        parts = {name: one.digest.hex()[:32] for name, one in zip(values, counted, strict=True)}
+        further = {
+            "sharing": shared_objects(counted),
+            **self._place(number),
+            **dict(self._worker_files()),
+            **dict(_package_files(whole, with_code=not self._word)),
+            **{f"the library {name}": one for name, one in _versions(whole, values).items()},
+            "Python": self._spec.python,
+            "peerdisco": __version__,
+        }
+        if self._word:  # others may use the same one
+            further["cache"] = self._word, self._spec.owner, self._spec.name.partition("@")[0]
+        return parts | {name: _hash(value) for name, value in further.items()}
+
+    def _values(self, number: int) -> dict[str, Any]:
+        """The functions and options of a stage, by their names for the user."""
+        plan = self._plan
+        values = dict(self._options(plan, number))
+        for name, one in plan.by_input.items() if number == 0 else ():
+            for key, value in self._options(one, number):
+                if key not in ("params", "required_files"):
+                    values[f"{key} of the input {name!r}"] = value
+        if "required_files" in values:
+            values["required_files"] = dict(sorted(values["required_files"].items()))
+        required = values.get("required_modules", ())
+        if modules := list(imported_modules((), required)):
+            values["the code of required_modules"] = modules
+        return values
+
+    def _options(self, plan: Plan, number: int) -> Iterator[tuple[str, Any]]:
+        stage, is_last = self._stages[number].name, number == len(self._stages) - 1
+        for name, value in (plan.values | plan.functions).items():
+            option = OPTIONS.get(name)
+            if name in NOT_IN_KEY | _TAKEN_APART or (name in OF_RESULTS and not is_last):
+                continue
+            if option is None or option.stage in ("", stage):
+                yield name, value
+        for name, value in plan.functions.get(STAGES, {}).get(stage, {}).items():
+            yield f"{name} of stage {stage!r}", value
+
+    def _place(self, number: int) -> dict[str, object]:
+        """What the tasks of a stage take from the rest of the job; see `worker/tasks.py`."""
+        functions, stage = self._plan.functions, self._stages[number]
+        holders = [functions, *functions.get(STAGES, {}).values()]
+        has_own_format = any(name.endswith("output_stream") for one in holders for name in one)
+        by_lines = isinstance(functions.get("reduce"), ReduceCommand)
+        return {
+            "the stages": (
+                (number, stage.grouping.value, number == len(self._stages) - 1),
+                (STAGES in functions, has_own_format, tuple(self._plan.by_input)),
+            ),
+            "partitioning": (is_total(functions.get("sort")), by_lines),
+        }
+
+    def _worker_files(self) -> Iterator[tuple[str, object]]:
+        """Those of a worker in another language. A word stands for the program's own."""
+        if (data := self._plan.values.get(DISCO_PACK)) is None:
+            return
+        from zipfile import ZipFile
+
+        from peerdisco.foreign.packs import parse_disco
+
+        pack = parse_disco(data)
+        yield "the worker", (pack.worker, [one.name for one in pack.stages])
+        yield "the worker's environment", sorted(pack.environment.items())
+        with ZipFile(io.BytesIO(pack.home)) as home:
+            files = {str(PurePosixPath(name)): home.read(name) for name in sorted(home.namelist())}
+        program = files.pop(str(PurePosixPath(pack.worker)), None)
+        yield "the worker's program", None if self._word else program
+        yield "the worker's files", files
+
+    def _fingerprint(self, name: str, value: object, *, with_code: bool = True) -> Fingerprint:
+        if (key := (id(value), with_code)) not in self._known:
+            try:
+                self._known[key] = value, Fingerprint(value, with_code=with_code, spare=self._spare)
+            except Unkeyable as error:
+                raise BadJob(
+                    f"cannot make a cache key of the job's {name}: {error}. Only what can be "
+                    "pickled has a key: create such an object inside the function"
+                ) from error.__cause__
+        return self._known[key][1]
+
+    @cached_property
+    def _spare(self) -> Spare:
+        functions = self._plan.functions
+        for holder in (functions, *functions.get(STAGES, {}).values()):
+            for job in (getattr(one, "__self__", None) for one in holder.values() if callable(one)):
+                if issubclass(job if isinstance(job, type) else type(job), Future):
+                    return Spare(job, _SPARE_ATTRIBUTES)
+        return Spare()
+
+
+def _package_files(
+    fingerprints: Iterable[Fingerprint], *, with_code: bool
+) -> Iterator[tuple[str, Mapping[str, object]]]:
+    """The files of the program's packages that are sent for these values to read."""
+    functions = [function for one in fingerprints for function in one.contents.own_functions()]
+    walked = {function.__globals__.get("__file__") for function in functions}
+    for package in needed_packages(functions, lambda _: None):
+        files: dict[str, object] = {}
+        for path, content in package.files().items() if package.compressed else ():
+            if not path.endswith(".py"):
+                files[path] = content
+            elif with_code and f"{package.folder}/{path}" not in walked:  # a task may import it
+                files[path] = _syntax(content)
+        yield f"the files of the package {package.name}", files
+
+
+def _syntax(source: bytes) -> str | bytes:
+    """Without comments and lines."""
+    import ast
+
+    with suppress(SyntaxError, ValueError, RecursionError):
+        return ast.dump(ast.parse(source))
+    return source
+
+
+def _versions(fingerprints: Sequence[Fingerprint], options: Mapping[str, Any]) -> dict[str, str]:
+    """Those of the libraries that these values import, and of what the libraries require."""
+    own = {name.partition(".")[0] for name in own_names()}
+    names = {name for one in fingerprints for name in (*one.modules, *imports_of(one.contents))}
+    imports = {name: Need.RUN for name in sorted(names) if name.partition(".")[0] not in own}
+    return with_requirements(libraries_of(imports, options))
+
+
+def _hash(value: object, size: int = 16) -> str:
+    return Fingerprint(value).digest[:size].hex()

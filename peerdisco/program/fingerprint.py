@@ -1,0 +1,408 @@
+"""A hash of a value and of all own code that it reaches, which is the same in every process.
+
+A pickle will not do: it varies with paths, line numbers, hash seeds and random ids of classes. So
+this walks through what a pickle would hold, by the same reducers (`pickling.py`), and leaves out
+only what no function should depend on. What a pickle only names, the libraries, is named here too,
+and noted for its version. Equal hashes must mean equal behaviour; the reverse is only desirable.
+
+Next: `client/jobs/recipes.py`, which says what is hashed for each stage of a job.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import io
+import marshal
+import pickle
+import re
+import sys
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from importlib.machinery import EXTENSION_SUFFIXES
+from importlib.util import resolve_name
+from itertools import chain
+from pathlib import Path
+from types import CodeType, EllipsisType, FunctionType, ModuleType, NoneType
+from typing import Any, NamedTuple, TypeVar
+from weakref import WeakSet
+
+from blake3 import blake3
+
+from peerdisco.program.extras import hinted_classes, own_subclasses
+from peerdisco.program.files import LOCATIONS
+from peerdisco.program.fingerprint_code import INCIDENTAL, code_parts, global_uses
+from peerdisco.program.modules import import_statements, imported_modules, own_names, variables
+from peerdisco.program.per_process import PerProcess
+from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
+
+DEPTH_MAX = 100_000
+"""Pickling gives up long before. An object may reduce to new objects without end."""
+ORDER_DEPTH = 8
+"""How deep the members of a set are compared to order them. A tie can only cause a miss."""
+RUN_ITEMS, RUN_DEPTH = 1024, 3
+"""So many items are encoded at once, if they are atoms in at most so many levels of tuples."""
+
+ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
+_ATOMS_AND_TUPLES = ATOMS | {tuple}
+_IMMUTABLE = frozenset({tuple, frozenset, slice, CodeType})
+"""Whether two equal ones are the same object is up to the compiler."""
+_REDUCERS_OF_SETS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
+
+_OF_CLASSES = INCIDENTAL | {"__slotnames__", "__annotations__", "__annotations_cache__"}
+"""The last three appear when a class is used."""
+_OF_MODULES = LOCATIONS | {
+    *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
+    *("__annotations__", "__annotate__", "__conditional_annotations__"),
+}
+_FINDS_GLOBALS = frozenset({"globals", "eval", "exec", "__import__"})
+_FINDS_CODE = frozenset({"__globals__", "f_globals", "import_module", "__subclasses__"})
+_FINDS_ATTRIBUTES = frozenset(
+    {"getattr", "hasattr", "vars", "dir", "attrgetter", "methodcaller", "getmembers"}
+    | {"__dict__", "__getattribute__", "__getstate__"}
+)
+_FIELD = re.compile(r"\.(\w+)")
+"""An attribute that a format string may read."""
+
+Parts = Iterable[Any]
+
+
+class Unkeyable(TypeError):
+    """A value has no fingerprint. The message says which, and why."""
+
+
+class Spare(NamedTuple):
+    """Attributes of an object and of its classes that count only if some code may read them."""
+
+    holder: object = None
+    names: Collection[str] = ()
+
+
+class _Frame(NamedTuple):
+    """A value whose parts are being hashed; `numbered` objects were met before it."""
+
+    value: Any
+    parts: Iterator[Any]
+    hash: blake3
+    numbered: int
+
+
+class Fingerprint:
+    """That of one value. Make it within `own_modules_by_value`. Raises Unkeyable.
+
+    Args:
+        with_code: If false, the program's functions, classes and modules count by their names.
+            What a function was made with, its defaults and its closure, still counts.
+
+    Attributes:
+        contents: The functions and classes that it reaches.
+        modules: The dotted names of what it may import, its own modules among them.
+        is_open: Whether its code looks up other code by computed names, so that it may find
+            whatever else the process has loaded.
+        numbers: The mutable objects in it, by their ids, numbered as they were met.
+    """
+
+    def __init__(
+        self, value: object, *, with_code: bool = True, spare: Spare | None = None
+    ) -> None:
+        self.contents = Contents()
+        self.modules: set[str] = set()
+        self.is_open = False
+        self.numbers: dict[int, int] = {}
+        self._with_code = with_code
+        self._spare = spare or Spare()
+        self._pickler = _pickler()
+        self._known: dict[int, bytes] = {}
+        self._sketches: dict[tuple[int, int], bytes] = {}
+        self._alive: list[object] = []  # so that no id is used twice
+        self._names: set[str] = set()
+        self._put_off: list[tuple[str, object]] = []
+        self._whole_modules: list[ModuleType] = []
+        digests, extras = [self._digest(value)], list[object]()
+        while (
+            with_code and (more := self._extras()) and list(map(id, more)) != list(map(id, extras))
+        ):
+            extras = more
+            digests.append(self._digest(tuple(extras)))
+        self.digest: bytes = blake3(b"".join(digests)).digest()
+
+    def _extras(self) -> list[object]:
+        """What the code so far finds without referring to it; see `extras.py`."""
+        reads_any = self.is_open or not self._names.isdisjoint(_FINDS_ATTRIBUTES)
+        is_located = not self._names.isdisjoint(LOCATIONS)
+        return [
+            *hinted_classes(list(self.contents.definitions.values())),
+            *filter(is_picklable, own_subclasses(self.contents)),
+            *(one for one in self._put_off if reads_any or one[0] in self._names),
+            *(vars(one).get("__file__") for one in self._whole_modules if is_located),
+        ]
+
+    def _digest(self, root: object) -> bytes:
+        """Depth first, without recursion. An object that is met again counts by its number."""
+        frames, known = [_Frame(None, iter([root]), blake3(), 0)], self._known
+        try:
+            while True:
+                frame = frames[-1]
+                for value in frame.parts:
+                    if type(value) in ATOMS:
+                        frame.hash.update(_encoded(value))
+                    elif id(value) in known:
+                        frame.hash.update(known[id(value)])
+                    else:
+                        frames.append(self._enter(value, len(frames)))
+                        break
+                else:
+                    digest = b"#" + frames.pop().hash.digest()
+                    if not frames:
+                        return digest
+                    frames[-1].hash.update(digest)
+                    if frame.numbered == len(self.numbers):  # it would be the same again
+                        known[id(frame.value)] = digest
+        except Exception as error:
+            raise Unkeyable(_explained([one.value for one in frames[1:]], error)) from error
+
+    def _enter(self, value: object, depth: int) -> _Frame:
+        if depth > DEPTH_MAX:
+            raise RecursionError("it is nested without end")
+        numbered = len(self.numbers)
+        self._alive.append(value)
+        if type(value) not in _IMMUTABLE:
+            self._known[id(value)] = b"@%d;" % self.numbers.setdefault(id(value), numbered)
+        return _Frame(value, self._parts(value), blake3(), numbered)
+
+    def _parts(self, value: Any) -> Iterator[Any]:
+        """What a value consists of, after a word for its kind."""
+        kind = type(value)
+        if kind is tuple or kind is list:
+            yield kind.__name__
+            yield from _in_runs(value)
+        elif kind is dict:
+            yield from ("dict", len(value))
+            yield from _in_runs([*value, *value.values()])
+        elif kind is set or kind is frozenset:
+            yield kind.__name__
+            yield from _in_runs(sorted(value, key=self._sketch))
+        elif kind is CodeType:
+            self._names.update(value.co_names)
+            self._names.update(
+                *(_FIELD.findall(one) for one in value.co_consts if type(one) is str)
+            )
+            yield from ("code", *code_parts(value))
+        elif kind is FunctionType:
+            yield from self._function(value)
+        elif issubclass(kind, type):
+            yield from self._class(value)
+        elif kind is ModuleType:
+            yield from self._module(value)
+        else:
+            yield from self._object(value)
+
+    def _sketch(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
+        """A key for sorting, which depends neither on addresses nor on the order of calls."""
+        kind = type(value)
+        if kind in ATOMS or (kind is tuple and _is_plain(value)):
+            return _encoded(value)
+        if (sketch := self._sketches.get((id(value), depth))) is not None:
+            return sketch
+        parts: Parts = ()
+        if kind is FunctionType:
+            parts = (value.__qualname__, value.__code__, value.__defaults__, value.__closure__)
+        elif kind is CodeType:
+            parts = code_parts(value)
+        elif issubclass(kind, type | ModuleType):
+            parts = (str(getattr(value, "__module__", "")), value.__name__)
+        elif kind in (tuple, list, dict):
+            parts = self._parts(value)
+        else:
+            with suppress(Exception):  # the walk reports it
+                parts = value if kind in (set, frozenset) else list(self._object(value))
+        below = [self._sketch(one, depth - 1) for one in parts] if depth else []
+        self._alive.append(value)
+        ordered = sorted(below) if kind in (set, frozenset) else below
+        sketch = blake3(_encoded([kind.__name__, *ordered])).digest()
+        return self._sketches.setdefault((id(value), depth), sketch)
+
+    def _object(self, value: Any) -> Parts:
+        kind = type(value)
+        if kind is pickle.PickleBuffer:  # the data of an array
+            return "buffer", blake3(value.raw()).digest()
+        if kind is PerProcess:  # the rest of its state is made from a pickle
+            return "per_process", *value.__getstate__()[:3]
+        if kind is TypeVar:  # its pickle has a random id
+            variance = value.__covariant__, value.__contravariant__
+            return "TypeVar", value.__name__, value.__bound__, value.__constraints__, variance
+        reduced = self._pickler.reducer_override(value)
+        if reduced is NotImplemented:
+            reduce = self._pickler.dispatch_table.get(kind)
+            reduced = reduce(value) if reduce else value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+        if isinstance(reduced, str):
+            module = pickle.whichmodule(value, reduced)  # type: ignore[attr-defined]  # not listed
+            own = (kind, getattr(value, "__dict__", None)) if module in own_names() else ()
+            return *self._named(module, reduced), *own
+        make, arguments, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
+        if kind is WeakSet or kind.__reduce__ in _REDUCERS_OF_SETS:
+            arguments = (set(value),)  # they are a list in the order of hashes
+        if value is self._spare.holder and type(state) is dict:
+            state = self._without_spare(state)
+        return "object", make, arguments, state, tuple(items or ()), tuple(pairs or ()), setter
+
+    def _named(self, module: str, name: str) -> Parts:
+        """What nodes import. A compiled module of the program has no version but its content."""
+        self.modules.add(module)
+        self.is_open |= name == "import_module"
+        file = getattr(sys.modules.get(module), "__file__", None) or ""
+        is_own = file.endswith(tuple(EXTENSION_SUFFIXES)) and module in own_names()
+        return "named", module, name, Path(file).read_bytes() if is_own and self._with_code else b""
+
+    def _function(self, function: FunctionType) -> Iterator[Any]:
+        self.contents.definitions[id(function)] = function
+        module, own = str(function.__module__), own_names()
+        is_named = self._pickler.reducer_override(function) is NotImplemented
+        if is_named:
+            yield from self._named(module, function.__qualname__)
+        if is_dispatcher(function):  # its closure has caches
+            registry = vars(function)["registry"].items()
+            yield {kind: one for kind, one in registry if not is_named or one.__module__ in own}
+        elif not is_named:
+            yield from ("function", module, function.__qualname__)
+            yield from (function.__defaults__, function.__kwdefaults__, function.__closure__)
+            if self._with_code:
+                self.modules.add(str(function.__globals__.get("__name__")))
+                yield from (function.__name__, function.__doc__, function.__annotations__)
+                yield from (vars(function), function.__code__)
+                yield from self._globals(function)
+                yield from self._imports(function)
+
+    def _globals(self, function: FunctionType) -> Iterator[Any]:
+        space = function.__globals__
+        yield self.numbers.setdefault(id(space), len(self.numbers))  # who shares it
+        uses = global_uses(function.__code__)
+        for name, *attributes in uses:
+            if name in space:
+                yield name
+                yield from self._reached(space[name], attributes)
+        self.is_open |= any(name in _FINDS_GLOBALS for name, *_ in uses)
+        self.is_open |= bool(self._names & _FINDS_CODE) or {"sys", "modules"} <= self._names
+
+    def _imports(self, function: FunctionType) -> Iterator[Any]:
+        """What a function gets by its own `import` statements."""
+        if list(imported_modules([function], ())):
+            self._pickler = _pickler()  # it has to know that these are the program's
+        own = own_names()
+        for written, names in import_statements(function):
+            with suppress(ImportError):  # the function raises it when it runs
+                written = resolve_name(written, function.__globals__.get("__package__"))
+            self.modules.update([written, *(f"{written}.{name}" for name in names)])
+            bound = [] if names else [written.partition(".")[0]]  # `import a.b` binds `a`
+            for module in (sys.modules.get(one) for one in (written, *bound) if one in own):
+                for attributes in [[name] for name in names] or [[]]:
+                    yield from self._reached(module, attributes)
+
+    def _reached(self, value: Any, attributes: Sequence[str]) -> Iterator[Any]:
+        """Of a module that is sent, only the variable that is read, if that is certain."""
+        if type(value) is ModuleType:
+            self.modules.add(".".join([value.__name__, *attributes]))
+        for name in attributes:
+            if not (type(value) is ModuleType and name in vars(value) and self._is_sent(value)):
+                break
+            yield from (value.__name__, name)
+            value = vars(value)[name]
+        yield (value,)
+
+    def _is_sent(self, module: ModuleType) -> bool:
+        _, arguments = self._pickler.dispatch_table[ModuleType](module)
+        return len(arguments) > 1
+
+    def _module(self, module: ModuleType) -> Iterator[Any]:
+        yield from self._named(module.__name__, "")
+        self.is_open |= module.__name__ == "__main__"
+        if self._with_code and self._is_sent(module):
+            self._whole_modules.append(module)
+            for name, value in list(vars(module).items()):
+                if name not in _OF_MODULES and (type(value) is ModuleType or is_picklable(value)):
+                    yield from (name, value)
+
+    def _class(self, kind: type) -> Iterator[Any]:
+        self.contents.definitions[id(kind)] = kind
+        yield from self._named(str(kind.__module__), kind.__qualname__)
+        reduced = self._pickler.reducer_override(kind)
+        if reduced is NotImplemented or len(reduced) == 2 or not self._with_code:
+            return
+        _, (*arguments, _random_id, _), (state, _), *_ = reduced
+        state = {name: one for name, one in state.items() if name not in _OF_CLASSES}
+        if "_abc_impl" in state:  # its virtual subclasses
+            state["_abc_impl"] = set(state["_abc_impl"])
+        if dataclasses.is_dataclass(kind) and str(kind.__doc__).startswith(f"{kind.__name__}("):
+            state.pop("__doc__", None)  # made from the `repr` of defaults, which may have addresses
+        holder = self._spare.holder
+        if kind in (holder if isinstance(holder, type) else type(holder)).__mro__:
+            state = self._without_spare(state)
+        yield from (type(kind), arguments, state, _annotations(kind))
+
+    def _without_spare(self, state: dict[str, Any]) -> dict[str, Any]:
+        self._put_off += (item for item in state.items() if item[0] in self._spare.names)
+        return {name: one for name, one in state.items() if name not in self._spare.names}
+
+
+def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, int, int]]:
+    """Which objects several values share: a change that one function makes, the other sees."""
+    return sorted(
+        (at, one.numbers[key], earlier_at, earlier.numbers[key])
+        for at, one in enumerate(fingerprints)
+        for earlier_at, earlier in enumerate(fingerprints[:at])
+        for key in one.numbers.keys() & earlier.numbers.keys()
+    )
+
+
+def _pickler() -> Any:
+    return new_pickler(io.BytesIO(), Contents())
+
+
+def _encoded(plain: Any) -> bytes:
+    """Version 2 is the last that ignores identity. No encoding begins with `#` or `@`."""
+    return marshal.dumps(plain, 2)
+
+
+def _in_runs(items: Sequence[Any]) -> Iterator[Any]:
+    for start in range(0, len(items), RUN_ITEMS):
+        run = items[start : start + RUN_ITEMS]
+        yield from (True, _encoded(run)) if _is_plain(run) else (False, *run)
+
+
+def _is_plain(items: Sequence[Any]) -> bool:
+    for _ in range(RUN_DEPTH):
+        kinds = set(map(type, items))
+        if kinds <= ATOMS or not kinds <= _ATOMS_AND_TUPLES:
+            return kinds <= ATOMS
+        items = list(chain.from_iterable(one for one in items if type(one) is tuple))
+    return False
+
+
+def _annotations(kind: type) -> object:
+    with suppress(Exception):  # since Python 3.14 they are evaluated, which may fail
+        return tuple(inspect.get_annotations(kind).items())
+    return None
+
+
+def _explained(path: Sequence[Any], error: Exception) -> str:
+    """Names the last function or class on the way to a value, and its variable that leads there."""
+    what = f"a {type(path[-1]).__qualname__}"
+    for at in reversed(range(len(path) - 1)):
+        owner, below = path[at], set(map(id, path[at + 1 :]))
+        for label, value in _variables(owner):
+            if id(value) in below:
+                return f"the {label} of {owner.__qualname__} holds {what} ({error})"
+    return f"it holds {what} ({error})"
+
+
+def _variables(owner: Any) -> Iterator[tuple[str, object]]:
+    if type(owner) is FunctionType:
+        yield from variables(owner)
+        code, defaults = owner.__code__, owner.__defaults__ or ()
+        named = zip(
+            reversed(code.co_varnames[: code.co_argcount]), reversed(defaults), strict=False
+        )
+        for name, value in (*named, *(owner.__kwdefaults__ or {}).items()):
+            yield f"default of {name!r}", value
+    elif issubclass(type(owner), type):
+        yield from ((f"attribute {name!r}", value) for name, value in vars(owner).items())
