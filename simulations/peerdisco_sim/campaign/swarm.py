@@ -46,7 +46,9 @@ ITEMS_SHARE = 0.12
 ITEM_JOBS = ("map", "executor")
 COLLECTED_SHARE = 0.3
 """The share of these that run alone, with leases so short that garbage is collected."""
-SUBSTITUTES = ("foreign", "total_order", "written", "resources", *ITEM_JOBS)
+REUSE_SHARE = 0.12
+"""The share of the remaining seeds in which jobs that reuse outputs are that replacement."""
+SUBSTITUTES = ("foreign", "total_order", "written", "resources", "reuse", *ITEM_JOBS)
 """Workloads that are never drawn, and only replace others."""
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
@@ -205,13 +207,21 @@ def generate(
         return with_resources(schedule)
     has_items = stream(seed, "swarm", "has items").random() < ITEMS_SHARE
     is_known = all(kind in workloads for kind in ITEM_JOBS)
-    return with_items(schedule) if has_items and is_known else schedule
+    if has_items and is_known:
+        return with_items(schedule)
+    reuses = stream(seed, "swarm", "reuses").random() < REUSE_SHARE
+    return with_work(schedule, ("reuse",)) if reuses and "reuse" in workloads else schedule
 
 
 def with_items(schedule: Schedule) -> Schedule:
-    """The schedule with jobs over items, which need the newest version."""
+    """The schedule with jobs over items."""
+    return with_work(schedule, ITEM_JOBS)
+
+
+def with_work(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
+    """The schedule with one of these workloads as its first; they need the newest version."""
     draws = stream(schedule.seed, "swarm", "items")
-    work = [WorkloadSpec(draws.choice(ITEM_JOBS))]
+    work = [WorkloadSpec(draws.choice(kinds))]
     knobs = {name: value for name, value in schedule.knobs.items() if name != "coordination.wire"}
     if draws.random() < COLLECTED_SHARE:
         knobs |= SHORT_LEASES

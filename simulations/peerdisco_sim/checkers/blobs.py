@@ -158,7 +158,15 @@ class BlobChecker:
         def release(blob: str, *, owner: str = "") -> None:
             self.rules.released(blob, owner)
 
+        def pin(blobs: Sequence[str], *, owner: str) -> taps.Observer:
+            def pinned(_: object) -> None:  # from now on they must live as if it had put them
+                for blob in blobs:
+                    self.rules.acked(name, blob, owner, (), enough=True)
+
+            return pinned
+
         taps.around_async(putter, "_spread", spread)
+        taps.around_async(storage.blobs, "pin", pin)
         taps.before(putter, "_send", lambda node, blob, *_: asked.setdefault((blob, node)))
         taps.before(storage.blobs, "delete", release)
         taps.before(blob_store, "keep_inline", lambda blob, *_: self.rules.begun(blob))
@@ -199,7 +207,7 @@ class BlobChecker:
 
         taps.around_async(tags, "append", append)
         taps.around_async(tags, "record", record)
-        for change in ("replace", "delete", "undelete"):
+        for change in ("replace", "rewrite", "delete", "undelete"):
             taps.before(tags, change, lambda tag, *_, **__: self.rules.changed(tag))
         taps.around_async(blob_store, "judge", judge)
 

@@ -7,7 +7,7 @@ ended, every node of the core knows it, and none of its files are left.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -138,6 +138,13 @@ class JobChecker:
 
             return stored
 
+        def pin(blobs: Sequence[str], *, owner: str) -> taps.Observer:
+            def pinned(_: object) -> None:
+                for blob in blobs:
+                    self.rules.stored(owner, blob)
+
+            return pinned
+
         def put(data: bytes, *, owner: str = "", **_: object) -> taps.Observer:
             def stored(_: object) -> None:
                 if data in self._logged.get(owner, ()):
@@ -154,6 +161,7 @@ class JobChecker:
 
         taps.around_async(node.storage.tags, "replace", replacing)
         taps.around_async(node.storage.blobs, "put_bytes", put)
+        taps.around_async(node.storage.blobs, "pin", pin)
         taps.around_async(node.storage.blobs, "_tracked", storing)
         taps.before(node.groups, "_admit", admitted)
         taps.around_async(node.runner, "run", lambda assignment, *_: self._runs(node, assignment))

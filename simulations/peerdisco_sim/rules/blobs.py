@@ -11,12 +11,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Sequence
 
+from peerdisco.reuse.names import REUSE_TAG
 from peerdisco_dht.storage import SEGMENT_OWNER
 from peerdisco_dht.tags.tags import TAG_OWNER
 from peerdisco_sim.rules.raft import Fail
 
 NO_JOBS = (TAG_OWNER, SEGMENT_OWNER)
-"""Owners whose blobs are kept only because a tag names them."""
+"""Owners whose blobs are kept only because a tag names them, as are those of `REUSE_TAG`s."""
 
 
 class BlobRules:
@@ -92,7 +93,7 @@ class BlobRules:
             and owner not in ignoring
             and (blob not in self._late.get(owner, {}) or is_named)
         ]
-        if any(owner not in NO_JOBS for owner in owners):
+        if any(owner not in NO_JOBS and not owner.startswith(REUSE_TAG) for owner in owners):
             return True
         is_leased = self._now() < self._begun.get(blob, 0.0) + self._lease_s
         return bool(owners) and (is_leased or is_named)

@@ -8,6 +8,7 @@ pipeline     jobs of four stages that overlap; their functions fail, and some re
 scatter      pipelines whose tasks write something else in each attempt
 written      such pipelines, whose tasks write a tag; some are killed
 total_order  sorts by sampled ranges
+reuse        pipelines that are cached or resumed, while their inputs and their code change
 resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
@@ -38,6 +39,7 @@ from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
 from peerdisco_sim.workloads.resources import ResourcesWork
+from peerdisco_sim.workloads.reuse import ReuseWork
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.tags import TagsWork
 from peerdisco_sim.workloads.total_order import total_order
@@ -57,6 +59,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "total_order": partial(PipelineWork, "total_order", total_order),
     "written": WrittenWork,
     "resources": ResourcesWork,
+    "reuse": ReuseWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,
     "map": MapWork,

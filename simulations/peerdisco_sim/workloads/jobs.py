@@ -341,6 +341,8 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         by_ranges=program.is_total,
         temporary=program.temporary,
         options=program.options,
+        reuse=program.reuse,
+        resumable_s=program.resumable_s,
         output=str(program.functions.get("output", "")),
         output_format=str(program.functions.get("output_format", "")),
     )

@@ -48,6 +48,7 @@ class SampleProgram:
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
         auto_partitions: Whether its reduces are sized by the data.
+        reuse: As in its JobSpec, and so is `resumable_s`.
     """
 
     functions: Functions
@@ -63,6 +64,8 @@ class SampleProgram:
     temporary: bool = False
     is_total: bool = False
     auto_partitions: bool = False
+    reuse: messages.Reuse | None = None
+    resumable_s: float = 0.0
 
 
 # -- word count -----------------------------------------------------------------------------

@@ -1,0 +1,32 @@
+"""Planted bugs of jobs that reuse stored outputs."""
+
+from __future__ import annotations
+
+from peerdisco.coordination.state import task_keys
+from peerdisco.coordination.state.reuse import Reusable
+from peerdisco.messages import WIRE, Stored
+from peerdisco_sim.planted.bug import bug, focused, put
+from peerdisco_sim.run.schedule import Schedule
+
+
+def _reusing(seed: int) -> Schedule:
+    work = {"reuse": {"jobs_max": 20, "pause_s": 0.1}}
+    return focused(seed, work=work, kinds=("kill",), knobs={"coordination.wire": WIRE}, nodes=3)
+
+
+@bug("J1 wrong result", schedule=_reusing)
+def key_without_producers() -> None:
+    """A task that reads a whole stage is reused although that stage has other outputs now."""
+    put(task_keys, "_common_inputs", lambda _state, _stage: b"")
+
+
+@bug("J1 wrong result", schedule=_reusing)
+def mended_input_resumed() -> None:
+    """A task without a finished one of its key takes over another of its stage."""
+    original = Reusable._stored
+
+    def stored(self: Reusable, stage: int, key: bytes) -> Stored | None:
+        others = self._resumed[stage].values() if stage < len(self._resumed) else ()
+        return original(self, stage, key) or next(iter(others), None)
+
+    put(Reusable, "_stored", stored)
