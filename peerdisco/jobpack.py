@@ -215,7 +215,7 @@ def build(
     if is_named(READY_MADE_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
     writes_tables = STAGES in functions and any(map(_TABLE_WRITERS.search, pickles))
-    if writes_tables or is_named(PER_PROCESS_MODULE, pickles):
+    if writes_tables or spec.environment is not None or is_named(PER_PROCESS_MODULE, pickles):
         spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
@@ -254,13 +254,23 @@ def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
             "a-z 0-9 _ - @ :"
         )
     if python is not None and header.spec.python != python:
-        raise PythonMismatch(
-            f"job {header.spec.name} was created with Python {header.spec.python}, but "
-            f"this node runs Python {python}: functions cannot move between minor "
-            f"versions. Submit it with Python {python}, or run nodes with Python "
-            f"{header.spec.python}"
-        )
+        raise _mismatch(header.spec, python)
     return Pack(header.spec, header.cloudpickle, offset)
+
+
+def check_python(spec: JobSpec, python: str) -> None:
+    """Raises PythonMismatch if a node of that minor refuses the job; an environment has its own."""
+    if spec.environment is None and python not in ("", spec.python):
+        raise _mismatch(spec, python)
+
+
+def _mismatch(spec: JobSpec, python: str) -> PythonMismatch:
+    return PythonMismatch(
+        f"job {spec.name} was created with Python {spec.python}, but this node runs Python "
+        f"{python}: functions cannot move between minor versions. Let the job bring its Python "
+        f'with packages="same", submit it with Python {python}, or run nodes with Python '
+        f"{spec.python}"
+    )
 
 
 def header_end(data: bytes) -> int:
@@ -344,7 +354,8 @@ async def read_spec(pack: bytes) -> JobSpec:
     """The checked spec of a new job. Raises BadPack."""
 
     def read() -> JobSpec:
-        spec = parse(pack).spec
+        spec = parse(pack, python=None).spec
+        check_python(spec, PYTHON)
         check_new(spec)
         if header_end(pack) > limits.SPEC_BYTES_MAX:
             raise BadPack(

@@ -9,6 +9,7 @@ Slots are bound late: a slot belongs to no job until an assignment for it arrive
 decides which job may ask for it (`slots.py`). While a job's attempts are short, a slot takes
 several at a time and runs them one after the other, so that they share a heartbeat and a commit.
 Those that wait too long go back. A heartbeat asks for tasks of one need (`state/placement.py`).
+A job that requires libraries or an environment gets no slot until that is there (`preparation.py`).
 The agent does not know what an attempt does (`execution`).
 """
 
@@ -17,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -26,6 +28,7 @@ from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.coordination.preparation import Preparation
 from peerdisco.coordination.slots import Claim, Shares, SlotQueue
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.history import PRINTED_MAX
@@ -35,8 +38,10 @@ from peerdisco.coordination.state.messages import (
     HeartbeatResponse,
     InputsRequest,
     Offer,
+    ReadyState,
     RecordState,
     Report,
+    Requirements,
 )
 from peerdisco.coordination.state.placement import ONE_SLOT
 from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
@@ -84,6 +89,7 @@ class _Job:
         running: Tasks of its attempts on this node.
         lost: Whether the last heartbeat found no coordinator.
         is_paused: Whether it waits for a moment after a failure.
+        has_ended: Whether it only keeps outputs.
         is_declined: Whether its tasks are for nodes of another release.
         reports: Outcomes that no coordinator has acknowledged.
         uncommitted: Those of them that the coordinator has received and will acknowledge later.
@@ -96,6 +102,8 @@ class _Job:
         wake: Set when any of this changes.
         call: The heartbeat in transit.
         heartbeats: The task that sends them.
+        preparation: None unless it has requirements.
+        preparing: The task of that.
     """
 
     name: str
@@ -106,6 +114,7 @@ class _Job:
     running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
     lost: bool = False
     is_paused: bool = False
+    has_ended: bool = False
     is_declined: bool = False
     reports: dict[int, _Ended] = field(default_factory=dict)
     uncommitted: dict[int, None] = field(default_factory=dict)
@@ -118,6 +127,13 @@ class _Job:
     wake: asyncio.Event = field(default_factory=asyncio.Event)
     call: asyncio.Future[None] | None = None
     heartbeats: asyncio.Future[None] | None = None
+    preparation: Preparation | None = None
+    preparing: asyncio.Future[None] | None = None
+
+    @property
+    def state(self) -> ReadyState:
+        """Whether this node can take its tasks."""
+        return self.preparation.readiness.state if self.preparation else ReadyState.READY
 
     @property
     def has_due_reports(self) -> bool:
@@ -212,9 +228,9 @@ class Agent:
             self._spawn(self._delete(name))
 
     def _withdraw(self, job: _Job) -> None:
-        """End the heartbeats and the claims of a job that is no longer known."""
-        if job.heartbeats is not None:
-            job.heartbeats.cancel()
+        """End the heartbeats, the preparation and the claims of a job that is no longer known."""
+        for task in filter(None, (job.heartbeats, job.preparing)):
+            task.cancel()
         for claim in job.claims.values():
             self._shares.remove(claim)
 
@@ -260,8 +276,24 @@ class Agent:
         # The coordinator of an older release would give tasks to any node that asks.
         job.is_declined = job.wire != self._config.wire
         job.claim.has_work, job.is_due, job.lost = True, True, False
+        self._prepare(job, offer.requirements)
         job.wake.set()
         self._wake_next(job)
+
+    def _prepare(self, job: _Job, requirements: Requirements | None) -> None:
+        """Begin to meet a job's requirements, or look again for what was missing."""
+
+        def on_change() -> None:
+            job.claim.has_work = job.is_due = True
+            job.wake.set()
+            self._wake_next(job)
+
+        if job.preparation is not None:
+            job.preparation.ask_again()
+        elif requirements is not None:
+            assert self._spawn is not None
+            job.preparation = Preparation(job.name, requirements, self._ports.execution, on_change)
+            job.preparing = self._spawn(job.preparation.run())
 
     def _evict_idle_job(self) -> bool:
         """Drop an idle job, such as one that only keeps outputs: it is offered again with work."""
@@ -302,8 +334,11 @@ class Agent:
 
     def _update(self, job: _Job) -> None:
         if self._jobs.get(job.name) is job:
+            may_ask = job.state is ReadyState.READY and not (
+                job.lost or job.is_paused or job.is_declined
+            )
             for claim in job.claims.values():
-                claim.may_ask = not (job.lost or job.is_paused or job.is_declined)
+                claim.may_ask = may_ask
                 self._shares.update(claim)
 
     def adapt(self) -> None:
@@ -330,6 +365,10 @@ class Agent:
     async def _send_heartbeats(self, job: _Job) -> None:
         """Send heartbeats to the job's coordinator until the job is over."""
         loop = asyncio.get_running_loop()
+        if job.preparation is not None:  # mostly it is ready at once, which saves a heartbeat
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._config.gather_s):
+                    await job.preparation.has_news.wait()
         while True:
             slots = await self._next_heartbeat(job)
             job.claim.asking, job.is_due = slots, False
@@ -377,6 +416,7 @@ class Agent:
             return self._config.gather_s
         # Lasting processes wait for the end of their stage, of which only a response tells.
         busy = job.running or job.reports or self._ports.execution.has_lasting(job.name)
+        busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
         # Nothing must stay held for a task that another node has got meanwhile.
         busy = busy or any(map(self._shares.is_holding, job.claims.values()))
         return self._config.keepalive_s if busy else self._config.idle_check_s
@@ -425,6 +465,7 @@ class Agent:
                 job.claim.width,
                 self._ports.room_bytes(),
                 job.claim.need,
+                job.preparation.readiness if job.preparation else None,
             )
 
         try:
@@ -458,6 +499,11 @@ class Agent:
         if response.over:
             self.over(job.name)
             return
+        job.has_ended = response.has_ended
+        if job.has_ended and job.preparing is not None:
+            job.preparing.cancel()
+        elif job.preparation is None:
+            self._prepare(job, response.requirements)
         for stage, last in response.released:
             self._ports.execution.release(job.name, stage, last)
         if response.complete:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -117,6 +118,7 @@ class Coordinator:
         self._changed = Bell()
         self._finalizer = Finalizer(group, ports, job_records, config, self._changed.ring)
         self._over = asyncio.Event()
+        self._has_heard = asyncio.Event()
         self._pending: dict[str, _Pending] = {}
         self._commits: list[asyncio.Future[None]] = []
         self._fitness = ALL_FIT
@@ -158,6 +160,11 @@ class Coordinator:
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
+        if core.readiness.applies:  # the node looks at its disk first
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._config.run_ahead_s):
+                    await self._has_heard.wait()
+            return
         for _ in range(OWN_STEPS_MAX):
             if me in self._pending:
                 return
@@ -202,6 +209,7 @@ class Coordinator:
         if older is not None and not older.response.done():
             older.response.set_result(HeartbeatResponse())
         self._pending[node] = _Pending(request.session, request.number, response)
+        self._has_heard.set()
         self._work.set()
         return await response
 
@@ -405,7 +413,9 @@ class Coordinator:
             await asyncio.sleep(self._config.pause_min_s)
         now = asyncio.get_running_loop().time()
         draft = self._replica.state.draft()
-        core = CoordinatorCore(self._job, draft, self._locate, self._config, now)
+        core = CoordinatorCore(
+            self._job, draft, self._locate, self._config, now, self._ports.members.name_of
+        )
         if is_new:
             core.elected(self._elected())
         self._core = core
@@ -460,7 +470,8 @@ class Coordinator:
         commits, self._commits = self._commits, []
         now = asyncio.get_running_loop().time()
         alive, wall = self._ports.members.alive(), self._ports.wall_time()
-        if core.submitted and now >= self._fitness_until:
+        if core.submitted and (now >= self._fitness_until or core.readiness.is_changed):
+            core.readiness.is_changed = False
             self._fitness = self._judge_fitness(core, alive)
             self._fitness_until = now + self._config.offer_interval_s
         turn = core.turn(alive, now, wall, self._fitness)
@@ -508,7 +519,16 @@ class Coordinator:
         """Offer work to a node, or request a missing heartbeat. Lost offers are repeated."""
         me = self._ports.me
         is_nested = core.spec is not None and core.spec.options.is_nested
-        offer = Offer(self._job, me, voters, core.submitted_at, core.priority, core.wire, is_nested)
+        offer = Offer(
+            self._job,
+            me,
+            voters,
+            core.submitted_at,
+            core.priority,
+            core.wire,
+            is_nested,
+            core.readiness.requirements_for(node),
+        )
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
     async def _report_fault(self, node: str) -> None:
@@ -528,16 +548,18 @@ class Coordinator:
     def _judge_fitness(self, core: CoordinatorCore, alive: Sequence[str]) -> Fitness:
         members = self._ports.members
         assert core.spec is not None
+        python = core.spec.python if core.spec.environment is None else ""
         return judge_fitness(
             alive,
             members.wires(),
             job_wire=core.wire,
             own_wire=self._config.wire,
-            other_python=members.unfit(core.spec.python) if core.spec.python else (),
+            other_python=members.unfit(python) if python else (),
             paused=members.paused(),
             spec=core.spec,
             capacities=members.capacities,
             name_of=members.name_of,
+            readiness=core.readiness,
         )
 
     async def _wait(self, until: float | None) -> None:

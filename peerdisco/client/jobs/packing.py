@@ -204,7 +204,7 @@ def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
         )
     if inputs > INPUTS_MAX:
         raise BadJob(f"the job has {inputs} inputs; the limit is {INPUTS_MAX}: join small files")
-    jobpack.parse(pack, python=cluster.python() or None)
+    jobpack.check_python(jobpack.parse(pack, python=None).spec, cluster.python())
 
 
 def _build(spec: JobSpec, functions: dict[str, Any], warnings: list[str]) -> bytes:

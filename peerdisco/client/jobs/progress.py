@@ -18,8 +18,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from peerdisco.library_notes import differences_in
 from peerdisco.messages import KEYS_APART
-from peerdisco.terminal import escape_line, for_stream
+from peerdisco.terminal import escape_line, escape_text, for_stream
+from peerdisco_common.bounded import BoundedDict
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
@@ -32,6 +34,10 @@ or else Disco's DISCO_EVENTS."""
 
 ITEM_LINES_PAUSE_S = 5.0
 """Minimum time between two lines about items, whose counts change all the time."""
+
+DIFFERENCES_REMEMBERED_MAX = 1000
+_shown_differences: BoundedDict[tuple[str, ...], None] = BoundedDict(DIFFERENCES_REMEMBERED_MAX)
+"""Of libraries' versions. A program may run many jobs, and each is warned of the same."""
 
 _TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")
 _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
@@ -101,9 +107,12 @@ def show_forecasts(job: JobView, shown: Container[str]) -> None:
 def show_new(job: str, warnings: Iterable[str], shown: Container[str]) -> None:
     """Write those of a job's warnings that were not shown yet."""
     for text in warnings:
-        if text not in shown:
-            sys.stderr.write(f"peerdisco: job {job}: {escape_line(text)}\n")
-            sys.stderr.flush()
+        rows = differences_in(text)
+        if text in shown or (rows and all(row in _shown_differences for row in rows)):
+            continue
+        _shown_differences.update(dict.fromkeys(rows))
+        sys.stderr.write(f"peerdisco: job {job}: {(escape_text if rows else escape_line)(text)}\n")
+        sys.stderr.flush()
 
 
 class JsonLines(Display):

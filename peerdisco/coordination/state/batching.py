@@ -20,6 +20,7 @@ from peerdisco.coordination.state.log_events import (
     JobSubmitted,
     LinesPrinted,
     LogEvent,
+    NodeChecked,
     StageOpened,
 )
 from peerdisco.coordination.state.state import JobState
@@ -96,4 +97,4 @@ def _may_wait(event: LogEvent) -> bool:
     """Whether no work is lost if this event is never committed."""
     if isinstance(event, AttemptEnded):
         return isinstance(event.outcome, Finished)
-    return isinstance(event, CoordinatorElected | LinesPrinted)
+    return isinstance(event, CoordinatorElected | LinesPrinted | NodeChecked)

@@ -59,6 +59,7 @@ from peerdisco.coordination.state.messages import AddItems, Heartbeat, Heartbeat
 from peerdisco.coordination.state.offers import Offers, Peer
 from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.placement import Placement
+from peerdisco.coordination.state.readiness import NodeReadiness
 from peerdisco.coordination.state.reuse import Reusable
 from peerdisco.coordination.state.scheduler import MACHINES, Choice, Scheduler
 from peerdisco.coordination.state.state import JobState
@@ -148,6 +149,7 @@ class CoordinatorCore:
         locate: Callable[[Input], Sequence[str]],
         config: CoordinationConfig,
         now: float,
+        name_of: Callable[[str], str] = str,
     ) -> None:
         self._job = job
         self._config = config
@@ -155,6 +157,7 @@ class CoordinatorCore:
         self._locate = locate
         self._peers: dict[str, Peer] = {}
         self._placement = Placement()
+        self.readiness = NodeReadiness(draft, self._peers, config, name_of)
         self.reusable = Reusable(draft, locate)
         self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
@@ -363,6 +366,7 @@ class CoordinatorCore:
         if self._cutter is not None:
             self._cutter.has_slots(node, request.slots + len(request.running), request.need)
         self._disks.reported(node, request.room_bytes)
+        self.readiness.heard(node, request.readiness, now)
         return True
 
     # The turn.
@@ -375,6 +379,7 @@ class CoordinatorCore:
         self._wall, self._able, self._placement.stages = wall, able, fitness.stages
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
         self._remove_dead(alive, fitness, now)
+        waits = self._check_readiness(pulls, fitness, now) if fitness.candidates else ()
         for pull in pulls:
             self._reconcile(pull, fitness, now)
         self._check_faults(able, fitness, now)
@@ -382,10 +387,11 @@ class CoordinatorCore:
         self._advance(now)
         to_delete = self._check_disks(now)
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
-        if fitness.stages and not self._draft.ended:
-            self._report_needs(pulls, now)
+        if (fitness.stages or fitness.candidates) and not self._draft.ended:
+            self._report_needs(pulls if fitness.stages else (), waits, now)
         offers, again_at = self._offers.choose(alive, able, now)
         offers += tuple(node for node in to_delete if node not in offers)
+        offers += self.readiness.to_ask(fitness.candidates, now)
         events = self._batcher.take_due(now)
         if self._heartbeats:
             again_at = now
@@ -396,13 +402,27 @@ class CoordinatorCore:
         responses = tuple(map(self._respond, pulls))
         return Turn(events, responses, offers, again_at, faulty, self._batcher.is_first)
 
-    def _report_needs(self, pulls: Sequence[_Request], now: float) -> None:
+    def _check_readiness(
+        self, pulls: Sequence[_Request], fitness: Fitness, now: float
+    ) -> tuple[str, ...]:
+        """Record what nodes have said, and end a job that none can run; or else why it waits."""
+        for event in self.readiness.events((pull.request for pull in pulls), now, self._wall):
+            self._record(event)
+        for pull in pulls:
+            if pull.node in fitness.unfit:  # it is offered work as soon as it is fit
+                self._peers[pull.node].unserved = pull.request.slots
+        error, waits = self.readiness.verdict(fitness.candidates)
+        if error is not None and not fitness.may_restart:
+            self.end(JobPhase.DEAD, error, self._wall)
+        return waits
+
+    def _report_needs(self, pulls: Sequence[_Request], waits: tuple[str, ...], now: float) -> None:
         """Tell nodes what the next tasks need, and the user if no node has that."""
         for pull in pulls:
             is_refused = len(pull.assignments) < pull.request.slots
             refused = pull.request.need if is_refused else None
             pull.needs = self._offers.next_needs(pull.node, refused, self._able, now)
-        if (lacks := self._placement.lacks(self._draft.idle)) != self._draft.lacks:
+        if (lacks := waits or self._placement.lacks(self._draft.idle)) != self._draft.lacks:
             self._record(NodesLacking(lacks, self._wall))
 
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
@@ -663,7 +683,7 @@ class CoordinatorCore:
             if self._is_dead(pull.node):
                 self._peers[pull.node].unserved = pull.request.slots
             elif pull.request.slots > 0 and pull.request.wire == self._draft.wire:
-                asking.append(pull)
+                asking += [pull] if self.readiness.allows(pull.request) else []
         while asking and not self._draft.ended:
             served = []
             for pull in asking:
@@ -759,6 +779,8 @@ class CoordinatorCore:
             released,
             draft.stages_over,
             pull.needs,
+            self.readiness.requirements_for(pull.node),
+            draft.ended and not is_over,
         )
         return DueResponse(pull.node, pull.request.session, pull.request.number, response)
 

@@ -14,7 +14,9 @@ from heapq import merge
 from operator import attrgetter
 
 from peerdisco.column_orders import Order, order_warnings
+from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
+from peerdisco.library_notes import OTHER_VERSIONS
 from peerdisco.messages import FILES_LEFT, KEYS_APART, SLOT_KEPT
 
 EVENTS_MAX = 200
@@ -97,6 +99,13 @@ class History:
         if not self.is_muted:
             self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
 
+    def add_check(self, event: NodeChecked) -> None:
+        """Record it. There is one such warning, and others do not keep it out."""
+        if not event.is_warning:
+            self.add_event(event.at, event.node, event.text)
+        elif not self.is_muted:
+            self._keep(self.warnings, event.at, "", f"WARNING: {event.text}", WARNINGS_MAX + 1)
+
     def compare_orders(self, at: float, orders: Sequence[Order], node: str) -> None:
         """Warn if a task's tables have their columns in another order than those before."""
         if not self.is_muted:
@@ -112,7 +121,8 @@ class History:
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """The warnings among events that clients always show."""
     texts = [one.message for one in events]
-    doubts = [text for text in texts if text.startswith(f"WARNING: {KEYS_APART}")]
+    beginnings = f"WARNING: {KEYS_APART}", f"WARNING: {OTHER_VERSIONS}"
+    doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
     may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)
     return (*doubts, *left[:1], *([SLOT_KEPT] if may_hang else ()))

@@ -7,7 +7,8 @@ state, so that another version comes to the same state. Events that are committe
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`OutputsSummed`, `ForecastMade`, `NodesLacking`, `RangesFixed`, `ItemsAdded` and `CacheOpened`: 3).
+`OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`,
+`RangesFixed`, `ItemsAdded` and `CacheOpened`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -235,6 +236,15 @@ class NodesLacking(Message, frozen=True, array_like=True, tag="nodes_lacking"):
     at: float
 
 
+class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
+    """A text for the user about the libraries or the environment of a node, or of several."""
+
+    node: str
+    text: str
+    is_warning: bool
+    at: float
+
+
 class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
     """No node of the job's release is left: all tasks run again, on the release with this version.
 
@@ -284,6 +294,7 @@ LogEvent = (
     | NodeLost
     | NodesPaused
     | NodesLacking
+    | NodeChecked
     | JobRestarted
     | ResultsWithheld
     | JobEnded

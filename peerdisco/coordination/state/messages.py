@@ -12,7 +12,9 @@ from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.messages import (
     Assignment,
     Block,
+    Environment,
     JobSpec,
+    Library,
     Outcome,
     Resources,
     SideResults,
@@ -350,6 +352,36 @@ class DoneRequest(JobRequest, frozen=True, array_like=True):
     timeout_s: float = 0.0
 
 
+class Requirements(Message, frozen=True, array_like=True):
+    """What a node must check or prepare before it asks for a job's tasks; as in its spec."""
+
+    libraries: tuple[Library, ...]
+    environment: Environment | None
+
+
+class ReadyState(enum.StrEnum):
+    """Whether a node can take a job's tasks."""
+
+    PREPARING = "preparing"
+    READY = "ready"
+    UNABLE = "unable"
+
+
+class Readiness(Message, frozen=True, array_like=True):
+    """How a node meets a job's requirements.
+
+    Attributes:
+        text: The progress of its environment, or why it cannot have one.
+        missing: The modules for whose lack it is unable; or, if it is ready, that items need.
+        versions: Modules of which it has another version than the client, with that version.
+    """
+
+    state: ReadyState
+    text: str = ""
+    missing: tuple[str, ...] = ()
+    versions: tuple[tuple[str, str], ...] = ()
+
+
 class Offer(Message, frozen=True, array_like=True):
     """A coordinator has work, or asks for a heartbeat about its attempts on this node.
 
@@ -358,6 +390,7 @@ class Offer(Message, frozen=True, array_like=True):
         submitted: Wall time of the submission, by which `first-come` orders jobs.
         wire: The job's wire version; coordinators of releases before version 3 leave it out.
         is_nested: As in `RunOptions`.
+        requirements: If the job has any, until the node has said how it meets them.
     """
 
     job: str
@@ -367,6 +400,7 @@ class Offer(Message, frozen=True, array_like=True):
     priority: int = 0
     wire: int = 1
     is_nested: bool = False
+    requirements: Requirements | None = None
 
 
 class InputsRequest(JobRequest, frozen=True, array_like=True):
@@ -419,6 +453,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         width: How many short assignments it takes for each free slot.
         room_bytes: How much more it can store until its disk is low; -1 if unknown.
         need: What it has for each assignment, if the job asks for resources.
+        readiness: None unless it was sent requirements.
     """
 
     session: str
@@ -431,6 +466,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     width: int = 1
     room_bytes: int = -1
     need: Resources = Resources()
+    readiness: Readiness | None = None
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True):
@@ -444,6 +480,8 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         released: Stages, each with the last of its attempts whose outputs the node can delete.
         complete: Stages that have no more tasks, so that their lasting processes can end.
         needs: Of the further tasks that the node could have now; None if the job asks for nothing.
+        requirements: As in an offer.
+        has_ended: No further task will run, but the job is not over, since it keeps outputs.
     """
 
     assignments: tuple[Assignment, ...] = ()
@@ -453,6 +491,8 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     released: tuple[tuple[int, int], ...] = ()
     complete: tuple[int, ...] = ()
     needs: tuple[Resources, ...] | None = None
+    requirements: Requirements | None = None
+    has_ended: bool = False
 
 
 class JobSummary(Message, frozen=True, array_like=True):

@@ -38,6 +38,7 @@ from peerdisco.coordination.state.log_events import (
     JobSubmitted,
     LinesPrinted,
     LogEvent,
+    NodeChecked,
     NodeLost,
     NodesLacking,
     NodesPaused,
@@ -149,6 +150,8 @@ def apply(state: JobState, event: LogEvent) -> None:
         case NodesLacking():
             state.lacks = event.texts
             state.history.warn(event.at, event.texts, "")
+        case NodeChecked():
+            state.history.add_check(event)
         case JobRestarted():
             _restarted(state, event)
         case JobEnded():

@@ -44,6 +44,9 @@ SPLITTING_WIRE = 3
 PLACING_WIRE = 3
 """From this version on, nodes reserve resources, and return attempts that they cannot begin."""
 
+READINESS_WIRE = 3
+"""From this version on, nodes say whether they have a job's libraries or its environment."""
+
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""
 

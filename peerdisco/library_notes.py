@@ -1,0 +1,66 @@
+"""What users are told of libraries that nodes lack, or have in another version. Pure.
+
+Coordinators, workers and clients share these words; `docs/packages.md` shows them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from peerdisco.messages import Library
+
+OTHER_VERSIONS = "nodes have other versions of the job's libraries, so results may differ"
+"""Begins a warning that clients always show, unless they have shown all its rows before."""
+
+NAMES_SHOWN_MAX = 5
+ROWS_MAX = 20
+
+Difference = tuple[str, str, str]
+"""A library's name, the client's version, and that of some nodes."""
+
+
+def described(libraries: Iterable[Library]) -> str:
+    """Their names for `import`, and for installers where these are others."""
+    modules = {one.name or one.module: one.module for one in libraries}
+    return listed(
+        [
+            module
+            if name.replace("-", "_").lower() == module.lower()
+            else f"{module} (package {name})"
+            for name, module in modules.items()
+        ]
+    )
+
+
+def remedy(libraries: Iterable[Library]) -> str:
+    """What to do about nodes that lack these."""
+    wanted = {f"{one.name}=={one.version}": None for one in libraries if one.name and one.version}
+    if not wanted:
+        return "Install it there, or name its package in the job's packages=[...]"
+    return (
+        f"Install {'it' if len(wanted) == 1 else 'them'} there (pip install {' '.join(wanted)}), "
+        'or let the job bring its libraries with packages="same"'
+    )
+
+
+def listed(names: Sequence[str]) -> str:
+    """The first names, and how many more there are."""
+    more = len(names) - NAMES_SHOWN_MAX
+    return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def versions_warning(differences: Mapping[Difference, Sequence[str]]) -> str:
+    """The warning, with a row for each difference and the names of its nodes."""
+    rows = [("library", "client", "nodes")]
+    for (name, ours, theirs), nodes in sorted(differences.items())[:ROWS_MAX]:
+        rows.append((name, ours, f"{theirs} on {listed(sorted(nodes))}"))
+    first, second = (max(len(row[column]) for row in rows) for column in (0, 1))
+    lines = [f"  {name:{first}}  {ours:{second}}  {theirs}" for name, ours, theirs in rows]
+    return "\n".join([f'{OTHER_VERSIONS}. packages="same" brings those of the client.', *lines])
+
+
+def differences_in(warning: str) -> list[tuple[str, ...]]:
+    """Those of a `versions_warning` among a job's events; none for any other text."""
+    if not warning.startswith(f"WARNING: {OTHER_VERSIONS}"):
+        return []
+    return [tuple(line.split()[:3]) for line in warning.splitlines()[2:]]
