@@ -37,7 +37,7 @@ from peerdisco.written_output import COMMIT
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import WEB
-from peerdisco_dht import StorageError, StorageFull, Unavailable
+from peerdisco_dht import StorageFull, Unavailable
 
 logger = logging.getLogger(__name__)
 
@@ -120,7 +120,7 @@ class Reuser:
             outcome = replace(outcome, stamp=stamp)
         try:
             await self._cache(attempt, outcome, installed)
-        except (_Miss, OSError, StorageError) as error:
+        except Exception as error:  # any error of the storage
             warnings.append(NOT_CACHED + _reason(error))
         return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 

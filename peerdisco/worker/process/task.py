@@ -179,6 +179,7 @@ class _TaskProcess:
     def run(self) -> None:
         ready.Task.ask = self._ask
         ready.Task.pipe = pipe
+        os.register_at_fork(before=_note_fork)
         clock = _ActiveClock()
         is_fresh = True
         while (frame := _read_frame(self._source)) is not None:
@@ -277,6 +278,12 @@ class _ActiveClock:
         except (OSError, IndexError, ValueError):  # the task may have closed the file
             waited_ns = 0
         return time.monotonic() - waited_ns / 1e9
+
+
+def _note_fork() -> None:
+    """What a child asks about its task goes unnoticed, so it counts like another program."""
+    if (task := ready.Task.unasked) is not None:
+        task.programs[""] = None
 
 
 def _has_threads_or_children() -> bool:
