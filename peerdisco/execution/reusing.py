@@ -163,13 +163,11 @@ class Reuser:
             raise _Miss("their programs are told the number of the task, which is another now")
         if not installed:
             raise _Miss(NO_LIBRARIES)
-        before, now = dict(stamp.installed), dict(installed)
-        for name in before | now:
-            if before.get(name) != now.get(name):
-                raise _Miss(
-                    f"these were made with {name} {before.get(name) or 'missing'}, and a node has "
-                    f"{now.get(name) or 'none'}"
-                )
+        now = dict(installed)
+        for name, before in stamp.installed:
+            # What only one of the two jobs imports is for another stage: this one's code is equal.
+            if now.get(name, before) != before:
+                raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
 
     async def _compare_versions(self, attempt: Attempt, stamp: Stamp) -> None:
         """Raises _Miss unless the task would read the same versions, and write the same output."""

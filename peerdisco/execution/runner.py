@@ -349,7 +349,9 @@ class Runner:
     async def _versions(self, job: str, libraries: Sequence[Library]) -> Mapping[str, str]:
         if (ready := self._prepared.get(job)) is not None:
             return {**ready.versions, "python": ready.python}
-        return await self.installation.versions(libraries)
+        found = await self.installation.find(libraries)
+        modules = {one.module: found.get(one.module, "(missing)") for one in libraries}
+        return {**modules, **await self.installation.versions(libraries)}
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
         """Run an attempt until it ends. Cancelling kills it; every failure is an Outcome.

@@ -18,7 +18,7 @@ from peerdisco.coordination.state.messages import (
     Response,
     ResponseCode,
 )
-from peerdisco.messages import WIRE, Assignment, Batch, Block, ErrorKind, Failed, Input
+from peerdisco.messages import RETURNED, Finished, WIRE, Assignment, Batch, Block, ErrorKind, Failed, Input
 from peerdisco_common.codec import decode, encode
 
 
@@ -134,6 +134,26 @@ async def test_short_attempts_share_heartbeats_and_long_ones_wait_where_another_
     await boss.offer("n0", "long")
     await world.until(lambda: ran(world).count("long") == 3)
     assert boss.work["long"] == 7
+
+
+async def test_long_attempts_that_come_with_restored_ones_go_back_soon(world):
+    """They were short as far as the node could tell, so they would have waited for each other."""
+    world.config = replace(world.config, slot_work_s=0.2)
+    await world.start("n0", slots=1)
+    boss = await play(world)
+    answer = boss.answer
+
+    def patient(request):
+        given = answer(request).assignments
+        return HeartbeatResponse(tuple(msgspec.structs.replace(a, queued_s_max=1e6) for a in given))
+
+    boss.answer, boss.work = patient, {"cached": 110}
+    world.misbehave = lambda _node, _task: Finished((), made_by="earlier")
+    world.effort = lambda: 0.0 if len(ran(world)) <= 100 else 1e6
+    await boss.offer("n0", "cached")
+    await world.until(
+        lambda: any(one.outcome == RETURNED for seen in boss.seen for one in seen.reports)
+    )
 
 
 async def test_batches_never_queue_behind_each_other(world):

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from peerdisco import functions
 from peerdisco.execution.reusing import NOT_CACHED, NOT_REUSED
-from peerdisco.messages import CachePlace, Finished, Input, InputsLost, Stored
+from peerdisco.messages import CachePlace, Finished, Input, InputsLost, Library, Stored
+from peerdisco.worker.messages import SideResultWanted
 
 TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))
 
@@ -37,6 +38,9 @@ class Jobs:
         self.pack = world.pack({"map": words, "reduce": unchanged})
         self._count = 0
 
+    async def find(self, libraries):
+        return dict(self.libraries)
+
     async def versions(self, libraries):
         return dict(self.libraries)
 
@@ -55,7 +59,7 @@ class Jobs:
         self._count += 1
         if cached:
             fields = {"stored": self.entries[-1] if self.entries else None} | fields
-            fields["cache"] = CachePlace("tag", b"key")
+            fields["cache"] = CachePlace("tag", b"key", (Library("numpy"),))
         task = self.world.assignment(self.pack, "map", inputs, partitions=5, final=final)
         fields = {"job": f"job@{self._count}", "wire": 3, "indexed": not final} | fields
         outcome = await node.runner.run(replace(task, **fields))
@@ -229,6 +233,10 @@ async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jo
     jobs.libraries["numpy"] = "2.1"
     assert "numpy 2.0, and a node has 2.1" in why(await jobs.run(one))
     assert (await jobs.run(one, cached=False, stored=left_by(first))).made_by
+    del jobs.libraries["numpy"]
+    assert "a node has (missing)" in why(await jobs.run(one))
+    jobs.libraries["pandas"] = "3.0"  # which the reduce has begun to use
+    assert (await jobs.run(one)).made_by
 
 
 @pytest.mark.parametrize("name", ["jobname", "attempt", "taskid", "host"])
@@ -239,6 +247,30 @@ async def test_what_functions_ask_about_their_task_must_be_the_same(jobs, one, w
     assert f"Task.{name}" in why(other)
     same = await jobs.run(one, cached=False, stored=stored, task=1)
     assert (name in ("taskid", "host")) == bool(same.made_by)
+
+
+async def test_a_side_result_that_a_task_has_got_must_be_the_same(jobs, one):
+    found = None
+
+    async def side_result(assignment, key):
+        return found
+
+    one.runner.side_result = side_result
+    one.runner._pool.execute = getting(one.runner._pool.execute)
+    await jobs.run(one)
+    assert (await jobs.run(one)).made_by
+    found = b"of a task of the same stage"
+    assert "a side result" in why(await jobs.run(one))
+
+
+def getting(execute):
+    """Workers of this process have no `get`."""
+
+    async def wrapped(request, output, respond, *others):
+        await respond(SideResultWanted("key"))
+        return await execute(request, output, respond, *others)
+
+    return wrapped
 
 
 async def test_the_name_of_another_jobs_output_counts_if_it_is_used(jobs, one, world):

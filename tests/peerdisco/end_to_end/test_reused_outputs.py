@@ -1,0 +1,86 @@
+"""Real workers and nodes reuse the parts of an `output`, and what programs have written."""
+
+from __future__ import annotations
+
+import pytest
+
+from peerdisco import DDFS, Job, JobError, command
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*(not cached|ran again)")
+
+NUMBERS = [f"raw://{number}" for number in range(4)]
+ROWS = [(a, b) for a in range(4) for b in range(10)]
+
+
+def ten(entry, params):
+    for number in range(10):
+        yield int(entry), number
+
+
+def reused(job):
+    job.wait()
+    return [stage.reused for stage in job.cluster.status(job.name).stages]
+
+
+def failed(cluster, **options):
+    """A job whose last task fails after the others have finished."""
+    job = Job("parts", peer=cluster).run(
+        input=[*NUMBERS[:3], "raw://x"], map=ten, max_cores=1, retries=0, **options
+    )
+    with pytest.raises(JobError):
+        job.wait()
+    return job
+
+
+def csv_rows(texts):
+    lines = [line.split(",") for text in texts for line in text.splitlines()]
+    return [(int(a), int(b)) for a, b in lines if a.isdigit()]
+
+
+def test_the_parts_for_a_tag_are_cached(cluster, three, peerdisco):
+    options = {"map": ten, "output": "tag://reused:parts", "output_format": "csv", "cache": True}
+    first = Job("parts", peer=cluster).run(input=NUMBERS[:3], **options)
+    assert [0, 0] == reused(first)
+    first.purge()
+    DDFS(cluster).delete("reused:parts")
+    assert [3, 0] == reused(Job("parts", peer=cluster).run(input=NUMBERS, **options))
+    assert ROWS == csv_rows([peerdisco("ddfs", "cat", "reused:parts", peer=three[0].http).stdout])
+
+
+def test_the_parts_that_a_failed_job_has_left_in_a_folder_are_taken_over(cluster, tmp_path):
+    pytest.importorskip("fsspec")
+    parquet = pytest.importorskip("pyarrow.parquet")
+    options = {"output": tmp_path.as_uri(), "output_format": "parquet"}
+    first = failed(cluster, **options)
+    staged = sorted(tmp_path.glob("_temporary/*/*"))
+    staged[0].write_bytes(staged[0].read_bytes()[:-1])
+    staged[1].unlink()
+    job = Job("parts", peer=cluster).run(input=NUMBERS, map=ten, resume=first, **options)
+    assert [len(staged) - 2, 0] == reused(job) == [1, 0]
+    assert ROWS == [tuple(row.values()) for row in parquet.read_table(tmp_path).to_pylist()]
+    assert not (tmp_path / "_temporary").exists()
+
+
+def test_parts_with_other_columns_are_written_again(cluster, tmp_path):
+    pytest.importorskip("fsspec")
+    options = {"output": tmp_path.as_uri(), "output_format": "csv"}
+    first = failed(cluster, output_columns="a,b", **options)
+    job = Job("parts", peer=cluster).run(
+        input=NUMBERS, map=ten, resume=first, output_columns="x,y", **options
+    )
+    assert [0, 0] == reused(job)
+    texts = [path.read_text() for path in sorted(tmp_path.glob("part-*"))]
+    assert all(text.startswith("x,y") for text in texts)
+    assert ROWS == csv_rows(texts)
+
+
+@pytest.mark.parametrize(
+    ("line", "same", "shifted"),
+    [("cat", 2, 0), ("echo $PEERDISCO_JOB", 0, 0)],
+)
+def test_a_program_is_cached_for_what_it_is_told(cluster, line, same, shifted):
+    def run(inputs):
+        return reused(Job("told", peer=cluster).run(input=inputs, map=command(line), cache=True))
+
+    run(NUMBERS[1:3])
+    assert ([same], [shifted]) == (run(NUMBERS[1:3]), run(NUMBERS[:3]))
