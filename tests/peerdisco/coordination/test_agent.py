@@ -18,7 +18,17 @@ from peerdisco.coordination.state.messages import (
     Response,
     ResponseCode,
 )
-from peerdisco.messages import RETURNED, Finished, WIRE, Assignment, Batch, Block, ErrorKind, Failed, Input
+from peerdisco.messages import (
+    RETURNED,
+    WIRE,
+    Assignment,
+    Batch,
+    Block,
+    ErrorKind,
+    Failed,
+    Finished,
+    Input,
+)
 from peerdisco_common.codec import decode, encode
 
 
