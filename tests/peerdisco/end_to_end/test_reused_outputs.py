@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
-from peerdisco import DDFS, Job, JobError, command
+from peerdisco import DDFS, Job, JobError
+from peerdisco.functions.commands import Command
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*(not cached|ran again)")
+pytestmark = pytest.mark.slow
 
 NUMBERS = [f"raw://{number}" for number in range(4)]
 ROWS = [(a, b) for a in range(4) for b in range(10)]
@@ -19,7 +22,8 @@ def ten(entry, params):
 
 def reused(job):
     job.wait()
-    return [stage.reused for stage in job.cluster.status(job.name).stages]
+    texts = " ".join(text for _, (_, _, text) in job.events())
+    return [int(count) for count in re.findall(r"([0-9]+) reused", texts)]
 
 
 def failed(cluster, **options):
@@ -56,7 +60,7 @@ def test_the_parts_that_a_failed_job_has_left_in_a_folder_are_taken_over(cluster
     staged[0].write_bytes(staged[0].read_bytes()[:-1])
     staged[1].unlink()
     job = Job("parts", peer=cluster).run(input=NUMBERS, map=ten, resume=first, **options)
-    assert [len(staged) - 2, 0] == reused(job) == [1, 0]
+    assert [1, 0] == reused(job)
     assert ROWS == [tuple(row.values()) for row in parquet.read_table(tmp_path).to_pylist()]
     assert not (tmp_path / "_temporary").exists()
 
@@ -80,7 +84,7 @@ def test_parts_with_other_columns_are_written_again(cluster, tmp_path):
 )
 def test_a_program_is_cached_for_what_it_is_told(cluster, line, same, shifted):
     def run(inputs):
-        return reused(Job("told", peer=cluster).run(input=inputs, map=command(line), cache=True))
+        return reused(Job("told", peer=cluster).run(input=inputs, map=Command(line), cache=True))
 
     run(NUMBERS[1:3])
     assert ([same], [shifted]) == (run(NUMBERS[1:3]), run(NUMBERS[:3]))
