@@ -47,6 +47,7 @@ from peerdisco_webui.rest.jobs import (
     JobResults,
     JobState,
     JobView,
+    ResumableStages,
     StageView,
     Submitted,
 )
@@ -98,6 +99,7 @@ class JobsApi:
             Route("GET", f"{job}/results", self._results, Access.READ),
             Route("GET", f"{job}/events", self._events, Access.READ),
             Route("GET", f"{job}/pack", self._send_pack, Access.READ),
+            Route("GET", f"{job}/resumable", self._resumable, Access.READ),
             Route("POST", f"{job}/kill", self._kill, Access.WRITE),
         )
 
@@ -148,6 +150,12 @@ class JobsApi:
         """The job pack, as it was submitted."""
         pack = await self.pack(request.match_info["name"])
         return bytes_response(request, pack, "application/octet-stream")
+
+    async def _resumable(self, request: web.Request) -> web.Response:
+        """The stages of which a job that resumes this one can take over tasks."""
+        with translated_jobs():
+            stages = await self._directory.resumable_stages(request.match_info["name"])
+        return json_response(ResumableStages(stages=tuple(stages)))
 
     async def _kill(self, request: web.Request) -> web.Response:
         """Stop the job; it becomes dead. An ended job stays as it is."""
@@ -276,6 +284,8 @@ class JobsApi:
             warnings=_warnings(job),
             sampling=tuple(map(_stage, job.sampling)),
             ranges=job.ranges,
+            wire=job.wire,
+            resumable_until=job.resumable_until,
             items=summary.items,
             items_done=summary.items_done,
             items_failed=summary.items_failed,
@@ -302,6 +312,7 @@ def _stage(stage: StageStatus) -> StageView:
         running=stage.running,
         done=stage.done,
         failed=stage.failed,
+        reused=stage.reused,
     )
 
 

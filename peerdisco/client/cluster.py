@@ -29,6 +29,7 @@ from peerdisco_webui.rest.jobs import (
     NewBlock,
     NewItems,
     OutputList,
+    ResumableStages,
     Submitted,
 )
 from peerdisco_webui.rest.messages import (
@@ -251,6 +252,11 @@ class Cluster:
         """The job pack of a job, as it was submitted."""
         with RemoteFile(self.session, f"{_job_path(name)}/pack", name) as file:
             return file.read()
+
+    def resumable_stages(self, name: str) -> tuple[str, ...]:
+        """The stages of a failed or killed job of which another one can take over tasks."""
+        path = f"{_job_path(name)}/resumable"
+        return self.session.call("GET", path, ResumableStages, timeout_s=SUBMIT_TIMEOUT_S).stages
 
     def stage_outputs(self, name: str, stage: int) -> tuple[str, ...]:
         """The URLs of the outputs that a finished stage keeps on the nodes. Raises NotFound."""

@@ -26,6 +26,8 @@ from peerdisco.coordination import calls
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
+from peerdisco.coordination.leftovers import Leftovers
+from peerdisco.disk_space import says_no_space
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.preparation import Preparation
@@ -163,13 +165,13 @@ class Agent:
         self._outputs = outputs
         self._config = config
         self._leader_client = LeaderClient(ports, config)
-        self._job_records = JobRecords(ports.registers, config.wire)
         self._session = _session(ports.rng)
         self._number = 0
         self._slot_queue = SlotQueue(ports.execution.capacity, config.policy)
         self._shares = Shares(ports.execution.capacity, config.policy)
         self._jobs: dict[str, _Job] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
+        self._leftovers = Leftovers(ports, config, self._jobs.__contains__)
         self._spawn: Spawn | None = None
         ports.pauses.subscribe(self.adapt)
 
@@ -178,7 +180,8 @@ class Agent:
         async with background() as spawn:
             self._spawn = spawn
             calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
-            await self._sweep()
+            spawn(self._leftovers.watch_room())
+            await self._leftovers.sweep()
 
     def running(self) -> int:
         """Attempts that run on this node now."""
@@ -211,12 +214,12 @@ class Agent:
                 break
         return MoreInputs((), missing, must_yield=True)
 
-    def over(self, name: str) -> None:
-        """A job is over: stop its attempts and delete their files."""
+    def over(self, name: str, may_keep: bool = False) -> None:
+        """A job is over: stop its attempts and delete their files. See `Over` for `may_keep`."""
         self._over[name] = None
-        self._forget(name)
+        self._forget(name, may_keep=may_keep)
 
-    def _forget(self, name: str) -> None:
+    def _forget(self, name: str, *, may_keep: bool = False) -> None:
         """Stop a job's attempts and delete their files; it may be offered again."""
         job = self._jobs.pop(name, None)
         if job is not None:
@@ -225,7 +228,7 @@ class Agent:
             self._withdraw(job)
             self._wake_next(job)
         if self._spawn is not None:
-            self._spawn(self._delete(name))
+            self._spawn(self._leftovers.delete(name, may_keep=may_keep))
 
     def _withdraw(self, job: _Job) -> None:
         """End the heartbeats, the preparation and the claims of a job that is no longer known."""
@@ -233,13 +236,6 @@ class Agent:
             task.cancel()
         for claim in job.claims.values():
             self._shares.remove(claim)
-
-    async def _delete(self, name: str) -> None:
-        """Delete a job's files on this node; after a failure, the sweep tries again."""
-        try:
-            await self._ports.execution.forget(name)
-        except OSError as error:
-            logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     # Offers.
 
@@ -303,26 +299,6 @@ class Agent:
                 self._withdraw(job)
                 return True
         return False
-
-    async def _sweep(self) -> None:
-        """Delete the files of jobs that ended without a notice to this node."""
-        while True:
-            await asyncio.sleep(self._config.garbage_interval_s)
-            try:
-                names = await self._ports.execution.jobs()
-            except OSError as error:
-                logger.warning("event=cleanup_scan_failed error=%s", error)
-                continue
-            for name in names:
-                if name in self._jobs:
-                    continue
-                try:
-                    record = await self._job_records.read(name)
-                except STORAGE_ERRORS as error:
-                    logger.debug("event=job_record_unreadable job=%s error=%s", name, error)
-                    continue
-                if record is None or record.state is not RecordState.ACTIVE:
-                    await self._delete(name)
 
     # Slots.
 
@@ -471,7 +447,7 @@ class Agent:
         try:
             response = await self._leader_client.heartbeat(job.name, request, job.route)
         except (JobOver, NoSuchJob):
-            self.over(job.name)
+            self.over(job.name, may_keep=True)
             return
         except (JobUnreachable, JobRefused, BadMessage) as error:
             logger.info("event=coordinator_unreachable job=%s error=%s", job.name, error)
@@ -589,6 +565,8 @@ class Agent:
         """
         if isinstance(outcome, Finished):
             self._ports.pauses.did_well()
+        if isinstance(outcome, Failed) and says_no_space(outcome.error.message):
+            self._leftovers.disk_was_full()
         if not isinstance(outcome, Failed):
             job.faults = 0
         elif outcome.error.kind is ErrorKind.NODE:

@@ -79,6 +79,8 @@ class Archive:
         urls = [(blob_url(stored.id),), *results, *side_results]
         if job.pack and not job.logged_pack:
             urls.insert(1, (blob_url(job.pack),))
+        if job.status.resumable_until and job.status.ranges:  # a job that resumes it has them too
+            urls.append((job.status.ranges,))
         if job.tasks_blob:
             urls.append((blob_url(job.tasks_blob),))
         await self._tags.record(JOB_TAG + name, urls, owner=name)

@@ -25,6 +25,7 @@ from peerdisco.coordination.state.messages import (
     JobStatus,
     JobSummaries,
     Offer,
+    Over,
     Response,
     Start,
     StatusRequest,
@@ -42,7 +43,7 @@ J = TypeVar("J", bound=JobRequest)
 FORM = Method("job/form", Form, Response)
 JOIN = Method("job/join", Form, Response)
 """`FORM` for jobs above wire version 1. The first release does not serve it, so it cannot join."""
-OVER = Method("job/over", JobRequest, Response)
+OVER = Method("job/over", Over, Response)
 LIST = Method("job/list", Nothing, JobSummaries)
 OFFER = Method("job/offer", Offer, Nothing)
 FAULT = Method(FAULT_METHOD, Fault, Nothing)
@@ -52,6 +53,8 @@ FAULT = Method(FAULT_METHOD, Fault, Nothing)
 START = Method("job/start", Start, Nothing)
 PACK = Method("job/pack", JobRequest, bytes)
 KILL = Method("job/kill", JobRequest, Nothing)
+KEPT = Method("job/kept", JobRequest, Nothing)
+"""Responds once the finished tasks of a job that can be resumed are written."""
 STATUS = Method("job/status", StatusRequest, JobStatus)
 OUTPUTS = Method("job/outputs", OutputsRequest, KeptOutputs)
 INPUTS = Method("job/inputs", InputsRequest, MoreInputs)

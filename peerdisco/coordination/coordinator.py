@@ -199,6 +199,14 @@ class Coordinator:
             raise Deposed(self._finalizer.stall_reason)
         return NOTHING
 
+    async def kept(self) -> Nothing:
+        """Return when the finished tasks of a job that has ended are written. Raises Deposed."""
+        deadline = asyncio.get_running_loop().time() + self._config.settle_s
+        await self._until(lambda: self._finalizer.has_kept, deadline)
+        if not self._finalizer.has_kept:
+            raise Deposed("its finished tasks are not stored yet")
+        return NOTHING
+
     async def heartbeat(self, node: str, request: Heartbeat) -> HeartbeatResponse:
         """Process a node's reports and assign work to it. Raises Deposed."""
         core = await self._ready()

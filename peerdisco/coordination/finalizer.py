@@ -6,6 +6,9 @@ may be repeated by a later coordinator.
 
 If the results cannot be stored, the coordinator that ended the job commits that no client has seen
 it ready (`ResultsWithheld`). From then on any coordinator may end it as killed.
+
+The finished tasks of a job that has failed or was killed are written first (`finished_work.py`).
+Clients see its end before that, so a job that resumes it waits for `has_kept`.
 """
 
 from __future__ import annotations
@@ -32,8 +35,13 @@ from peerdisco.coordination.state.view import before_ready
 from peerdisco.coordination.state.wire_versions import EXACT_WIRE
 from peerdisco.written_output import is_tag
 from peerdisco_common.background import Spawn, each
+from peerdisco_dht import OverQuota, StorageFull
+from peerdisco.coordination.finished_work import FinishedWork
 
 logger = logging.getLogger(__name__)
+
+PERMANENT_ERRORS = (ValueError, PermissionError, OverQuota, StorageFull)
+"""A purge must not wait for these to pass."""
 
 
 class Finalizer:
@@ -42,6 +50,7 @@ class Finalizer:
     Attributes:
         released: Set it when the job is killed or purged: its kept outputs can be deleted.
         stall_reason: Why the results are not stored yet, once that has failed.
+        has_kept: Whether its finished tasks are written, or never will be.
     """
 
     def __init__(
@@ -65,7 +74,9 @@ class Finalizer:
         self._stored: dict[bytes, None] = {}
         self._has_saved = False
         self._was_ready = False
+        self._finished = FinishedWork(ports, job_records)
         self.stall_reason = ""
+        self.has_kept = False
         self.released = asyncio.Event()
 
     @property
@@ -143,9 +154,11 @@ class Finalizer:
             )
 
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)
-        if state.keeps_stages and state.spec is not None:
+        kept_until = asyncio.get_running_loop().time() + (state.spec.keep_s if state.spec else 0)
+        await self._keep_finished()
+        if state.keeps_stages:
             with suppress(TimeoutError):
-                async with asyncio.timeout(state.spec.keep_s):
+                async with asyncio.timeout_at(kept_until):
                     await self.released.wait()
         if self._begun:
             await asyncio.wait(self._begun.values())
@@ -153,6 +166,7 @@ class Finalizer:
             try:
                 if (is_new and not self._may_be_killed) or await self._is_active():
                     await self._save(record())
+                    await self._keep_finished()  # it may have failed only now
                     await self._leave(record(), pins)
                 return True
             except RAFT_OR_STORAGE_ERRORS as error:
@@ -162,6 +176,23 @@ class Finalizer:
             if not await self._withhold():
                 return False
             await asyncio.sleep(self._config.archive_pause_s)
+
+    async def _keep_finished(self) -> None:
+        """Write the finished tasks, if it can be resumed. Only an outage is a reason to retry."""
+        state, loop = self._replica.state, asyncio.get_running_loop()
+        deadline = loop.time() + self._config.give_up_s
+        while state.resumable_until and not self.has_kept:
+            try:
+                if await self._is_active():
+                    await each(state.logged_results, self._store)
+                    await self._finished.keep(state)
+            except STORAGE_ERRORS as error:
+                logger.warning("event=keeping_tasks_failed job=%s error=%s", self._job, error)
+                if not isinstance(error, PERMANENT_ERRORS) and loop.time() < deadline:
+                    await asyncio.sleep(self._config.archive_pause_s)
+                    continue
+            self.has_kept = True
+            self._on_saved()
 
     async def _save(self, record: ArchivedJob) -> None:
         """Make the results readable."""
@@ -188,7 +219,8 @@ class Finalizer:
         await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
-            await self._archive.delete(self._job)  # it was purged meanwhile
+            await self._finished.drop(record.status)  # it was purged meanwhile
+            await self._archive.delete(self._job)
 
     async def _withhold(self) -> bool:
         """Commit that no client has seen the job ready, if that is so; False when that failed."""

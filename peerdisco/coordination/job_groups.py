@@ -31,6 +31,7 @@ from peerdisco.coordination.state.messages import (
     JobStatus,
     JobSummaries,
     JobSummary,
+    Over,
     RecordState,
     Response,
     ResponseCode,
@@ -89,7 +90,7 @@ class JobGroups:
         self._forming: dict[str, asyncio.Lock] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
-        self.on_over: Callable[[str], None] = lambda _job: None
+        self.on_over: Callable[[str, bool], None] = lambda _job, _may_keep: None
 
     async def run(self) -> None:
         """Maintain the groups until cancelled."""
@@ -165,11 +166,11 @@ class JobGroups:
         replica.on_change = lambda: self._state_changed(hosted)
         hosted.task = self._spawn(self._lead(hosted))
 
-    async def over(self, job: str) -> None:
-        """Delete a job's group here, and through `on_over` its attempts and segments."""
+    async def over(self, job: str, *, may_keep: bool = False) -> None:
+        """Delete a job's group here, and through `on_over` its attempts and files; see `Over`."""
         self._over[job] = None
         await self._leave(job)
-        self.on_over(job)
+        self.on_over(job, may_keep)
 
     async def _leave(self, job: str) -> None:
         """Delete a group, but not the job: other nodes may continue it."""
@@ -259,7 +260,7 @@ class JobGroups:
             logger.debug("event=job_record_unreadable job=%s error=%s", hosted.job, error)
             return
         if role is _Role.OVER:
-            await self.over(hosted.job)
+            await self.over(hosted.job, may_keep=True)
         elif role is _Role.NON_VOTER and hosted.group.leader is None:
             await self._leave(hosted.job)
 
@@ -333,14 +334,14 @@ class JobGroups:
 
     async def _announce_over(self, hosted: _Hosted, nodes: Sequence[str]) -> None:
         """Notify nodes that the job is archived. Those that miss it find out by their sweep."""
-        request = JobRequest(hosted.job)
+        request = Over(hosted.job, may_keep=bool(hosted.replica.state.resumable_until))
         others = dict.fromkeys(nodes)
         others.pop(self._ports.me, None)
         async with asyncio.TaskGroup() as group:
             for node in others:
                 group.create_task(self._notify(node, calls.OVER, request))
             # Not before, or the other voters would elect a new leader meanwhile.
-            await self.over(hosted.job)
+            await self.over(hosted.job, may_keep=request.may_keep)
 
     async def _notify(self, node: str, method: Method[Q, A], request: Q) -> None:
         await calls.notify(self._ports.rpc, node, method, request, self._config.call_timeout_s)
@@ -370,6 +371,7 @@ class JobGroups:
         serve(calls.START, lambda leader, _, request: leader.start(request))
         serve(calls.PACK, lambda leader, *_: leader.logged_pack())
         serve(calls.KILL, lambda leader, *_: leader.kill())
+        serve(calls.KEPT, lambda leader, *_: leader.kept())
         serve(calls.STATUS, lambda leader, _, request: leader.status(request))
         serve(calls.OUTPUTS, lambda leader, _, request: leader.outputs(request))
         serve(calls.INPUTS, lambda leader, node, request: leader.more_inputs(node, request))
@@ -380,8 +382,8 @@ class JobGroups:
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
         serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))
 
-    async def _serve_over(self, _node: str, request: JobRequest) -> Response:
-        await self.over(request.job)
+    async def _serve_over(self, _node: str, request: Over) -> Response:
+        await self.over(request.job, may_keep=request.may_keep)
         return Response(ResponseCode.OK)
 
     async def _serve_list(self, _node: str, _request: Nothing) -> JobSummaries:

@@ -17,7 +17,7 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.coordination.ports import STORAGE_ERRORS
-from peerdisco.coordination.state.messages import JobRecord, RecordState
+from peerdisco.coordination.state.messages import JobRecord, Keeper, RecordState
 from peerdisco.messages import WIRE
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -29,6 +29,8 @@ CREATED = 1
 """The version of a register that was created and never changed."""
 CHANGES_MAX = 10
 """Maximum compare-and-set attempts; there is one writer at a time, so a retry is rare."""
+KEEPERS_MAX = 64
+"""Of more, a record has those that expire last."""
 CREATED_REMEMBERED_MAX = 1000
 """Records whose first value is cached: the first change of such a record need not read it."""
 
@@ -106,6 +108,15 @@ class JobRecords:
             return msgspec.structs.replace(record, voters=voters, left_out=left_out)
 
         return await self._change(job, released)
+
+    async def add_keepers(self, job: str, keepers: Sequence[Keeper]) -> None:
+        """Let the segments of a job stay for these tags, also if it is purged."""
+
+        def kept(record: JobRecord) -> JobRecord:
+            every = sorted(dict.fromkeys((*record.keepers, *keepers)), key=lambda one: -one.until)
+            return msgspec.structs.replace(record, keepers=tuple(every[:KEEPERS_MAX]))
+
+        await self._change(job, kept)
 
     async def finish(self, job: str, state: RecordState) -> bool:
         """Record that the group is over; False when the job has no record or is purged."""

@@ -29,6 +29,7 @@ from peerdisco.coordination.errors import (
     NoNodeFits,
     NoSuchJob,
 )
+from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
@@ -45,6 +46,7 @@ from peerdisco.coordination.state.messages import (
     JobStatus,
     JobSummaries,
     JobSummary,
+    Over,
     RecordState,
     ResponseCode,
     Start,
@@ -102,6 +104,7 @@ class Jobs:
         self._leader_client = LeaderClient(ports, config)
         self._job_records = groups.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
+        self._finished = FinishedWork(ports, self._job_records)
         self._summaries: BoundedDict[str, JobSummary] = BoundedDict(config.summaries_cached_max)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
@@ -124,6 +127,9 @@ class Jobs:
             check_limits(named_inputs(spec))
         except (ValueError, Unresolvable) as error:
             raise JobRefused(str(error)) from None
+        if spec.reuse is not None and spec.reuse.resumed_stages:
+            with contextlib.suppress(NoSuchJob, JobUnreachable):  # it takes what there is then
+                await self._once_kept(spec.reuse.resumes)
         assert self._spawn is not None
         try:
             async with asyncio.timeout(self._config.submit_timeout_s), self._submissions:
@@ -315,6 +321,22 @@ class Jobs:
         """A job's results, as lists of replica URLs; empty until it is ready."""
         return (await self.status(name)).results
 
+    async def resumable_stages(self, name: str) -> Sequence[str]:
+        """The stages of which another job can take over tasks."""
+        status = await self._once_kept(name)
+        try:
+            return await self._finished.stages(status)
+        except STORAGE_ERRORS as error:
+            raise JobUnreachable(f"cannot read what job {name!r} has finished: {error}") from None
+
+    async def _once_kept(self, name: str) -> JobStatus:
+        """The status of a job. If it can be resumed, its finished tasks are written by then."""
+        status = await self.status(name)
+        if status.resumable_until:
+            with contextlib.suppress(JobOver):
+                await self._leader_client.call(calls.KEPT, JobRequest(name), self.route(name))
+        return status
+
     async def pack(self, name: str) -> bytes:
         """A job's pack; empty if it was never stored. Also raises what the storage raises."""
         pack_id = (await self.status(name)).pack or (await self.archived(name)).pack
@@ -471,11 +493,27 @@ class Jobs:
         except NoSuchJob:
             return
         try:
+            await self._drop_finished(name)
             await self._archive.delete(name)
             await self._job_records.finish(name, RecordState.PURGED)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
         self._summaries.pop(name, None)
+
+    async def _drop_finished(self, name: str) -> None:
+        """Delete the finished tasks of an archived job. Nodes that miss the notice have a sweep."""
+        try:
+            status = (await self._archive.read(name)).status
+        except LookupError:  # an earlier purge got further
+            return
+        if not status.resumable_until:
+            return
+        await self._finished.drop(status)
+        assert self._spawn is not None
+        rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
+        notice = Over(name, may_keep=True)
+        for node in self._ports.members.alive():
+            self._spawn(calls.notify(rpc, node, calls.OVER, notice, timeout_s))
 
     async def _until_over(self, name: str) -> None:
         """Wait until a job that has ended is archived."""

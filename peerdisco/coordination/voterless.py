@@ -18,6 +18,7 @@ from peerdisco.coordination.job_records import PREFIX, JobRecords, active_record
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.state.messages import Over
 from peerdisco.coordination.state.messages import (
     ArchivedJob,
     Event,
@@ -94,7 +95,7 @@ class VoterlessJobs:
 
         async def notify(node: str) -> None:  # one that misses it finds out by its sweep
             timeout_s = self._config.call_timeout_s
-            await calls.notify(self._ports.rpc, node, calls.OVER, JobRequest(job), timeout_s)
+            await calls.notify(self._ports.rpc, node, calls.OVER, Over(job), timeout_s)
 
         await each(self._ports.members.alive(), notify)
 

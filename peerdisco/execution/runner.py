@@ -446,8 +446,8 @@ class Runner:
             self.outputs.forget(job, stage + 1)
             self._discard([*released, merged_directory(job, stage + 1)])
 
-    async def forget(self, job: str) -> None:
-        """Remove all files of a job, also those of attempts that still run.
+    async def forget(self, job: str, *, keeps_segments: bool = False) -> None:
+        """Remove all files of a job, also those of attempts that still run; or all but segments.
 
         Raises OSError of the disk, and can then be repeated.
         """
@@ -463,11 +463,13 @@ class Runner:
             return
         self._left.pop(job, None)  # before the removal: an attempt may begin meanwhile
         try:
-            for root in (SEGMENTS, SPOOL):
+            for root in (SPOOL,) if keeps_segments else (SEGMENTS, SPOOL):
                 await self._remove(job_directory(root, job))
         except BaseException:
             self._left[job] = None
             raise
+        if keeps_segments:
+            self._left[job] = None
 
     async def _restore_or_run(
         self, running: Running, downloads: Downloads, target: str, work: str

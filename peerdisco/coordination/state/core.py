@@ -767,7 +767,7 @@ class CoordinatorCore:
             if number not in draft.attempts and number not in draft.lost_attempts
         ]
         keep = bool(self._batcher.events and (pull.request.reports or pull.request.printed))
-        is_over = draft.ended and not draft.keeps_stages
+        is_over = draft.ended and not (draft.keeps_stages or draft.resumable_until)
         released = tuple(
             (n, stage.released) for n, stage in enumerate(draft.stages) if stage.released
         )

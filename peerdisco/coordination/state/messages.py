@@ -146,6 +146,8 @@ class JobStatus(Message, frozen=True, array_like=True):
         ranges: Then the URL of these.
         items: How many a job over items has; -1 for other jobs.
         lacks: As in the latest `NodesLacking`.
+        wire: The job's wire version; 0 from releases before version 3.
+        resumable_until: Wall time until which another job can take over its tasks; else 0.
     """
 
     name: str
@@ -173,6 +175,8 @@ class JobStatus(Message, frozen=True, array_like=True):
     ranges: str = ""
     items: int = -1
     lacks: tuple[str, ...] = ()
+    wire: int = 0
+    resumable_until: float = 0.0
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -247,6 +251,13 @@ class RecordState(enum.StrEnum):
     PURGED = "purged"
 
 
+class Keeper(Message, frozen=True, array_like=True):
+    """A tag whose entries refer to segments of a job, and the wall time at which they expire."""
+
+    tag: str
+    until: float
+
+
 class JobRecord(Message, frozen=True, array_like=True):
     """The value of the register `job/<name>`, created once per submission.
 
@@ -258,6 +269,7 @@ class JobRecord(Message, frozen=True, array_like=True):
         wire: The job's wire version, which all its voters support.
         owner: The user who submitted it, for lists when its voters are down.
         submitted: Wall time of that; 0 if an earlier release created the record.
+        keepers: For which its segments stay when it is over; see `finished_work.py`.
     """
 
     state: RecordState
@@ -267,6 +279,7 @@ class JobRecord(Message, frozen=True, array_like=True):
     wire: int = 1
     owner: str = ""
     submitted: float = 0.0
+    keepers: tuple[Keeper, ...] = ()
 
 
 class ResponseCode(enum.StrEnum):
@@ -320,6 +333,12 @@ class JobRequest(Message, frozen=True, array_like=True):
     """A request about a job, and the base of all requests to its coordinator."""
 
     job: str
+
+
+class Over(JobRequest, frozen=True, array_like=True):
+    """A job is archived or purged. With `may_keep`, its record says whether its segments stay."""
+
+    may_keep: bool = False
 
 
 class Start(JobRequest, frozen=True, array_like=True):

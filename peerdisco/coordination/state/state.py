@@ -447,6 +447,17 @@ class JobState:
         has_outputs = is_dead and not self.is_sampling
         return has_outputs and any(stage.complete and stage.tasks for stage in self.stages)
 
+    @property
+    def resumable_until(self) -> float:
+        """The wall time until which another job can take over finished tasks; 0 if none can."""
+        spec, has_failed = self.spec, self.phase in (JobPhase.DEAD, JobPhase.KILLED)
+        if not has_failed or spec is None or not spec.resumable_s or self.wire < EXACT_WIRE:
+            return 0.0
+        inherits = spec.reuse is not None and spec.reuse.resumed_stages > 0
+        tasks = (task for stage in self.stages if stage.done for task in stage.tasks)
+        has_work = inherits or any(task.done and task.available and task.holder for task in tasks)
+        return self.ended_at + spec.resumable_s if has_work and spec.blocks is None else 0.0
+
     def serves_readers(self, stage: int) -> bool:
         """Whether lost outputs of a stage are recomputed for readers outside the job.
 

@@ -59,6 +59,8 @@ def job_status(
         ranges=state.ranges or "",
         items=-1 if state.items is None else state.items.total,
         lacks=state.lacks,
+        wire=state.wire,
+        resumable_until=state.resumable_until,
     )
     return _active(status) if state.is_withheld else status
 

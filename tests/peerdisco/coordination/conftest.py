@@ -560,7 +560,9 @@ class FakeExecution:
                 for label in range(2):
                     self.segments.pop((job, f"{job}/{one.attempt}/{label}"), None)
 
-    async def forget(self, job):
+    async def forget(self, job, *, keeps_segments=False):
+        if keeps_segments:
+            return
         if self.refusals:
             self.refusals -= 1
             raise OSError("too many open files")

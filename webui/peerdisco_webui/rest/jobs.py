@@ -29,6 +29,7 @@ class StageView(View, frozen=True, kw_only=True):
         waiting: Tasks that wait for a free slot.
         pending: Tasks whose inputs are not there yet.
         failed: Attempts of this stage that failed; not a number of tasks.
+        reused: Those of the done tasks that were taken over from a resumed job or the cache.
     """
 
     name: str
@@ -38,6 +39,7 @@ class StageView(View, frozen=True, kw_only=True):
     running: int = 0
     done: int = 0
     failed: int = 0
+    reused: int = 0
 
     @property
     def total(self) -> int:
@@ -139,6 +141,9 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         warnings: Those that warn that its results may be wrong or lost, or that it may wait long.
         sampling: The stages that find the ranges of keys for a total order, until they have.
         ranges: Then the URL of these.
+        wire: The wire version of the nodes that run it; 0 if it is below 3 and unknown.
+        resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
+            has left none.
     """
 
     version: int = 0
@@ -153,6 +158,14 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     sampling: tuple[StageView, ...] = ()
     ranges: str = ""
+    wire: int = 0
+    resumable_until: float = 0.0
+
+
+class ResumableStages(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/resumable`: the stages with tasks to take over."""
+
+    stages: tuple[str, ...]
 
 
 class NewBlock(View, frozen=True, kw_only=True):
