@@ -290,6 +290,22 @@ class Environment(Message, frozen=True, array_like=True):
     is_complete: bool = False
 
 
+class Cut(Message, frozen=True, array_like=True):
+    """How the client has cut the files of an input into tasks; None where it had none to cut.
+
+    Attributes:
+        name: As in `JobSpec.input_names`.
+        chunk_bytes: Of its local files; 0 if they are whole.
+        is_growing: Whether the first chunks of each file are smaller.
+        split_bytes: Of Parquet files; 0 if they are whole.
+    """
+
+    name: str = ""
+    chunk_bytes: int | None = None
+    is_growing: bool = False
+    split_bytes: int | None = None
+
+
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
@@ -307,7 +323,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         origins: For each input its display name, such as a file and a position in it; may be empty.
         wire: The lowest wire version whose nodes understand all that was asked for.
         temporary: Whether the results stay on the nodes that made them, until the job is purged.
-        keep_s: How long the outputs of finished stages stay if the job dies.
+        keep_s: How long clients can read the outputs of finished stages if the job dies.
         labels: Of the inputs, for a first stage that groups them; none means 0 for all.
         worker: The program in another language that runs the tasks, for display.
         protected_tags: Tags that were read with a token, and whose entries are among the inputs.
@@ -321,6 +337,8 @@ class JobSpec(Message, frozen=True, array_like=True):
         blocks: Its items, if it is a job over items and not over `inputs`.
         is_open: Whether further items may be added.
         resumable_s: How long its finished tasks stay if it dies or is killed.
+        traits: The stage, name and value of what a job that resumes it must have too.
+        cuts: Such a job cuts its files in the same way.
         environment: Where its workers run; None for the node's own installation.
         libraries: What its functions import, by module. Below wire 3 this is ignored.
     """
@@ -355,6 +373,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     environment: Environment | None = None
     libraries: tuple[Library, ...] = ()
     resumable_s: float = 0.0
+    traits: tuple[tuple[int, str, str], ...] = ()
+    cuts: tuple[Cut, ...] = ()
 
 
 class Input(Message, frozen=True, array_like=True):

@@ -73,6 +73,9 @@ class RerunApi:
         tag = INPUT_TAG + new if kept else ""
         # A retry must make the same pack, so the pack has no time of submission.
         spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)
+        if spec.reuse is not None and spec.blocks is None:  # the resumed job may be gone
+            afresh = msgspec.structs.replace(spec.reuse, resumes="", resumed_stages=0, ranges=None)
+            spec = msgspec.structs.replace(spec, reuse=afresh if afresh.recipes else None)
         if not await self._exists(new):
             await self._check_name(new)
             await self._check_token(name, spec, token)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from ast import literal_eval
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
@@ -128,6 +129,8 @@ def submit(
         arguments["max_cores"] = _value("max_cores", limit)
     arguments |= {key: _value(key, text) for key, text in settings}
     arguments |= given
+    if isinstance(resumed := arguments.get("resume"), str) and resumed:
+        arguments["resume"] = resolve_job(cluster, resumed)
     has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
     if inputs == ("-",) or not (inputs or has_input):
         arguments["input"] = _listed_inputs()
@@ -198,7 +201,8 @@ def _done(job: JobSummary) -> str:
 def show(name: str, cluster: Cluster, output: Output) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError
-    from peerdisco_webui.present import item_tally, moment
+    from peerdisco.client.jobs.progress import reuse_tally
+    from peerdisco_webui.present import item_tally, moment, resume_hint
 
     view = cluster.job(resolve_job(cluster, name))
     if output.json:
@@ -215,8 +219,12 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     ]
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
+    if any(stage.reused for stage in view.stages):
+        click.echo(reuse_tally(view))
     if view.error is not None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
+    if hint := resume_hint(view, time.time_ns() / 1e9):
+        click.echo(hint)
 
 
 @job.command()

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     metavar="FORMAT",
     help="text, csv, jsonl or parquet.  [default: by extension]",
 )
+@click.option("--resume", metavar="JOB", help="Take over the finished tasks of a failed job.")
 @click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
 @client_command
 def stream(
@@ -76,6 +77,7 @@ def stream(
     partitions: int | Literal["auto"],
     target: str | None,
     output_format: str | None,
+    resume: str | None,
     detach: bool,
     cluster: Cluster,
     output: Output,
@@ -103,6 +105,7 @@ def stream(
         partitions=partitions,
         encoding=encoding,
         required_files=contents(files),
+        resume=resume,
         **commands,
     )
     output.results(job, detach=detach)

@@ -22,9 +22,11 @@ class JobError(PeerdiscoError):
     Attributes:
         job: The name of the job.
         error: Details of the cause; None if the cluster has none.
+        hint: The last line of the message, which says how to resume the job; empty if it cannot be.
     """
 
     exit_code = 3
+    hint = ""
 
     def __init__(self, job: str, message: str, error: ErrorView | None = None) -> None:
         super().__init__(job, message, error)
@@ -34,7 +36,7 @@ class JobError(PeerdiscoError):
 
     def __str__(self) -> str:
         """The message, with the user's traceback from the node, escaped for a terminal."""
-        return escape_text(self._text())
+        return escape_text("\n".join(filter(None, [self._text(), self.hint])))
 
     def _text(self) -> str:
         heading = f"Job {self.job} failed: {self.message}"

@@ -36,6 +36,7 @@ from peerdisco.client.jobs.planning import planned, takes_job_options
 from peerdisco.client.jobs.progress import (
     Show,
     display,
+    reuse_tally,
     show_forecasts,
     show_printed,
     show_warnings,
@@ -285,7 +286,7 @@ class Job(Future):
                     show_forecasts(job, self._shown_forecasts)
                     self._shown_forecasts = (*job.forecasts, *job.warnings)
                 if job is not None and job.state.is_final:
-                    return self._finish(job)
+                    return self._finish(job, is_shown=shown is not None)
                 left = deadline - time.monotonic()
                 if left <= 0:
                     waited = f" after {timeout} s" if timeout else ""
@@ -423,14 +424,25 @@ class Job(Future):
                 )
             raise
 
-    def _finish(self, job: JobView) -> ResultUrls:
+    def _finish(self, job: JobView, *, is_shown: bool) -> ResultUrls:
         if job.state is JobState.DEAD:
             message = job.error.message if job.error else "it was killed"
-            raise JobError(job.name, message, job.error)
+            raise self._with_hint(JobError(job.name, message, job.error), job)
         if job.items_failed:
             self._check_no_item_lost()
+        resumes = (self._run_arguments or {}).get("resume") is not None
+        if resumes and not (is_shown or self._has_shown_messages):
+            sys.stderr.write(f"peerdisco: job {job.name}: {reuse_tally(job)}\n")
         self._show_messages()
         return ResultUrls(job.results, self.cluster, self._output)
+
+    def _with_hint(self, error: JobError, job: JobView) -> JobError:
+        from peerdisco_webui.present import resume_hint
+
+        error.hint = resume_hint(job, time.time_ns() / 1e9)
+        if error.hint and self._job_host.ends_with_us:
+            error.hint += " The embedded node keeps them only until this program exits."
+        return error
 
     def _check_no_item_lost(self) -> None:
         """Raises JobError for an item whose worker was lost, since no result has its record."""

@@ -24,12 +24,10 @@ from typing import NamedTuple
 
 from peerdisco.coordination import calls
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
-from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.leftovers import Leftovers
-from peerdisco.disk_space import says_no_space
 from peerdisco.coordination.outputs import OutputReader
-from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.preparation import Preparation
 from peerdisco.coordination.slots import Claim, Shares, SlotQueue
 from peerdisco.coordination.state.config import CoordinationConfig
@@ -41,12 +39,12 @@ from peerdisco.coordination.state.messages import (
     InputsRequest,
     Offer,
     ReadyState,
-    RecordState,
     Report,
     Requirements,
 )
 from peerdisco.coordination.state.placement import ONE_SLOT
 from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
+from peerdisco.disk_space import says_no_space
 from peerdisco.messages import (
     RETURNED,
     Assignment,

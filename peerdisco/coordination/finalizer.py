@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.details.live import archived_tasks
+from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.output_tag import replace_output_tag
@@ -36,7 +37,6 @@ from peerdisco.coordination.state.wire_versions import EXACT_WIRE
 from peerdisco.written_output import is_tag
 from peerdisco_common.background import Spawn, each
 from peerdisco_dht import OverQuota, StorageFull
-from peerdisco.coordination.finished_work import FinishedWork
 
 logger = logging.getLogger(__name__)
 

@@ -47,7 +47,7 @@ class FinishedWork:
             await self._job_records.add_keepers(job, tuple(some))
 
     async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, Stored]:
-        """The entries of the job that this one has resumed, so that none is lost by a second failure."""
+        """The entries of the job that this one has resumed: a second failure loses none."""
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}
         found = await self._ports.entries.read(resume_tag(spec.reuse.resumes, stage))

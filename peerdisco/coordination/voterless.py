@@ -18,15 +18,14 @@ from peerdisco.coordination.job_records import PREFIX, JobRecords, active_record
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import Over
 from peerdisco.coordination.state.messages import (
     ArchivedJob,
     Event,
     JobRecord,
-    JobRequest,
     JobStatus,
     JobSummaries,
     JobSummary,
+    Over,
     RecordState,
 )
 from peerdisco_common.background import each

@@ -31,7 +31,9 @@ class JobError(client.JobError):
 
     def __str__(self) -> str:
         """The same text as that of peerdisco's JobError."""
-        return str(client.JobError(self._name, self.message, self.error))
+        native = client.JobError(self._name, self.message, self.error)
+        native.hint = self.hint
+        return str(native)
 
 
 def unsupported(name: str, instead: str) -> Callable[..., NoReturn]:

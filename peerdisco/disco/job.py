@@ -190,7 +190,9 @@ class Job(client.Job):
                 raise JobError(self, f"Status {UNKNOWN}") from None
             except client.JobError as error:
                 monitor.refresh()
-                raise JobError(self, error.message, error.error) from None
+                failure = JobError(self, error.message, error.error)
+                failure.hint = error.hint
+                raise failure from None
             monitor.refresh()
             status, urls = self.results()
             if status == UNKNOWN:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from peerdisco_common.plural import plural
-from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
+from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, JobView, StageView
 from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState
 
@@ -91,6 +91,16 @@ def moment(at: float) -> str:
     if at <= 0:
         return UNKNOWN
     return dt.datetime.fromtimestamp(at, dt.UTC).strftime("%Y-%m-%d %H:%M:%S")
+
+
+def resume_hint(job: JobView, now: float) -> str:
+    """The line that says how to resume a job; empty if it has left nothing to take over."""
+    if job.resumable_until <= now:
+        return ""
+    return (
+        f'To keep its finished tasks, run it again with resume="{job.name}" (--resume in a '
+        f"shell) before {moment(job.resumable_until)} UTC."
+    )
 
 
 def clock(at: float, now: float) -> str:
@@ -217,6 +227,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "clock": clock,
     "symbol": symbol,
     "lasted": lasted,
+    "resume_hint": resume_hint,
     "bar": bar,
     "tally": tally,
     "item_bar": item_bar,

@@ -150,7 +150,9 @@ class Future:
 
     def _raise_if_cancelled(self, error: JobError) -> None:
         if error.error is None and Future.cancelled(self):
-            raise JobCancelled(self.name, error.message) from None
+            cancelled = JobCancelled(self.name, error.message)
+            cancelled.hint = error.hint
+            raise cancelled from None
 
     def done(self) -> bool:
         """Whether the job has ended, successfully or not."""

@@ -15,6 +15,8 @@ from glob import glob
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.indexes import over_http, read_index
@@ -29,6 +31,7 @@ from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
 from peerdisco.job_options import BYTES
+from peerdisco.messages import Cut
 from peerdisco.table_folders import name_in_table
 from peerdisco.written_output import SUCCESS, is_part
 from peerdisco_common.urls import (
@@ -57,6 +60,8 @@ FILES_PER_SLOT = 4
 HINT_SIMILARITY, TYPO_SIMILARITY = 0.6, 0.7
 """How similar to a known scheme an unknown one must be to get a hint, and to count as a typo."""
 
+UNCUT = Cut()
+
 Location = Path | tuple[str, ...]
 """A file of this machine, or the URLs of an input elsewhere."""
 OnProtectedTag = Callable[[str], object]
@@ -72,11 +77,13 @@ class PackInputs:
     Attributes:
         origins: Their display names, in the same order; empty if none has one.
         pushed: The tag entries of the files that were uploaded for the job.
+        cut: How they were cut.
     """
 
     inputs: tuple[tuple[str, ...], ...]
     origins: tuple[str, ...]
     pushed: tuple[tuple[str, ...], ...] = ()
+    cut: Cut = UNCUT
 
 
 def find_inputs(
@@ -131,21 +138,23 @@ def push_inputs(
     rows: Dialect | None = None,
     encoding: str | None = None,
     in_tables: Container[str] = (),
+    cut: Cut = UNCUT,
+    known: Container[str] = (),
 ) -> PackInputs:
     """Upload the local files, keeping the order of the inputs; no tag refers to them yet.
 
     With `split`, files are chunked by lines, or by the `rows` of a dialect, as `DDFS.chunk` does;
     each chunk is one task. Otherwise the job's own reader gets them whole. `encoding` is that of
-    their text. The files `in_tables` are named so that they have their partition columns.
+    their text. The files `in_tables` are named so that they have their partition columns. Unless
+    `cut` gives the size of chunks, it suits the cluster. Those with `known` URLs are not sent.
     """
     paths = [entry for entry in found if isinstance(entry, Path)]
-    if rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
-        split = False  # there are enough tasks, and finding the ends of rows is slow
-    blobs: Pushed = []
-    if paths:
-        blobs = (
-            _chunked(cluster, job, paths, encoding, rows) if split else _whole(cluster, job, paths)
-        )
+    if paths and split and cut.chunk_bytes is None:
+        cut = replace(cut, chunk_bytes=_chunk_bytes(cluster, paths, has_rows=rows is not None))
+    if paths and split and cut.chunk_bytes:
+        blobs = _chunked(cluster, job, paths, encoding, rows, cut, known)
+    else:
+        blobs = _whole(cluster, job, paths)
     pushed = iter(blobs)
     resolved: list[tuple[tuple[str, ...], str]] = []
     files: list[tuple[str, ...]] = []
@@ -160,11 +169,17 @@ def push_inputs(
         else:
             resolved.append((readable(entry), str(file_name(entry) or "")))
     inputs, origins = zip(*resolved, strict=True) if resolved else ((), ())
-    return PackInputs(inputs, origins if any(origins) else (), tuple(files))
+    return PackInputs(inputs, origins if any(origins) else (), tuple(files), cut)
 
 
 Pushed = list[list[tuple[BlobView, Part | None]]]
 """For each file its blobs, each with the part of the file that it holds; None for a whole file."""
+
+
+def _chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:
+    if has_rows and len(paths) >= FILES_PER_SLOT * cluster.slots():
+        return 0  # there are enough tasks, and finding the ends of rows is slow
+    return cluster.chunk_bytes(sum(path.stat().st_size for path in paths))
 
 
 def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
@@ -178,21 +193,28 @@ def _whole(cluster: Cluster, job: str, paths: Sequence[Path]) -> Pushed:
 
 
 def _chunked(
-    cluster: Cluster, job: str, paths: Sequence[Path], encoding: str | None, rows: Dialect | None
+    cluster: Cluster,
+    job: str,
+    paths: Sequence[Path],
+    encoding: str | None,
+    rows: Dialect | None,
+    cut: Cut,
+    known: Container[str],
 ) -> Pushed:
     from peerdisco.client.storage.chunk_contents import Chunking  # these load zstandard
     from peerdisco.client.storage.chunking import store
 
-    total = sum(path.stat().st_size for path in paths)
+    assert cut.chunk_bytes
     chunking = Chunking(
-        chunk_bytes=cluster.chunk_bytes(total),
+        chunk_bytes=cut.chunk_bytes,
+        is_growing=cut.is_growing,
         encoding=None if encoding == BYTES else encoding,
         rows=rows is not None,
         dialect=rows,
         for_job=True,
         is_raw=encoding == BYTES,
     )
-    stored = store(cluster, sources_of(paths), chunking, owner=job)
+    stored = store(cluster, sources_of(paths), chunking, owner=job, known=known)
     return [[(chunk.blob, chunk.part) for chunk in chunks] for chunks in stored]
 
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, tee
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -34,18 +34,27 @@ from peerdisco.client.jobs.inputs import (
     stored_names,
 )
 from peerdisco.client.jobs.planning import Plan
+from peerdisco.client.jobs.traits import traits_of
 from peerdisco.client.names import input_tag, owner
 from peerdisco.client.results import ResultUrls
+from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
-from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Split
+from peerdisco.messages import INPUTS_MAX, Cut, Grouping, JobSpec, Split
 from peerdisco.table_folders import name_in_table
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.urls import JOB, is_foreign
 
+if TYPE_CHECKING:
+    from peerdisco.client.jobs.resuming import Resumed
+
+RESUMABLE_S = 86_400.0
+"""The default of `resumable_for`."""
 KEEP_S = 3600.0
-"""How long the outputs of a failed job's finished stages stay, for another job to read."""
+"""For this first part of it a failed job keeps its group, which finds its outputs for clients."""
+CACHED_CUT = Cut("", CHUNK_BYTES, is_growing=True, split_bytes=CHUNK_BYTES)
+"""How a job with `cache` cuts each file, whatever the cluster and the other inputs are."""
 
 PICKLING = ModuleLock()
 """The modules to be pickled by value are registered with cloudpickle for all threads at once."""
@@ -55,19 +64,7 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     """The job pack, and the URLs of the files that were uploaded for it."""
     from peerdisco import jobpack  # programs that only look at jobs do not need it
 
-    default_owner = os.environ.get("DISCO_JOB_OWNER") or owner()
-    spec = jobpack.new_spec(
-        name,
-        plan.stages,
-        {"owner": default_owner, **plan.values},
-        is_nested=is_in_task(),
-        submitted_at=time.time_ns() / 1e9,
-        keep_s=KEEP_S,
-        worker=plan.worker,
-        wire=wire_of_calls(plan.functions),
-    )
-    if spec.save_results and spec.temporary:
-        raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
+    spec, old = _new_spec(name, plan), _resumed(cluster, plan)
     protected: list[str] = []
     warnings: list[str] = []
     plans = plan.by_input or {"": plan}
@@ -78,17 +75,23 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
 
         with PICKLING:
             spec = with_recipes(spec, plan)
+    if old is not None:
+        spec = old.continued_by(spec, plan.values.get("recompute_from"))
     try:
         if any(isinstance(entry, Path) for one in sources for entry in one.found):
             count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)
             _check(cluster, _build(spec, plan.functions, []), count)
-        pushed = [(one, _push(cluster, name, one)) for one in sources]
+        pushed = [(one, _push(cluster, name, one, old)) for one in sources]
         files = tuple(file for _, some in pushed for file in some.pushed)
+        if spec.reuse is not None and spec.reuse.ranges:  # they must outlive the resumed job
+            files += ((spec.reuse.ranges,),)
+        divided = [_splits(cluster, *one) for one in pushed]
         spec = msgspec.structs.replace(
             _with_inputs(spec, plan, pushed),
             temporary_tag=input_tag(name) if files else "",
             protected_tags=tuple(dict.fromkeys(protected)),
-            splits=tuple(chain.from_iterable(_splits(cluster, *one) for one in pushed)),
+            splits=tuple(split for splits, _ in divided for split in splits),
+            cuts=tuple(cut for _, cut in divided if cut != Cut(cut.name)),
         )
         pack = _build(spec, plan.functions, warnings)
     except (jobpack.Unpicklable, jobpack.BadPack) as error:
@@ -106,6 +109,38 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
         if is_read and not one.found and not isinstance(one.plan.values.get("input"), ResultUrls):
             warn(f"the input {one.name!r} is empty" if one.name else "the job has no input")
     return pack, files
+
+
+def _new_spec(name: str, plan: Plan) -> JobSpec:
+    from peerdisco import jobpack
+
+    default_owner = os.environ.get("DISCO_JOB_OWNER") or owner()
+    resumable_s = plan.values.get("resumable_for", RESUMABLE_S)
+    spec = jobpack.new_spec(
+        name,
+        plan.stages,
+        {"owner": default_owner, **plan.values},
+        is_nested=is_in_task(),
+        submitted_at=time.time_ns() / 1e9,
+        keep_s=min(KEEP_S, resumable_s),
+        resumable_s=0.0 if plan.worker else resumable_s,
+        worker=plan.worker,
+        wire=wire_of_calls(plan.functions),
+    )
+    if spec.save_results and spec.temporary:
+        raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
+    if not spec.resumable_s and "resume" not in plan.values:
+        return spec
+    with PICKLING:
+        return msgspec.structs.replace(spec, traits=traits_of(spec, plan))
+
+
+def _resumed(cluster: Cluster, plan: Plan) -> Resumed | None:
+    if "resume" not in plan.values:
+        return None
+    from peerdisco.client.jobs.resuming import Resumed  # other jobs need not load it
+
+    return Resumed(cluster, plan.values["resume"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +174,7 @@ def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) ->
     return _Source(name, plan, found, in_tables, wire)
 
 
-def _push(cluster: Cluster, job: str, source: _Source) -> PackInputs:
+def _push(cluster: Cluster, job: str, source: _Source, old: Resumed | None) -> PackInputs:
     plan = source.plan
     return push_inputs(
         cluster,
@@ -149,7 +184,21 @@ def _push(cluster: Cluster, job: str, source: _Source) -> PackInputs:
         rows=plan.rows,
         encoding=plan.values.get("encoding"),
         in_tables=source.in_tables,
+        cut=_cut(source, old),
+        known=old.uploaded if old is not None else (),
     )
+
+
+def _cut(source: _Source, old: Resumed | None) -> Cut:
+    """What is fixed of how an input is cut: by the job that is resumed, else by the cache."""
+    values = source.plan.values
+    cut = CACHED_CUT if "cache" in values and "runner" not in values else Cut()
+    for earlier in old.spec.cuts if old is not None else ():
+        if earlier.name == source.name and earlier.chunk_bytes is not None:
+            cut = Cut("", earlier.chunk_bytes, earlier.is_growing, cut.split_bytes)
+        if earlier.name == source.name and earlier.split_bytes is not None:
+            cut = msgspec.structs.replace(cut, split_bytes=earlier.split_bytes)
+    return msgspec.structs.replace(cut, name=source.name)
 
 
 def _with_inputs(
@@ -169,17 +218,22 @@ def _with_inputs(
     )
 
 
-def _splits(cluster: Cluster, source: _Source, pushed: PackInputs) -> list[tuple[str, str, Split]]:
-    """The files that become several tasks, if the first stage reads row groups."""
-    plan = source.plan
+def _splits(
+    cluster: Cluster, source: _Source, pushed: PackInputs
+) -> tuple[list[tuple[str, str, Split]], Cut]:
+    """The files that become several tasks, if the first stage reads row groups; the input's cut."""
+    plan, cut = source.plan, pushed.cut
     size, first = plan.values.get("split_size"), plan.stages[0]
-    may_split = size != 0 and first.grouping is Grouping.SPLIT
-    if not may_split or not reads_row_groups(plan.functions, first.name):
-        return []
+    if first.grouping is not Grouping.SPLIT or not reads_row_groups(plan.functions, first.name):
+        return [], cut
+    if (cut.split_bytes if size is None else size) == 0:
+        return [], msgspec.structs.replace(cut, split_bytes=0)
     from peerdisco.client.jobs.splitting import choose_splits  # slow to import
 
-    chosen = choose_splits(cluster, pushed.inputs, size, plan.values.get("schemes", ()))
-    return [(source.name, url, split) for url, split in chosen.items()]
+    schemes = plan.values.get("schemes", ())
+    chosen, size = choose_splits(cluster, pushed.inputs, size, schemes, cut.split_bytes)
+    splits = [(source.name, url, split) for url, split in chosen.items()]
+    return splits, msgspec.structs.replace(cut, split_bytes=size)
 
 
 def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:

@@ -179,9 +179,23 @@ def planned(arguments: Mapping[str, Any]) -> Plan:
     except BadOption as error:
         raise BadJob(str(error)) from error.__cause__
     stages = with_output(plan.stages, plan.values)
+    _check_resume(plan.values, [stage.name for stage in stages])
     if "output" in plan.values:
         plan.functions["output_format"] = plan.values["output_format"]
     return plan._replace(stages=stages)
+
+
+def _check_resume(values: Mapping[str, Any], stages: Sequence[str]) -> None:
+    if "resume" in values and "runner" in values:
+        raise BadJob("a job with runner='inline' cannot resume: finished tasks are in the cluster")
+    if (stage := values.get("recompute_from")) is None:
+        return
+    if stage not in stages:
+        raise BadJob(
+            f"recompute_from must name a stage of the job ({', '.join(stages)}); got {stage!r:.100}"
+        )
+    if "resume" not in values:
+        warn("recompute_from has no effect: the job has no resume")
 
 
 def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> Plan:

@@ -22,6 +22,7 @@ from peerdisco.library_notes import differences_in
 from peerdisco.messages import KEYS_APART
 from peerdisco.terminal import escape_line, escape_text, for_stream
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.plural import plural
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
@@ -263,7 +264,12 @@ def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
         notes = [*_nonzero(failed=job.items_failed), *pace.of(job)]
         return [_Bar("items", job.items_done, job.items, notes)]
     return [
-        _Bar(one.name, one.done, one.total, _nonzero(running=one.running, failed=one.failed))
+        _Bar(
+            one.name,
+            one.done,
+            one.total,
+            _nonzero(reused=one.reused, running=one.running, failed=one.failed),
+        )
         for one in (*job.sampling, *job.stages)
     ]
 
@@ -287,14 +293,22 @@ def _tasks_status(job: JobView) -> str:
             busy = [one for one in stages[:number] if one.running or one.waiting]
             if busy and stage.pending:  # as when lost outputs are made again
                 status += f"; waits for {_counts(busy[0])}"
+    if job.state.is_final and any(stage.reused for stage in job.stages):
+        status += f", {reuse_tally(job)}"
     return status
+
+
+def reuse_tally(job: JobView) -> str:
+    """How many tasks of a job were taken over, and how many have run."""
+    reused = sum(stage.reused for stage in job.stages)
+    return f"{plural(reused, 'task')} reused, {job.tasks_done - reused} run"
 
 
 def _counts(stage: StageView) -> str:
     return (
         f"[{escape_line(stage.name)}] {stage.pending} pending, {stage.waiting} waiting, "
         f"{stage.running} running, {stage.done} done, {stage.failed} failed"
-    )
+    ) + (f", {stage.reused} reused" if stage.reused else "")
 
 
 def _row(bar: _Bar) -> str:

@@ -40,9 +40,16 @@ class _File(NamedTuple):
 
 
 def choose_splits(
-    cluster: Cluster, inputs: Sequence[Sequence[str]], size: int | None, schemes: Container[str]
-) -> dict[str, Split]:
-    """The first splits by URL, for the option `split_size`. The job's functions open `schemes`."""
+    cluster: Cluster,
+    inputs: Sequence[Sequence[str]],
+    size: int | None,
+    schemes: Container[str],
+    default: int | None = None,
+) -> tuple[dict[str, Split], int | None]:
+    """The first splits by URL for the option `split_size`, and their size if one was chosen.
+
+    The job's functions open `schemes`. Without a `size` or a `default`, it suits the cluster.
+    """
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
         for entry in map(readable, islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX)):
@@ -52,18 +59,20 @@ def choose_splits(
             may_expire = is_one and not size and entry[0].startswith(WEB) and "?" in entry[0]
             if is_one and not may_expire and entry[0].partition(":")[0] not in schemes:
                 urls[entry[0]] = None
+    size = size or default
     survey = _Survey(cluster, size or SPLIT_BYTES_MIN)
     with ThreadPoolExecutor(FILES_AT_ONCE) as pool:
         found = dict(zip(urls, pool.map(survey.look_at, urls), strict=True))
     if not any(version for _, version in found.values()):
-        return {}
+        return {}, size
     share = sum(length for length, _ in found.values()) // max(1, cluster.slots())
     size = size or max(SPLIT_BYTES_MIN, min(SPLIT_BYTES_MAX, share + 1))
-    return {
+    chosen = {
         url: Split(-(-length // size), *version)
         for url, (length, version) in found.items()
         if version and length > size
     }
+    return chosen, size
 
 
 class _Survey:

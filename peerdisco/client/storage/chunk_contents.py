@@ -78,6 +78,7 @@ class Chunking:
             reports invalid UTF-8 itself.
         former: Whether to make the chunks that the first release made, to recognise them.
         is_raw: Whether the lines stay the bytes that they are, whatever mark they begin with.
+        is_growing: Whether the first chunks of an input are smaller; see `chunks.sizes`.
     """
 
     format: Format = Format.ZSTD
@@ -90,6 +91,7 @@ class Chunking:
     for_job: bool = False
     former: bool = False
     is_raw: bool = False
+    is_growing: bool = False
 
     def __post_init__(self) -> None:
         """Raises BadInput for what does not go together."""

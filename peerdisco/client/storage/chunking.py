@@ -30,7 +30,7 @@ from peerdisco.client.storage.chunk_contents import (
     lines,
 )
 from peerdisco.client.storage.chunk_writers import Format
-from peerdisco.client.storage.chunks import Piece, Stopped, cut, whole
+from peerdisco.client.storage.chunks import Piece, Stopped, cut, sizes, whole
 from peerdisco.client.storage.sources import COPY_BYTES, Source
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
@@ -195,7 +195,8 @@ class _ChunkMaker:
             return
         size, limit = self._chunking.chunk_bytes, self._chunking.record_bytes_max
         self.cut_files.append(file)
-        for piece in cut(replace(file, start=start), size, limit):
+        text = replace(file, start=start)
+        for piece in cut(text, size, limit, is_growing=self._chunking.is_growing):
             yield partial(self._piece, source, piece)
 
     def guard(self, part: Callable[[], _Puts]) -> _Puts:
@@ -272,12 +273,13 @@ class _ChunkMaker:
     def _send(self, items: Iterator[Any], begin: MakeWriter, size: int | None) -> _Puts:
         """Send chunks of `size` bytes, or a single one; an empty input has none."""
         puts: _Puts = []
-        for first in items:
+        limits = sizes(size or 0, is_growing=self._chunking.is_growing)
+        for first, limit in zip(items, limits, strict=False):
             self._acquire_disk_slot()
             with tempfile.NamedTemporaryFile(dir=self._directory, delete=False) as file:
                 writer = begin(cast("BinaryIO", file), len(puts))
                 count = writer.write(first)
-                while size is None or writer.size < size:
+                while size is None or writer.size < limit:
                     self._check()
                     item = next(items, _END)
                     if item is _END:

@@ -12,6 +12,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from itertools import repeat
 from pathlib import Path
 from threading import Event
 from typing import TYPE_CHECKING, BinaryIO
@@ -74,27 +75,42 @@ def whole(path: Path) -> Piece:
     return Piece(path, version, 0, version.size)
 
 
-def cut(text: Piece, size: int = CHUNK_BYTES, limit: int | None = None) -> Iterator[Piece]:
+def cut(
+    text: Piece, size: int = CHUNK_BYTES, limit: int | None = None, *, is_growing: bool = False
+) -> Iterator[Piece]:
     """Pieces of at least `size` bytes that end with a line; only the last one may be smaller.
 
-    An empty text has none. Raises BadInput for a changed file and when it meets a line over
-    `limit`, as a rule LINE_BYTES_MAX, and OSError.
+    An empty text has none; see `sizes` for `is_growing`. Raises BadInput for a changed file and
+    when it meets a line over `limit`, as a rule LINE_BYTES_MAX, and OSError.
     """
     limit = LINE_BYTES_MAX if limit is None else limit
     path, start, end = text.path, text.start, text.stop
     with path.open("rb") as file:
+        lengths = sizes(size, is_growing=is_growing)
         while start < end:
-            stop = end
-            if start + size < end:
-                file.seek(start + size - 1)
+            stop, least = end, start + next(lengths)
+            if least < end:
+                file.seek(least - 1)
                 rest = file.readline(limit + 1)
-                stop = min(start + size - 1 + len(rest), end)
+                stop = min(least - 1 + len(rest), end)
                 if len(rest) > limit:
-                    raise too_long(str(path), f"the line around byte {start + size}", limit)
+                    raise too_long(str(path), f"the line around byte {least}", limit)
             yield replace(text, start=start, stop=stop)
             start = stop
         with _errors_naming(path):
             text.version.check(file.fileno(), str(path))
+
+
+def sizes(size: int, *, is_growing: bool) -> Iterator[int]:
+    """The sizes of a file's chunks. Growing ones begin small, and double at every second chunk.
+
+    So a small file has several tasks, although no chunk depends on how long the file is.
+    """
+    step = CHUNK_BYTES_MIN if is_growing else size
+    while step < size:
+        yield from (step, step)
+        step *= 2
+    yield from repeat(size)
 
 
 def too_long(name: str, what: str, limit: int) -> BadInput:

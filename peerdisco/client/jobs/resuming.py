@@ -1,0 +1,163 @@
+"""`resume=`: finds the job that is resumed, and refuses what would not fit beside its outputs.
+
+The cluster matches the tasks by their inputs (`coordination/state/task_keys.py`). So the new job
+must cut its files, and label its keys, exactly as the old one did.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from peerdisco import jobpack
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
+from peerdisco.client.jobs.plain_names import ask_for_full_name
+from peerdisco.client.warnings import warn
+from peerdisco.coordination.state.partitions import label_count
+from peerdisco.messages import WIRE, ErrorKind, JobSpec, Reuse, Stage
+from peerdisco_common.urls import blob_id
+from peerdisco_webui.present import moment
+from peerdisco_webui.rest.jobs import JobState, JobView
+
+AFRESH = "Run it without resume"
+
+
+class Resumed:
+    """The job of that name. Raises BadJob unless it can be resumed."""
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self._cluster = cluster
+        try:
+            self._view = view = cluster.job(name)
+            _check_ended(view)
+            self.spec = jobpack.parse(cluster.job_pack(name), python=None).spec
+            _check_kept(view, self.spec)
+            self._finished = cluster.resumable_stages(name) if view.resumable_until else ()
+        except NotFound:
+            raise _refusal(name, _why_unknown(cluster, name)) from None
+        if not view.resumable_until:
+            warn(f"job {name} has finished no task, so all of them run")
+        elif not self._finished:
+            why = "its finished tasks were dropped, or could not be stored"
+            raise _refusal(name, f"{why}. {AFRESH}")
+
+    def continued_by(self, spec: JobSpec, recompute_from: str | None) -> JobSpec:
+        """The spec of a job that takes over from this one. Raises BadJob if they do not fit."""
+        names = [stage.name for stage in spec.stages]
+        count = None if recompute_from is None else names.index(recompute_from)
+        taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]
+        if not taken:
+            return spec
+        if misfit := next(_misfits(self.spec, spec, count, taken), ""):
+            raise _refusal(self.spec.name, misfit)
+        labels = (self.spec.reuse or Reuse()).labels or label_count(self._view.inputs)
+        reuse = replace(
+            spec.reuse or Reuse(),
+            resumes=self.spec.name,
+            resumed_stages=taken[-1] + 1,
+            labels=labels if spec.auto_partitions else 0,
+            ranges=self._ranges() if spec.by_ranges else None,
+        )
+        return replace(spec, reuse=reuse)
+
+    @cached_property
+    def uploaded(self) -> set[str]:
+        """The URLs of the blobs that were uploaded for it, unless one may have made it fail."""
+        error, tag = self._view.error, self.spec.temporary_tag
+        if tag and (error is None or error.kind == ErrorKind.USER):
+            with suppress(Refused, Unavailable):
+                return {entry[0] for entry in self._cluster.tag(tag).urls}
+        return set()
+
+    def _ranges(self) -> str | None:
+        """Those by which its maps have labelled their keys; None if they must be sampled."""
+        ranges = (self.spec.reuse or Reuse()).ranges if self._view.sampling else self._view.ranges
+        try:
+            if ranges:
+                self._cluster.blob_size(blob_id(ranges))
+        except NotFound:
+            warn(f"the key ranges of job {self.spec.name} are lost, so its tasks may run again")
+            return None
+        return ranges
+
+
+def _check_kept(view: JobView, spec: JobSpec) -> None:
+    if spec.blocks is not None:
+        why = "it is a job over items. Pass it as resume to peerdisco.map"
+    elif view.wire != WIRE:
+        theirs = f"wire version {view.wire}" if view.wire else "an earlier wire version"
+        why = f"it ran with {theirs}, and this job needs version {WIRE}. {AFRESH}"
+    elif not spec.resumable_s:
+        why = f"it has kept no tasks: it had resumable_for=0, or is not from Job.run. {AFRESH}"
+    elif 0 < view.resumable_until <= time.time_ns() / 1e9:
+        why = (
+            f"its finished tasks expired at {moment(view.resumable_until)} UTC. {AFRESH}; "
+            "resumable_for keeps them longer"
+        )
+    else:
+        return
+    raise _refusal(view.name, why)
+
+
+def _check_ended(view: JobView) -> None:
+    if not view.state.is_final:
+        raise _refusal(view.name, "it is still running. Wait for its end, or kill it first")
+    if view.state is JobState.READY and not view.items:
+        raise _refusal(
+            view.name,
+            "it has succeeded, and keeps only its results. Read these, or use cache=True to "
+            "reuse the work of jobs that succeed",
+        )
+
+
+def _why_unknown(cluster: Cluster, name: str) -> str:
+    if "@" not in name:
+        with suppress(Refused, Unavailable):
+            if jobs := cluster.jobs(prefix=f"{name}@").jobs:
+                return ask_for_full_name(name, jobs)
+    return f"this cluster has no such job, or it was purged. {AFRESH}"
+
+
+def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]) -> Iterator[str]:
+    """Why the stages `taken` do not fit a job that resumes the first `count` stages, or all."""
+    remedy = "Make them the same, or run it without resume"
+    if old.python != new.python:
+        yield f"it ran with Python {old.python}, and this job has Python {new.python}. {remedy}"
+    if (theirs := _partitions(old)) != (ours := _partitions(new)):
+        yield f"it had partitions={theirs}, and this job has partitions={ours}. {remedy}"
+    theirs, ours = _stages(old.stages, count), _stages(new.stages, count)
+    if theirs != ours:
+        yield f"it had the stages {theirs}, and this job has {ours}. {remedy}"
+    for number in taken:
+        had, has = ({name: one for n, name, one in job.traits if n == number} for job in (old, new))
+        stage = new.stages[number].name
+        if number:
+            remedy = f"Make them the same, or pass recompute_from={stage!r}"
+        for name in had | has:
+            if had.get(name) == has.get(name):
+                continue
+            what = f"it had {name}, and this job has not"
+            if name in has:
+                what = f"this job has {name}, and it had not"
+            if name in has and name in had:
+                what = f"both jobs have {name}, but not the same"
+            yield f"{what}, so the outputs of stage {stage} would not fit. {remedy}"
+
+
+def _partitions(spec: JobSpec) -> str:
+    return "'auto'" if spec.auto_partitions else str(spec.partitions or None)
+
+
+def _stages(stages: Sequence[Stage], count: int | None) -> str:
+    """The first stages, and whether others follow."""
+    first = [f"{stage.name} ({stage.grouping})" for stage in stages[:count]]
+    return ", ".join(first) + (" and later ones" if len(stages) > len(first) else "")
+
+
+def _refusal(name: str, why: str) -> BadJob:
+    return BadJob(f"cannot resume job {name}: {why}")

@@ -1,0 +1,140 @@
+"""The *traits* of a job's stages: what must stay the same if tasks of two jobs are to be mixed.
+
+Whoever resumes a job vouches for what its functions have computed, but cannot see how that was
+partitioned or stored. Every job notes its traits in its spec, since any may fail. Next:
+`resuming.py`, which compares them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import partial
+from types import CodeType, FunctionType, MethodType
+from typing import Any
+
+from peerdisco.client.jobs.planning import Plan
+from peerdisco.job_options import BYTES, is_total
+from peerdisco.messages import JobSpec
+from peerdisco.program.extras import STAGES
+from peerdisco.program.modules import own_modules_by_value
+from peerdisco.written_output import is_tag
+
+HELPERS_MAX = 50
+"""Of a map, that are searched for `Columns`. A reduce that gets tables beside pairs fails."""
+HASH_BYTES = 8
+
+
+def traits_of(spec: JobSpec, plan: Plan) -> tuple[tuple[int, str, str], ...]:
+    """As in `JobSpec.traits`. Call it with `PICKLING` held."""
+    last = len(spec.stages) - 1 - bool(spec.output)
+    traits = []
+    for number, stage in enumerate(spec.stages[: last + 1]):
+        if (stages := plan.functions.get(STAGES)) is not None:
+            found = _of_pipeline(stages[stage.name])
+        else:
+            found = _of_map(spec, plan) if stage.name == "map" else _of_reduce(plan.functions)
+        found["encoding='bytes'"] = not number and plan.values.get("encoding") == BYTES
+        found |= _of_results(spec, plan.values) if number == last else {}
+        traits += [(number, name, "" if one is True else one) for name, one in found.items() if one]
+    return tuple(traits)
+
+
+def _of_pipeline(stage: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "a pipeline": True,
+        "sort=True": "sort" in stage,
+        "combine=True": "combine" in stage,
+        "an output_chain": _names(stage.get("output_stream", ())),
+    }
+
+
+def _of_map(spec: JobSpec, plan: Plan) -> dict[str, Any]:
+    from peerdisco.functions.commands import ReduceCommand  # planning has loaded it
+
+    functions = plan.functions
+    traits = {
+        "sort='total'": is_total(functions.get("sort")),
+        "a combiner": "combiner" in functions,
+        "a map_output_stream": _names(functions.get("map_output_stream", ())),
+    }
+    if spec.partitions < 2:
+        return traits
+    if (partition := functions.get("partition")) is not None:
+        code = getattr(partition, "__func__", partition)  # a method has its whole job
+        traits["a partition function"] = _hash(code)
+        if _reads_params(partition):
+            traits["params for its partition function"] = _hash(functions.get("params"))
+    maps = (one.functions.get("map") for one in plan.by_input.values() or [plan])
+    return traits | {
+        "a Command as its reduce": isinstance(functions.get("reduce"), ReduceCommand),
+        "a map that yields Columns": any(map(_names_columns, maps)),
+    }
+
+
+def _of_reduce(functions: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "sort=True": bool(functions.get("sort")),
+        "a reduce_output_stream": _names(functions.get("reduce_output_stream", ())),
+    }
+
+
+def _of_results(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "temporary=True": spec.temporary,
+        "an output": is_tag(spec.output) or spec.output,
+        "an output_format": spec.output_format,
+        "output_columns": ",".join(values.get("output_columns", ())),
+    }
+
+
+def _names(streams: Any) -> str:
+    functions = (getattr(one, "func", one) for one in streams)
+    return ",".join(str(getattr(one, "__name__", type(one).__name__)) for one in functions)
+
+
+def _hash(value: object) -> str:
+    from peerdisco.program.fingerprint import Fingerprint, Unkeyable  # few jobs need it
+
+    try:
+        with own_modules_by_value():
+            return Fingerprint(value).digest[:HASH_BYTES].hex()
+    except Unkeyable:  # packing says why
+        return "unknown"
+
+
+def _reads_params(partition: Any) -> bool:
+    """Whether a partition function may use its last argument."""
+    from dis import get_instructions
+
+    function = getattr(partition, "__func__", partition)
+    place = 2 if function is partition else 3
+    if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
+        return True
+    name = function.__code__.co_varnames[place]
+    # From Python 3.13 on, one instruction may load two variables.
+    used = (one.argval for one in get_instructions(function))
+    return any(name in one if isinstance(one, tuple) else one == name for one in used)
+
+
+def _names_columns(mapper: Any) -> bool:
+    """Whether a map names `Columns`, or a function of its module that it calls does."""
+    mapper = mapper.func if isinstance(mapper, partial) else mapper
+    mapper = mapper.__func__ if isinstance(mapper, MethodType) else mapper
+    functions = [mapper] if isinstance(mapper, FunctionType) else []
+    for function in functions:  # it grows meanwhile
+        for name in _global_names(function.__code__):
+            if name == "Columns":
+                return True
+            helper = function.__globals__.get(name)
+            if not isinstance(helper, FunctionType) or helper.__module__ != mapper.__module__:
+                continue
+            if helper not in functions and len(functions) < HELPERS_MAX:
+                functions.append(helper)
+    return False
+
+
+def _global_names(code: CodeType) -> Iterator[str]:
+    yield from (*code.co_names, *code.co_freevars)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _global_names(constant)

@@ -1,0 +1,432 @@
+"""`resume=`: the results are those of plain Python, and finished tasks do not run again."""
+
+from __future__ import annotations
+
+import pickle
+import random
+import time
+from collections import Counter
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+import peerdisco
+from peerdisco import BadJob, Columns, Command, Job, JobError, Stage
+from peerdisco.cli.job import job as job_command
+from peerdisco.client import Cluster
+from peerdisco.client.jobs import packing, splitting
+from peerdisco.coordination import leftovers
+from peerdisco.coordination.finished_work import FinishedWork
+from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
+from peerdisco.jobpack import parse
+from peerdisco.reuse.names import resume_tag
+
+pytestmark = pytest.mark.slow
+
+LINES = ["a b", "b c", "c d a", "d e", "e a f", "f g"]
+INPUTS = [f"raw://{line}" for line in LINES]
+COUNTS = dict(Counter(" ".join(LINES).split()))
+
+
+def counting(calls, bad=None):
+    """A map that notes its calls in a file, and fails at one line."""
+    path = str(calls)
+
+    def words(line, params):
+        with open(path, "a") as file:
+            file.write(line + "\n")
+        if line == bad:
+            raise ValueError(line)
+        return [(word, 1) for word in line.split()]
+
+    return words
+
+
+class Runs:
+    """Word counts with one task at a time, so that it is known which have finished."""
+
+    def __init__(self, cluster, folder):
+        self.cluster, self._calls = cluster, folder / "calls"
+
+    def __call__(self, bad=None, **options):
+        self._calls.write_text("")
+        usual = {"input": INPUTS, "map": counting(self._calls, bad), "reduce": sum_reduce}
+        return Job("count", self.cluster).run(**usual | {"partitions": 2, "max_cores": 1} | options)
+
+    def failed(self, bad=LINES[4], **options):
+        with pytest.raises(JobError):
+            (job := self(bad, **options)).wait()
+        return job
+
+    @property
+    def called(self):
+        return self._calls.read_text().splitlines()
+
+
+@pytest.fixture
+def run(cluster, tmp_path):
+    return Runs(cluster, tmp_path)
+
+
+def reused(job):
+    return [stage.reused for stage in job.status().stages]
+
+
+def has_segments(nodes, job):
+    return any(job.name in node.do(node.node.runner._disk.list, "segments") for node in nodes)
+
+
+def until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def archived(nodes, job):
+    until(lambda: not any(job.name in " ".join(node.node.groups.names()) for node in nodes))
+
+
+def failing_at(key):
+    def reduce(records, params):
+        totals = dict(sum_reduce(records, params))
+        if key in totals:
+            raise ValueError(key)
+        return totals.items()
+
+    return reduce
+
+
+def test_only_the_tasks_that_were_not_finished_run(run, capsys):
+    job = run(resume=run.failed())
+    assert dict(job.result()) == COUNTS
+    assert (run.called, reused(job)) == (LINES[4:], [4, 0])
+    assert f"job {job.name}: 4 tasks reused, 4 run\n" in capsys.readouterr().err
+
+
+def test_a_mended_input_runs_and_the_order_of_inputs_does_not_count(run):
+    inputs = ["raw://x y", *INPUTS[3::-1]]
+    job = run(resume=run.failed().name, input=inputs)
+    assert dict(job.result()) == Counter(" ".join(["x y", *LINES[:4]]).split())
+    assert run.called == ["x y"]
+
+
+def test_a_resume_waits_for_entries_that_are_written_late(run, monkeypatch):
+    import asyncio
+
+    keep = FinishedWork.keep
+
+    async def late(self, state):
+        await asyncio.sleep(0.3)
+        await keep(self, state)
+
+    monkeypatch.setattr(FinishedWork, "keep", late)
+    assert dict(run(resume=run.failed()).result()) == COUNTS
+    assert run.called == LINES[4:]
+
+
+def test_a_second_failure_loses_nothing_even_if_the_first_job_is_purged(run, nodes):
+    first = run.failed()
+    second = run.failed("new", resume=first, input=["raw://new"])
+    archived(nodes, second)
+    first.purge()
+    assert dict(run(resume=second).result()) == COUNTS
+    assert run.called == LINES[4:]
+
+
+def test_finished_reduces_are_taken_unless_their_stage_is_named(run):
+    for key in COUNTS:  # one that is in the second partition
+        first = run.failed(None, reduce=failing_at(key))
+        if first.status().stages[1].done:
+            break
+    job = run(resume=first)
+    assert (dict(job.result()), reused(job)) == (COUNTS, [6, 1])
+    with pytest.raises(BadJob, match=r"this job has sort=True.*recompute_from='reduce'"):
+        run(resume=first, sort=True)
+    job = run(resume=first, sort=True, recompute_from="reduce")
+    assert (dict(job.result()), reused(job), run.called) == (COUNTS, [6, 0], [])
+    job = run(resume=first, partitions=3, recompute_from="map")
+    assert (dict(job.result()), run.called) == (COUNTS, LINES)
+
+
+def test_a_killed_job_is_resumed_from_a_shell(run, servers, tmp_path, nodes):
+    def stuck(line, params):
+        time.sleep(60 * (line == LINES[3]))
+        return [(word, 1) for word in line.split()]
+
+    first = run(map=stuck, partitions=1)
+    until(lambda: first.status().tasks_done == 3)
+    first.kill()
+    with pytest.raises(JobError, match=f'killed\nTo keep .* resume="{first.name}"'):
+        first.result()
+    archived(nodes, first)
+    (program := tmp_path / "mended.py").write_text(
+        "from peerdisco.functions import sum_reduce as reduce\n"
+        "def map(line, params): return [(word, 1) for word in line.split()]\n"
+    )
+
+    def command(*arguments):
+        done = CliRunner().invoke(job_command, [*arguments, "--peer", servers.addresses[0]])
+        assert done.exit_code == 0, done.output
+        return done.output
+
+    assert first.name in command("show", first.name).splitlines()[-1]
+    name = command("submit", str(program), *INPUTS, "--resume", "@").strip()
+    assert dict(Job(name, run.cluster).result()) == COUNTS
+    assert "3 tasks reused, 4 run" in command("show", name)
+
+
+def test_only_an_error_that_has_something_to_resume_says_how(run):
+    with pytest.raises(JobError) as raised:
+        run(LINES[1]).wait()
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert str(error) == f"{JobError(error.job, error.message, error.error)}\n{error.hint}"
+    assert f'resume="{error.job}"' in error.hint
+    for job in (run.failed(LINES[0]), run.failed(resumable_for=0)):
+        assert "resume=" not in str(job.exception().__cause__)
+
+
+def test_a_job_without_finished_tasks_is_resumed_with_a_warning(run):
+    with pytest.warns(UserWarning, match="has finished no task"):
+        assert dict(run(resume=run.failed(LINES[0])).result()) == COUNTS
+
+
+def by_length(key, partitions, params):
+    return len(key) % partitions
+
+
+def by_letter(key, partitions, params):
+    return ord(key) % partitions
+
+
+def by_params(key, partitions, params):
+    return (ord(key) + params) % partitions
+
+
+def tables(line, params):
+    yield Columns({"word": line.split()}, keys=["word"])
+
+
+def unchanged(stream, label, url, params):
+    return stream
+
+
+def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, monkeypatch):
+    plain, own = run.failed(), run.failed(partition=by_params, params=1)
+    (file := tmp_path / "text").write_text("a\n")
+    stages = [("split", Stage("map", process=lambda *_: None))]
+    pipeline = {"map": None, "reduce": None, "partitions": None, "pipeline": stages}
+    for first, options, message in [
+        (plain, {"partitions": 3}, "it had partitions=2, and this job has partitions=3"),
+        (plain, {"partitions": "auto"}, "this job has partitions='auto'"),
+        (plain, {"reduce": None}, r"stages map \(split\), reduce \(group_label\), and this"),
+        (plain, pipeline, "partitions=None"),
+        (plain, {"sort": "total"}, "this job has sort='total'"),
+        (plain, {"partition": by_letter}, "this job has a partition function, and it had not"),
+        (plain, {"combiner": sum_combiner}, "a combiner"),
+        (plain, {"reduce": Command("cat")}, "a Command as its reduce"),
+        (plain, {"map": tables}, "a map that yields Columns"),
+        (plain, {"map_output_stream": unchanged}, "a map_output_stream"),
+        (plain, {"encoding": "bytes"}, "encoding='bytes'"),
+        (plain, {"recompute_from": "sort"}, r"must name a stage of the job \(map, reduce\)"),
+        (plain, {"runner": "inline"}, "cannot resume"),
+        (own, {}, "it had a partition function, and this job has not"),
+        (own, {"partition": by_length}, "a partition function, but not the same"),
+        (own, {"partition": by_params, "params": 2}, "params for its partition function"),
+    ]:
+        with pytest.raises(BadJob, match=message):
+            run(resume=first, input=[file], **options)
+    monkeypatch.setattr("peerdisco.jobpack.PYTHON", "3.99")
+    with pytest.raises(BadJob, match=r"and this job has Python 3\.99"):
+        run(resume=plain, input=[file])
+    monkeypatch.setattr("peerdisco.client.jobs.resuming.WIRE", 4)
+    with pytest.raises(BadJob, match="it ran with wire version 3"):
+        run(resume=plain, input=[file])
+    assert not puts.asked
+
+
+def test_params_may_change_if_the_partition_function_does_not_use_them(run):
+    job = run(resume=run.failed(partition=by_letter, params=1), partition=by_letter, params=2)
+    assert (dict(job.result()), reused(job)) == (COUNTS, [4, 0])
+
+
+def test_jobs_that_cannot_be_resumed_are_refused_with_the_reason(run, nodes):
+    (ready := run()).wait()
+    items = peerdisco.map(abs, [1], peer=run.cluster)
+    assert list(items) == [1]
+    purged, dropped, expired = run.failed(), run.failed(), run.failed(resumable_for=0.01)
+    purged.purge()
+    archived(nodes, dropped)
+    nodes[0].do(nodes[0].node.entries.drop, resume_tag(dropped.name, 0))
+    for job, message in [
+        (ready, "it has succeeded"),
+        (items.name, "a job over items"),
+        (purged, "no such job, or it was purged"),
+        ("count", "pass the full name of one"),
+        (dropped, "were dropped"),
+        (expired, r"expired at 20\d\d-.* UTC"),
+        (run.failed(resumable_for=0), "resumable_for=0"),
+        (run(map=lambda line, params: time.sleep(60)), "still running"),
+        (7, "must be a job, or the name of one"),
+    ]:
+        with pytest.raises(BadJob, match=message):
+            run(resume=job)
+
+
+def test_auto_partitions_keep_their_labels_when_inputs_are_added(run):
+    more = [f"raw://w{number}" for number in range(14)]
+    job = run(resume=run.failed(partitions="auto"), partitions="auto", input=INPUTS + more)
+    assert sorted(job.result()) == sorted((COUNTS | {url[6:]: 1 for url in more}).items())
+    assert reused(job)[0] == 4
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_total_order_keeps_its_ranges_unless_they_are_lost(run, is_lost, monkeypatch, recwarn):
+    first = run.failed(None, sort="total", reduce=failing_at("g"))
+    if is_lost:
+        real = Cluster.blob_size
+        monkeypatch.setattr(Cluster, "blob_size", lambda self, _: real(self, "b3-" + "0" * 64))
+    job = run(resume=first, sort="total", input=[*INPUTS, "raw://x y z"])
+    assert list(job.result()) == sorted((COUNTS | dict.fromkeys("xyz", 1)).items())
+    assert (run.called == ["x y z"]) is not is_lost
+    assert any("ranges" in str(one.message) for one in recwarn) is is_lost
+
+
+def test_old_outputs_never_enter_the_cache_of_new_code(run):
+    def doubled(line, params):
+        return [(word, 2) for word in line.split()]
+
+    mixed = run(resume=run.failed(), map=doubled, cache=True)
+    assert dict(mixed.result()) == Counter(" ".join(LINES + LINES[4:]).split())
+    cached = run(map=doubled, cache=True)
+    assert dict(cached.result()) == {word: 2 * count for word, count in COUNTS.items()}
+    assert reused(cached)[0] == 2
+
+
+def test_a_resumed_job_runs_again_from_the_beginning(run):
+    (job := run(resume=(first := run.failed()))).wait()
+    first.purge()
+    again = Job(run.cluster.rerun(job.name), run.cluster)
+    assert (dict(again.result()), reused(again)) == (COUNTS, [0, 0])
+
+
+def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(run, nodes, monkeypatch):
+    jobs = purged, dropped, expired, older, newer = [
+        run.failed(resumable_for=seconds) for seconds in (900, 900, 100, 500, 600)
+    ]
+    unkept = run.failed(resumable_for=0)
+    for job in jobs:
+        archived(nodes, job)
+    until(lambda: not has_segments(nodes, unkept))
+    assert all(has_segments(nodes, job) for job in jobs)
+    purged.purge()
+    until(lambda: not has_segments(nodes, purged))
+    nodes[0].do(nodes[0].node.entries.drop, resume_tag(dropped.name, 0))
+    sweeps = [node.node.coordination.agent._leftovers for node in nodes]
+    for node, sweep in zip(nodes, sweeps, strict=True):
+        later = leftovers.Leftovers(
+            type(sweep._ports)(
+                **{name: getattr(sweep._ports, name) for name in sweep._ports.__slots__}
+                | {"wall_time": lambda: time.time() + 200}
+            ),
+            sweep._config,
+            lambda _: False,
+        )
+        node.do(later._review)
+    assert [has_segments(nodes, job) for job in jobs] == [False, False, False, True, True]
+    for node, sweep in zip(nodes, sweeps, strict=True):
+        node.do(sweep.disk_was_full)
+    until(lambda: not has_segments(nodes, older) and not has_segments(nodes, newer))
+    assert dict(run(resume=newer).result()) == COUNTS
+
+
+# Local files.
+
+
+def text(path, megabytes, mode="w", header=""):
+    rng = random.Random(f"{path.name} {megabytes}")
+    with path.open(mode) as file:
+        file.write(header)
+        file.writelines(f"{rng.randbytes(500).hex()},1\n" for _ in range(int(megabytes * 1046)))
+    return path
+
+
+def spec_of(cluster, **options):
+    options = {"map": lambda entry, params: []} | options
+    return parse(packing.packed(cluster, "cut@1", packing_plan(options))[0]).spec
+
+
+def packing_plan(options):
+    from peerdisco.client.jobs.planning import planned
+
+    return planned(options)
+
+
+def chunks(spec, name):
+    pairs = zip(spec.origins, spec.inputs, strict=True)
+    return [pair for pair in pairs if Path(pair[0]).name == name]
+
+
+def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
+    run, tmp_path, puts, monkeypatch
+):
+    def lengths(line, params):
+        if line == params:
+            raise ValueError(line)
+        yield "bytes", len(line)
+
+    file = text(tmp_path / "log", 3.5)
+    with file.open("a") as end:
+        end.write("bad\n")
+    first = run.failed(input=[file], map=lengths, params="bad\n")
+    monkeypatch.setattr(Cluster, "chunk_bytes", lambda *_: 2 << 20)
+    sent = len(puts.asked)
+    job = run(resume=first, input=[file], map=lengths)
+    assert (len(puts.asked), job.status().inputs) == (sent, 4)
+    first.purge()
+    assert dict(job.result()) == {"bytes": file.stat().st_size}
+    assert dict(Job(run.cluster.rerun(job.name), run.cluster).result()) == dict(job.result())
+
+
+def test_parquet_files_are_split_as_before_and_alike_for_the_cache(run, tmp_path, monkeypatch):
+    pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+    table = pa.table({"id": range(40), "wide": [random.randbytes(1000) for _ in range(40)]})
+    parquet.write_table(table, file := tmp_path / "t.parquet", row_group_size=5)
+    monkeypatch.setattr(splitting, "SPLIT_BYTES_MIN", 1 << 10)
+    options = {"input": [file], "map_reader": parquet_reader}
+    first = run.failed(map=lambda batch, params: [(0, 1)], reduce=failing_at(0), **options)
+    cached = spec_of(run.cluster, cache=True, **options).splits
+    monkeypatch.setattr(Cluster, "slots", lambda _: 7)
+    (job := run(resume=first, map=lambda batch, params: [], **options)).wait()
+    assert reused(job)[0] == job.status().inputs == 4
+    assert spec_of(run.cluster, cache=True, **options).splits == cached
+
+
+@pytest.mark.parametrize("name", ["log", "table.csv"])
+def test_for_the_cache_a_file_keeps_its_chunks_when_all_else_changes(
+    cluster, tmp_path, name, monkeypatch
+):
+    options = {"cache": True} | ({"map_reader": peerdisco.csv_reader} if "." in name else {})
+    file = text(tmp_path / name, 5.5, header="key,value\n")
+    before = chunks(spec_of(cluster, input=[file], **options), name)
+    others = [text(tmp_path / f"other{number}", 0.01, header="k,v\n") for number in range(4)]
+    monkeypatch.setattr(Cluster, "slots", lambda _: 1)
+    after = chunks(spec_of(cluster, input=[*others, text(file, 3, "a")], **options), name)
+    assert 3 <= len(before) < len(after)
+    assert before[:-1] == after[: len(before) - 1]
+
+
+def test_a_tag_that_grows_keeps_the_names_and_ids_of_its_chunks(ddfs, run, tmp_path):
+    def cached():
+        (job := run(input=["tag://logs"], map=lambda *_: [(0, 1)], cache=True)).wait()
+        return job.status().inputs, reused(job)[0]
+
+    monday, tuesday = (text(tmp_path / name, 0.1) for name in ("monday", "tuesday"))
+    ddfs.chunk("logs", [monday], chunk_size=30_000)
+    count, _ = cached()
+    ddfs.chunk("logs", [monday, tuesday], chunk_size=30_000, update=True)
+    assert cached() == (2 * count, count)
+    ddfs.delete("logs")
+    ddfs.chunk("logs", [tuesday, monday], chunk_size=30_000)
+    assert cached() == (2 * count, 2 * count)
