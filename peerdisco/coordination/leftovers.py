@@ -52,26 +52,31 @@ class Leftovers:
             is_full = self._is_full.is_set()
             self._is_full.clear()
             if is_full or self._ports.room_bytes() == 0:
-                kept = await self._review()
-                for name in sorted(kept, key=kept.__getitem__)[: None if is_full else 1]:
-                    logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
-                    await self.delete(name)
+                await self._give_up(None if is_full else 1)
+
+    async def _give_up(self, jobs: int | None) -> None:
+        """Delete the kept segments of so many jobs, or of all; first those that expire first."""
+        kept = await self._review()
+        for name in sorted(kept, key=kept.__getitem__)[:jobs]:
+            logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
+            await self.delete(name)
 
     def disk_was_full(self) -> None:
         """An attempt has failed for lack of space: give up all kept segments."""
         self._is_full.set()
 
     async def delete(self, name: str, *, may_keep: bool = False) -> None:
-        """Delete a job's files; with `may_keep` its segments only if no entry needs them.
-
-        After a failure, the sweep tries again.
-        """
-        try:
-            await self._ports.execution.forget(name, keeps_segments=may_keep)
-        except OSError as error:
-            logger.warning("event=cleanup_failed job=%s error=%s", name, error)
+        """Delete a job's files; with `may_keep` its segments only if no entry needs them."""
+        await self._forget(name, keeps_segments=may_keep)
         if may_keep:
             await self._review(only=name)
+
+    async def _forget(self, name: str, *, keeps_segments: bool) -> None:
+        """After a failure, the sweep tries again."""
+        try:
+            await self._ports.execution.forget(name, keeps_segments=keeps_segments)
+        except OSError as error:
+            logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     async def _review(self, only: str = "") -> dict[str, float]:
         """Delete the files that nothing needs; until when ended jobs keep their segments."""
@@ -92,8 +97,7 @@ class Leftovers:
             except STORAGE_ERRORS as error:
                 logger.debug("event=job_record_unreadable job=%s error=%s", name, error)
                 continue
+            await self._forget(name, keeps_segments=bool(until))
             if until:
                 kept[name] = until
-            else:
-                await self.delete(name)
         return kept

@@ -59,6 +59,7 @@ from peerdisco_sim.checkers import taps
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import DEAD, READY, Finish, JobModel
 from peerdisco_sim.rules.jobs import JobRules, TaskKey
+from peerdisco_sim.rules.kept_segments import KeptSegments
 from peerdisco_sim.rules.linearizability import Linearizability, Operation, decide
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.disk import SimDisk
@@ -96,7 +97,9 @@ class JobChecker:
         self._stored_at: dict[str, float] = {}
         """When a job's logged results were last stored as blobs: it may appear active until
         then."""
+        self._kept = KeptSegments()
         arena.observe(self._observe)
+        arena.observe(self._observe_ends)
 
     # -- listening ---------------------------------------------------------------------------
 
@@ -170,14 +173,19 @@ class JobChecker:
         taps.around_async(directory, "submit", submitted)
         taps.around_async(directory, "wait", waited)
         taps.around_async(directory, "list", lambda *_, **__: listed)
+
+    def _observe_ends(self, _: str, node: Node) -> None:
+        me, directory = node.identity.node_id, node.coordination.jobs
         taps.around_async(directory, "kill", lambda job: lambda _: self.rules.killed(job, me))
         taps.before(directory, "purge", self.rules.purged)
+        taps.around_async(directory, "purge", lambda job: lambda _: self._kept.purged(job))
 
     def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
         if not self.rules.is_new(job, index):
             return lambda _: None
         for event in decode(decode(command, Entry).newer or command, EventBatch).events:
             self._event(job, event)
+            self._kept.applied(job, event)
             if job in self._smooth and _is_setback(event):
                 del self._smooth[job]
                 self._note(job, "setback")
@@ -384,12 +392,14 @@ class JobChecker:
         pool = node.runner._pool
         lost = len(processes.running) - len(pool._idle) - len(pool._busy)
         leftovers += [f"{lost} worker processes unknown to their node"] if lost > 0 else []
-        roots = [SPOOL]
+        roots = {SPOOL: over}
         if node.coordination.agent._config.garbage_interval_s <= GARBAGE_S_MAX:
-            roots.append(SEGMENTS)
-        for root in roots:
+            # With time for a sweep, since they may expire at any moment.
+            swept_at = node.coordination.agent._ports.wall_time() - 2 * GARBAGE_S_MAX
+            roots[SEGMENTS] = over - self._kept.jobs(swept_at)
+        for root, gone in roots.items():
             found = (job_of(each) for each in disk.files.list(root))
-            leftovers += [f"{root} of {job}" for job in found if job in over]
+            leftovers += [f"{root} of {job}" for job in found if job in gone]
         return leftovers
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import dataclasses
 import pickle
 import random
 import time
@@ -16,6 +18,7 @@ from peerdisco import BadJob, Columns, Command, Job, JobError, Stage
 from peerdisco.cli.job import job as job_command
 from peerdisco.client import Cluster
 from peerdisco.client.jobs import packing, splitting
+from peerdisco.client.jobs.planning import planned
 from peerdisco.coordination import leftovers
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
@@ -113,8 +116,6 @@ def test_a_mended_input_runs_and_the_order_of_inputs_does_not_count(run):
 
 
 def test_a_resume_waits_for_entries_that_are_written_late(run, monkeypatch):
-    import asyncio
-
     keep = FinishedWork.keep
 
     async def late(self, state):
@@ -311,8 +312,8 @@ def test_a_resumed_job_runs_again_from_the_beginning(run):
     assert (dict(again.result()), reused(again)) == (COUNTS, [0, 0])
 
 
-def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(run, nodes, monkeypatch):
-    jobs = purged, dropped, expired, older, newer = [
+def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(run, nodes):
+    jobs = purged, dropped, _expired, older, newer = [
         run.failed(resumable_for=seconds) for seconds in (900, 900, 100, 500, 600)
     ]
     unkept = run.failed(resumable_for=0)
@@ -325,19 +326,15 @@ def test_segments_stay_until_a_purge_a_drop_the_expiry_or_a_short_disk(run, node
     nodes[0].do(nodes[0].node.entries.drop, resume_tag(dropped.name, 0))
     sweeps = [node.node.coordination.agent._leftovers for node in nodes]
     for node, sweep in zip(nodes, sweeps, strict=True):
-        later = leftovers.Leftovers(
-            type(sweep._ports)(
-                **{name: getattr(sweep._ports, name) for name in sweep._ports.__slots__}
-                | {"wall_time": lambda: time.time() + 200}
-            ),
-            sweep._config,
-            lambda _: False,
-        )
-        node.do(later._review)
+        later = dataclasses.replace(sweep._ports, wall_time=lambda: time.time() + 200)
+        node.do(leftovers.Leftovers(later, sweep._config, lambda _: False)._review)
     assert [has_segments(nodes, job) for job in jobs] == [False, False, False, True, True]
     for node, sweep in zip(nodes, sweeps, strict=True):
+        node.do(sweep._give_up, 1)
+    assert not has_segments(nodes, older)
+    for node, sweep in zip(nodes, sweeps, strict=True):
         node.do(sweep.disk_was_full)
-    until(lambda: not has_segments(nodes, older) and not has_segments(nodes, newer))
+    until(lambda: not has_segments(nodes, newer))
     assert dict(run(resume=newer).result()) == COUNTS
 
 
@@ -354,13 +351,7 @@ def text(path, megabytes, mode="w", header=""):
 
 def spec_of(cluster, **options):
     options = {"map": lambda entry, params: []} | options
-    return parse(packing.packed(cluster, "cut@1", packing_plan(options))[0]).spec
-
-
-def packing_plan(options):
-    from peerdisco.client.jobs.planning import planned
-
-    return planned(options)
+    return parse(packing.packed(cluster, "cut@1", planned(options))[0]).spec
 
 
 def chunks(spec, name):
@@ -423,10 +414,10 @@ def test_a_tag_that_grows_keeps_the_names_and_ids_of_its_chunks(ddfs, run, tmp_p
         return job.status().inputs, reused(job)[0]
 
     monday, tuesday = (text(tmp_path / name, 0.1) for name in ("monday", "tuesday"))
-    ddfs.chunk("logs", [monday], chunk_size=30_000)
+    ddfs.chunk("logs", [monday], reader="lines", chunk_size=30_000)
     count, _ = cached()
-    ddfs.chunk("logs", [monday, tuesday], chunk_size=30_000, update=True)
+    ddfs.chunk("logs", [monday, tuesday], reader="lines", chunk_size=30_000, update=True)
     assert cached() == (2 * count, count)
     ddfs.delete("logs")
-    ddfs.chunk("logs", [tuesday, monday], chunk_size=30_000)
+    ddfs.chunk("logs", [tuesday, monday], reader="lines", chunk_size=30_000)
     assert cached() == (2 * count, 2 * count)

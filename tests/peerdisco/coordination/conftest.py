@@ -561,7 +561,7 @@ class FakeExecution:
                     self.segments.pop((job, f"{job}/{one.attempt}/{label}"), None)
 
     async def forget(self, job, *, keeps_segments=False):
-        if keeps_segments:
+        if keeps_segments and job in await self.jobs():
             return
         if self.refusals:
             self.refusals -= 1

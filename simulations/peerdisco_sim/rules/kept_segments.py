@@ -1,0 +1,39 @@
+"""The one exception to J6: the segments of a job that another may still resume. Pure."""
+
+from __future__ import annotations
+
+from peerdisco.coordination.state.log_events import JobEnded, JobPhase, JobSubmitted, LogEvent
+from peerdisco.messages import JobSpec
+
+
+class KeptSegments:
+    """Which ended jobs may have segments, by their logs and not by what nodes decide."""
+
+    def __init__(self) -> None:
+        self._specs: dict[str, JobSpec] = {}
+        self._until: dict[str, float] = {}
+        self._purged: dict[str, None] = {}
+
+    def applied(self, job: str, event: LogEvent) -> None:
+        """An event of a job's log."""
+        if isinstance(event, JobSubmitted):
+            self._specs[job] = event.spec
+        elif isinstance(event, JobEnded) and event.phase is not JobPhase.READY:
+            spec = self._specs.get(job)
+            if spec is not None and spec.resumable_s:
+                self._until.setdefault(job, event.at + spec.resumable_s)
+
+    def purged(self, job: str) -> None:
+        """A purge has succeeded."""
+        self._purged[job] = None
+
+    def jobs(self, wall: float) -> set[str]:
+        """Those that can be resumed at a wall time, and the ones that they have resumed."""
+        found: set[str] = set()
+        for job, until in self._until.items():
+            name = job if wall < until and job not in self._purged else ""
+            while name in self._specs and name not in found:
+                found.add(name)
+                reuse = self._specs[name].reuse
+                name = reuse.resumes if reuse is not None else ""
+        return found
