@@ -37,8 +37,12 @@ async def use(disk):
     await again.close()
     outcome.append([await disk.size("config/node"), await disk.list("config")])
     outcome.append([await disk.list("blobs"), await disk.list("blobs/aa"), await disk.list("no")])
+    await disk.link("blobs/aa/x", "linked/x")
+    with pytest.raises(FileExistsError):
+        await disk.link("blobs/aa/x", "linked/x")
     await disk.remove("blobs/aa/x")
     await disk.remove("blobs/aa/x")
+    assert b"onetwothree" == await disk.read("linked/x")
     await disk.remove_tree("blobs")
     await disk.remove_tree("blobs")
     outcome.append(await disk.list("blobs"))

@@ -4,6 +4,7 @@ import asyncio
 import os
 import random
 import time
+from datetime import UTC, datetime
 from email.utils import formatdate
 
 import pytest
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 
 from peerdisco import functions
 from peerdisco.execution.reusing import NOT_CACHED, NOT_REUSED
+from peerdisco.input_versions import InputVersions
 from peerdisco.messages import CachePlace, Finished, Input, InputsLost, Library, Stored
 from peerdisco.worker.messages import SideResultWanted
 
@@ -331,12 +333,15 @@ class Site:
 
     def __init__(self):
         self.text, self.headers, self.compresses, self.latest = "old\n", {}, False, "/a"
+        self.file = None
 
     async def serve(self, request):
         if request.path == "/gone":
             raise web.HTTPNotFound
         if request.path == "/latest":
             raise web.HTTPFound(self.latest)
+        if self.file is not None:
+            return web.FileResponse(self.file)
         response = web.Response(text=self.text, headers=self.headers)
         if self.compresses:
             response.enable_compression()
@@ -377,6 +382,34 @@ async def test_a_document_is_restored_until_its_validator_changes(
     assert (await jobs.run(one, inputs, final=True)).made_by
     site.headers, site.text = old | new, f"{text}\n"
     assert [(text, 1)] == world.results(await jobs.run(one, inputs, final=True))
+
+
+async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site, tmp_path):
+    site.file, inputs = tmp_path / "large", [Input((f"{site.url}/a",))]
+    site.file.write_text("word" * 100_000)
+    await jobs.run(one, inputs)
+    assert (await jobs.run(one, inputs)).made_by
+    site.file.write_text("word" * 100_001)
+    assert "an input has changed" in why(await jobs.run(one, inputs))
+
+
+@pytest.mark.parametrize(
+    ("url", "info", "has_version"),
+    [
+        ("s3://a/b", {"ETag": '"1"', "mtime": 1e9}, True),
+        ("sftp://a/b", {"mtime": datetime.fromtimestamp(1e9 - 9, UTC)}, True),
+        ("sftp://a/b", {"mtime": datetime.fromtimestamp(1e9 - 1, UTC)}, False),
+        ("ftp://a/b", {"modify": "20010909014600"}, True),
+        ("ftp://a/b", {"modify": "20010909014639"}, False),
+        ("ftp://a/b", {"modify": "Sep 9 01:46"}, False),
+        ("memory://b", {"created": 1.0}, False),
+        ("tar://b::file:///a.tar", {"mtime": 1}, False),
+    ],
+)
+def test_metadata_of_fsspec_count_if_a_change_would_show_in_them(url, info, has_version):
+    versions = InputVersions(1e9)
+    versions.note_info(url, {"size": 5, **info})
+    assert has_version == bool(versions.by_url[url])
 
 
 async def test_a_validator_holds_only_where_the_redirects_end(jobs, one, site):
