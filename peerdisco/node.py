@@ -304,6 +304,7 @@ class Node:
             membership=self.membership,
             raft=self._raft,
             storage=self.storage,
+            entries=self.entries,
             layout_group=self.layout_group,
             pauses=self.pauses,
             slots=self.slots,

@@ -43,6 +43,7 @@ PURE = (
     "**/facts.py",
     "**/messages.py",
     "**/quorum.py",
+    "webui/peerdisco_webui/rest/cache.py",
     "webui/peerdisco_webui/rest/file_names.py",
     "webui/peerdisco_webui/rest/jobs.py",
     "webui/peerdisco_webui/rest/raft.py",

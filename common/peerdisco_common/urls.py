@@ -49,6 +49,10 @@ OOB_TAG = JOB_TAG + "oob:"
 DISCO_RESULTS_TAG = JOB_TAG + "results:"
 """What Disco's `DDFS.job_tag` names."""
 
+REUSE_TAG = "disco:job-reuse:"
+"""Begins the tags with outputs that are cached, or kept for resuming a job. It sorts between
+`INPUT_TAG` and `JOB_TAG`, since pages skip that range."""
+
 _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Protocol, TypeVar
 
 from peerdisco.api.blobs import BlobsApi
+from peerdisco.api.cache import CacheApi
 from peerdisco.api.cluster import ClusterApi, Issuer
 from peerdisco.api.disco.blobs import DiscoBlobs
 from peerdisco.api.disco.jobs import DiscoJobs
@@ -34,6 +35,7 @@ from peerdisco.execution import Runner
 from peerdisco.joining.identity import Identity
 from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine
+from peerdisco.reuse.entries import Entries
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.slots import Slots
@@ -72,6 +74,7 @@ class Api:
         membership: Membership,
         raft: Inspector,
         storage: Storage,
+        entries: Entries,
         layout_group: LayoutGroup,
         pauses: Pauses,
         slots: Slots,
@@ -105,6 +108,7 @@ class Api:
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
+        self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))
 
         disco_tags = DiscoTags(self.tags, self.storage, verify)

@@ -26,14 +26,14 @@ from peerdisco.cli.tagging import (
     version_option,
 )
 from peerdisco_common.plural import plural
-from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, blob_id
+from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, REUSE_TAG, blob_id
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.ddfs import DDFS
     from peerdisco_webui.rest.messages import TagView
 
-JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG)
+JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG)
 """Prefixes of the tags in which jobs keep their inputs and results."""
 
 

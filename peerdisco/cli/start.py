@@ -23,6 +23,7 @@ COMMANDS = {
     "map": ("peerdisco.cli.map:map_command", "Run a shell command for each argument."),
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
+    "cache": ("peerdisco.cli.cache:cache", "List and drop the outputs that are kept for reuse."),
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),

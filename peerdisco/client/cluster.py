@@ -19,6 +19,7 @@ from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import Session
 from peerdisco.messages import Block
+from peerdisco_webui.rest.cache import CacheList, Dropped
 from peerdisco_webui.rest.jobs import (
     DoneBatches,
     EventList,
@@ -78,6 +79,7 @@ NO_NODE_FITS = 422
 SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
 """For requests that make the nodes count their data."""
+CACHE = "/api/v1/cache"
 PAGE_SIZE = 1000
 LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
 """Before the retries of an incomplete page of jobs; a dead node is detected in this time."""
@@ -285,6 +287,30 @@ class Cluster:
         query = {"only": only, "first": first, "limit": limit}
         path = f"{_job_path(name)}/stages/{stage}/tasks"
         return self.session.call("GET", path, TaskList, query=query)
+
+    def cache(self, job: str | None = None, *, owner: str | None = None) -> CacheList:
+        """The stages whose outputs are cached or kept for resuming, of all jobs or of one name."""
+        query = _given(job=job, owner=owner)
+        return self.session.call("GET", CACHE, CacheList, query=query, timeout_s=COUNT_TIMEOUT_S)
+
+    def drop_cache(
+        self,
+        job: str | None = None,
+        *,
+        stage: str | None = None,
+        task: int | None = None,
+        input: str | None = None,  # noqa: A002 - as in `Job.run`
+        owner: str | None = None,
+        everything: bool = False,
+    ) -> Dropped:
+        """Drop the stored outputs of the jobs with a name, or with `everything` of all jobs.
+
+        `task` selects one by its number, and `input` those with this text in their input, as
+        `tasks` shows them. Both need the full name of a job, and mean its first stage by default.
+        """
+        query = _given(job=job, stage=stage, task=task, input=input, owner=owner)
+        query |= {"all": 1} if everything else {}
+        return self.session.call("DELETE", CACHE, Dropped, query=query, timeout_s=COUNT_TIMEOUT_S)
 
     def timeline(self, name: str) -> JobTimeline:
         """The tasks of a job that each node ran, and which of them are slow."""
@@ -548,6 +574,10 @@ def _token_header(token: str | None) -> dict[str, str]:
 
 def _node_path(name: str) -> str:
     return f"/api/v1/nodes/{quote(name, safe='')}"
+
+
+def _given(**values: object) -> dict[str, object]:
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def _job_path(name: str) -> str:

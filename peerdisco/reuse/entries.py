@@ -24,13 +24,13 @@ from peerdisco.reuse.last_runs import note_run
 from peerdisco.reuse.names import (
     PROTECTED_CACHE_TAG,
     RESUME_TAG,
-    REUSE_TAG,
     cache_tag,
     plain_name,
     resume_tag,
 )
 from peerdisco.reuse.rows import Entry, Row, Table, characters, use_rows
 from peerdisco_common.background import each
+from peerdisco_common.urls import REUSE_TAG
 from peerdisco_dht import (
     Caller,
     Conflict,
@@ -241,7 +241,7 @@ class Entries:
         raise Unavailable("a running job keeps adding to this cache; retry when it has ended")
 
     async def expire(self, tag: str) -> tuple[float, float] | None:
-        """Remove what has expired. Raises Conflict if the tag changes meanwhile.
+        """Remove what has expired or was replaced. Raises Conflict if the tag changes meanwhile.
 
         Returns when its next entry expires and how long entries stay; None if the tag is gone.
         """
@@ -255,7 +255,7 @@ class Entries:
             return None
         if (contents := await self.contents(tag)) is None:
             return None
-        if len(contents.live) < len(contents.table.entries):
+        if len(contents.live) < contents.table.written:
             await self._rewrite(contents, contents.live)
             await self._release_rest(contents, contents.live)
         return min((one.at for one in contents.live), default=now) + keep_s, keep_s

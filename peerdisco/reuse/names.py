@@ -6,8 +6,8 @@ from blake3 import blake3
 
 from peerdisco.messages import JobSpec
 from peerdisco_common.codec import encode
+from peerdisco_common.urls import REUSE_TAG
 
-REUSE_TAG = "disco:reuse:"
 CACHE_TAG = REUSE_TAG + "cache:"
 PROTECTED_CACHE_TAG = CACHE_TAG + "protected:"
 """Of jobs that read tags with a token. It outlives their purge, so only nodes may read it."""

@@ -81,11 +81,13 @@ class Table:
 
     Attributes:
         characters: Of all rows.
+        written: How many entries the rows have, with those that a newer one has replaced.
     """
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Entry] = {}
         self.characters = 0
+        self.written = 0
         self._uses: dict[bytes, float] = {}
 
     def take(self, row: Sequence[str]) -> None:
@@ -97,6 +99,7 @@ class Table:
                     entry = Entry(bytes.fromhex(key), _time(at), int(size), data, tuple(row[1:]))
                     entry.at = max(entry.at, self._uses.get(_short(entry.key), 0.0))
                     self.entries.setdefault(entry.key, entry)
+                    self.written += 1
                 case [kind, at, keys] if kind == USED:
                     self._take_use(_time(at), b64decode(keys))
 

@@ -58,6 +58,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
         results: URLs of its results in DDFS (the first ones).
         outputs: How many outputs it has.
         labels: The first and last label that it reads, in a job with automatic partitions.
+        key: Under which its outputs may be stored, once the job has ended (`task_keys.py`).
     """
 
     number: int
@@ -75,6 +76,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
     outputs: int = 0
     bytes_out: int = 0
     labels: tuple[int, int] | None = None
+    key: bytes = b""
 
 
 class TaskPage(Message, frozen=True, array_like=True):

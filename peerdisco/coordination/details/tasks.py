@@ -12,8 +12,10 @@ from peerdisco.coordination.details.messages import (
     TasksRequest,
     TaskState,
 )
+from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.task_keys import has_keys, key_of
 from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, Task
 from peerdisco.messages import Grouping
 from peerdisco_common.urls import SEGMENT
@@ -62,7 +64,15 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
         outputs=sum(output.count or 1 for output in task.outputs),
         bytes_out=task.bytes_out,
         labels=None if task.last_label is None else task.label_range,
+        key=key_of(state, (stage, number)) if task.done and _may_be_stored(state, stage) else b"",
     )
+
+
+def _may_be_stored(state: JobState, stage: int) -> bool:
+    """Whether a job that has ended has cached a stage, or keeps it for resuming."""
+    if not state.ended or state.spec is None or not has_keys(state, stage):
+        return False
+    return state.phase is not JobPhase.READY or state.spec.reuse is not None
 
 
 def _state(state: JobState, stage: int, number: int, task: Task) -> TaskState:

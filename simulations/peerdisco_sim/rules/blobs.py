@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Sequence
 
-from peerdisco.reuse.names import REUSE_TAG
+from peerdisco_common.urls import REUSE_TAG
 from peerdisco_dht.storage import SEGMENT_OWNER
 from peerdisco_dht.tags.tags import TAG_OWNER
 from peerdisco_sim.rules.raft import Fail

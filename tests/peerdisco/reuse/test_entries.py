@@ -186,11 +186,14 @@ async def test_missing_blobs_and_damaged_rows_harm_no_other_entry(cluster):
 
 
 @in_cluster(3)
-async def test_the_newest_entry_of_a_key_wins(cluster):
+async def test_the_newest_entry_of_a_key_wins_and_the_sweep_frees_the_others(cluster):
     cache = await Cache(cluster).opened()
-    await cache.entries.add(cache.tag, [stored(1)])
+    old = await cache.add(1)
     await cache.entries.add(cache.tag, [replace(stored(2), key=key(1))])
     assert await cache.numbers() == [2]
+    await cache.sweeper.sweep()
+    assert await cache.numbers() == [2]
+    assert not await cache.has(old)
 
 
 @in_cluster(3)

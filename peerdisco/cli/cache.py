@@ -1,0 +1,126 @@
+"""Commands about stored outputs: those of `cache=True`, and what failed jobs keep."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from peerdisco.cli.job import resolve_job
+from peerdisco.cli.output import client_command
+from peerdisco_common.plural import plural
+
+if TYPE_CHECKING:
+    from peerdisco.cli.output import Output
+    from peerdisco.client.cluster import Cluster
+
+_owner = click.option("--owner", metavar="USER@HOST", help="Only the outputs of this owner's jobs.")
+
+
+@click.group()
+def cache() -> None:
+    """List and drop cached outputs, and those that failed jobs keep for resuming."""
+
+
+@cache.command("list")
+@click.argument("name", required=False)
+@_owner
+@client_command
+def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: Output) -> None:
+    """List the stages with stored outputs, of all jobs or of those with a NAME.
+
+    A stage has one entry for each task. Times are UTC.
+    """
+    from peerdisco.client.errors import Unavailable
+    from peerdisco_webui.present import moment, size
+
+    found = cluster.cache(name and _job(cluster, name), owner=owner)
+    rows = [
+        (
+            " ".join(one.jobs),
+            one.stage,
+            one.kept_for.value,
+            "?" if one.error else one.entries,
+            size(-1 if one.error else one.bytes),
+            moment(one.used_at),
+            moment(one.expires_at),
+            one.owner,
+        )
+        for one in found.stages
+    ]
+    headers = ("Name", "Stage", "For", "Entries", "Size", "Last use", "Expires", "Owner")
+    output.table(headers, rows, found)
+    for one in found.stages:
+        if one.error:
+            click.echo(f"cannot read {one.tag}: {one.error}", err=True)
+    if found.incomplete:
+        raise Unavailable("not all nodes respond, so stages may be missing; try again")
+
+
+@cache.command()
+@click.argument("name", required=False)
+@click.option("--stage", metavar="STAGE", help="Only the outputs of this stage.")
+@click.option(
+    "--task",
+    type=click.IntRange(0),
+    metavar="NUMBER",
+    help="Only those of this task, of the first stage or of --stage.",
+)
+@click.option(
+    "--input", "text", metavar="TEXT", help="Only those of the tasks with TEXT in their input."
+)
+@_owner
+@click.option("--all", "everything", is_flag=True, help="Of all jobs, in place of a NAME.")
+@client_command
+def drop(
+    name: str | None,
+    stage: str | None,
+    task: int | None,
+    text: str | None,
+    owner: str | None,
+    everything: bool,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Drop the stored outputs of the jobs with a NAME, so that they are computed again.
+
+    --task and --input mean what `peerdisco job tasks` shows for the job with this full name, or
+    for the newest one with this plain name. The results of jobs stay.
+    """
+    from peerdisco.client.errors import NotFound
+    from peerdisco_webui.present import many, size
+
+    is_part = task is not None or text is not None
+    if bool(name) == everything or (is_part and everything):
+        raise click.UsageError("name a job, or give --all without --task and --input")
+    if name:
+        name = _newest(cluster, name, owner) if is_part else _job(cluster, name)
+    done = cluster.drop_cache(
+        name, stage=stage, task=task, input=text, owner=owner, everything=everything
+    )
+    if name and not done.stages:
+        raise NotFound(404, f"nothing like that is stored of {name!r}; see `peerdisco cache list`")
+    entries = f"{many(done.entries)} {'entry' if done.entries == 1 else 'entries'}"
+    output.value(done, f"dropped {entries} of {plural(done.stages, 'stage')}, {size(done.bytes)}")
+
+
+def _job(cluster: Cluster, name: str) -> str:
+    """A plain name stays as it is, since it stands for all its jobs, also purged ones."""
+    return resolve_job(cluster, name) if "@" in name else name
+
+
+def _newest(cluster: Cluster, name: str, owner: str | None) -> str:
+    """The full name of a job; for a plain name, of the newest one."""
+    from peerdisco.client.errors import NotFound, Unavailable
+
+    if "@" in name:
+        return resolve_job(cluster, name)
+    for page in cluster.job_pages(f"{name}@"):
+        if page.incomplete:
+            raise Unavailable("not all nodes respond; use the job's full name, or try again")
+        for job in page.jobs:
+            if owner in (None, job.owner):
+                return job.name
+    raise NotFound(
+        404, f"no job is named {name!r}, so its tasks are unknown; run it again, or drop its stage"
+    )
