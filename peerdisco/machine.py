@@ -247,7 +247,10 @@ class Environments(Protocol):
 
 
 class NoEnvironments:
-    """The `Environments` of a machine that has none."""
+    """The `Environments` of a machine that has none, for that reason."""
+
+    def __init__(self, reason: str = "this node builds no environments") -> None:
+        self._reason = reason
 
     async def run(self) -> None:
         pass
@@ -256,7 +259,7 @@ class NoEnvironments:
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
     ) -> AbstractAsyncContextManager[Prepared]:
         del environment, read_blob, on_progress
-        raise NoEnvironment("this node builds no environments")
+        raise NoEnvironment(self._reason)
 
 
 class TransportSecurity(Protocol):

@@ -24,6 +24,7 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.coordination import CoordinationConfig
 from peerdisco.daemon.settings import known_settings
 from peerdisco.execution import ExecutionConfig
+from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.functions.task import TaskFacts
 from peerdisco.job_options import OPTIONS, Option
 from peerdisco.reuse.sweeper import ReuseConfig
@@ -39,6 +40,7 @@ COMPONENTS = {
     "coordination": CoordinationConfig(),
     "execution": ExecutionConfig(),
     "reuse": ReuseConfig(),
+    "environments": EnvironmentsConfig(),
     "gossip": GossipConfig(),
     "raft": RaftConfig(),
 }

@@ -131,6 +131,11 @@ REPLACED = {
 )
 @click.option("--no-storage", is_flag=True, help="Run tasks, but store no data for the cluster.")
 @click.option(
+    "--no-environments",
+    is_flag=True,
+    help="Install no packages, and run no job that brings its own or needs another Python.",
+)
+@click.option(
     "--zone", default="", help="Failure domain of this node, such as its rack [as before]."
 )
 @click.option(
@@ -195,6 +200,7 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
             raise click.UsageError("use either --join or --join-file, not both")
         options["join"] = file.readline()
     options["stores"] = not options.pop("no_storage")
+    options["has_environments"] = not options.pop("no_environments")
     options["settings"] = chosen_overrides(ctx, options["settings"])
     sys.exit(run(Options(**options)))
 

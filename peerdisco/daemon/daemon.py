@@ -105,6 +105,7 @@ class Options:
         udp: Which library serves the UDP port.
         trust_local_users: Whether all users of this machine have the access of the node's own.
         worker_user: Runs workers in other languages; empty for the node's own user.
+        has_environments: Whether the node builds the environments that jobs bring.
         log_level: Of the log on standard error.
     """
 
@@ -127,6 +128,7 @@ class Options:
     memory: str | None = None
     gpus: str | None = None
     labels: str | None = None
+    has_environments: bool = True
 
 
 def run(options: Options) -> int:
@@ -143,7 +145,9 @@ def run(options: Options) -> int:
     try:
         with claimed(root):
             user = worker_user(options.worker_user, root) if options.worker_user else None
-            with host_machine(root, setting, worker_user=user) as machine:
+            with host_machine(
+                root, setting, worker_user=user, has_environments=options.has_environments
+            ) as machine:
                 return asyncio.run(_serve(machine, root, options))
     except OSError as error:
         raise PeerdiscoError(

@@ -14,6 +14,7 @@ from typing import TypeVar
 from peerdisco.coordination import CoordinationConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
+from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.machine import SettingLookup
 from peerdisco.overrides import with_overrides
 from peerdisco.reuse.sweeper import ReuseConfig
@@ -86,6 +87,7 @@ def _configure(setting: SettingLookup) -> None:
     with_overrides(setting, "layout", PlannerConfig())
     with_overrides(setting, "coordination", CoordinationConfig())
     with_overrides(setting, "execution", ExecutionConfig())
+    with_overrides(setting, "environments", EnvironmentsConfig())
     with_overrides(setting, "reuse", ReuseConfig())
 
 

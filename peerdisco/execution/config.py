@@ -64,3 +64,30 @@ class ExecutionConfig:
     log_lines_max: int = 500
     log_lines_told: int = 100
     log_line_characters_told: int = 200
+
+
+@dataclass(frozen=True, slots=True)
+class EnvironmentsConfig:
+    """Limits of the environments that jobs bring with `packages=`.
+
+    Attributes:
+        size_bytes_max: Disk space for environments, uv's cache and downloaded interpreters. Beyond
+            it the least recently used go, until three quarters are left; those in use may exceed
+            it.
+        builds_max: Environments that are built at the same time.
+        build_timeout_s: How long one may take to be built, with its downloads.
+        warm_max: How many environments without a job keep the parent process of their workers.
+        warm_idle_s: Such a process is ended after this long.
+    """
+
+    size_bytes_max: int = 20 << 30
+    builds_max: int = 2
+    build_timeout_s: float = 1800.0
+    warm_max: int = 4
+    warm_idle_s: float = 600.0
+
+    def __post_init__(self) -> None:
+        if self.builds_max < 1:
+            raise ValueError(
+                "environments.builds_max must be 1 or more; --no-environments turns them off"
+            )

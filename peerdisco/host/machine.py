@@ -12,16 +12,21 @@ from functools import partial
 from pathlib import Path
 
 from peerdisco.disk_space import reserve_of
+from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.disk import HostDisk, sync_directory
+from peerdisco.host.environments import HostEnvironments
 from peerdisco.host.installation import HostInstallation
 from peerdisco.host.reserve import Reserve
 from peerdisco.host.store import SqliteStore
 from peerdisco.host.task_processes import HostProcesses
 from peerdisco.host.tls import MutualTls
-from peerdisco.machine import Machine, SettingLookup, default_setting
+from peerdisco.machine import Machine, NoEnvironments, SettingLookup, default_setting
+from peerdisco.overrides import with_overrides
 from peerdisco.private_dirs import MODE, make_private
 from peerdisco.socket_owner import SocketOwners
 from peerdisco.worker.foreign.user import WorkerUser
+
+TURNED_OFF = "environments are turned off for this node; start it without --no-environments"
 
 
 @contextlib.contextmanager
@@ -31,6 +36,7 @@ def host_machine(
     *,
     lasting: bool = True,
     worker_user: WorkerUser | None = None,
+    has_environments: bool = True,
 ) -> Iterator[Machine]:
     """The machine of a node whose data directory is `root`, while the node runs.
 
@@ -42,6 +48,8 @@ def host_machine(
     wanted_bytes = reserve_of(shutil.disk_usage(metadata).total) if lasting else 0
     reserve = Reserve(metadata / "reserve", wanted_bytes)
     disk, owners = HostDisk(root, reserve), SocketOwners()
+    limits = with_overrides(setting, "environments", EnvironmentsConfig())
+    environments = HostEnvironments(root, limits, worker_user)
     try:
         yield Machine(
             disk=disk,
@@ -53,6 +61,7 @@ def host_machine(
             transport_security=partial(MutualTls, directory=root),
             from_own_user=owners.from_own_user,
             setting=setting,
+            environments=environments if has_environments else NoEnvironments(TURNED_OFF),
             installation=HostInstallation(root),
         )
     finally:

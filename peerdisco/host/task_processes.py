@@ -67,10 +67,15 @@ class HostProcesses:
 
     Args:
         worker_user: Runs workers in other languages, if not the node's own user.
+        environment: The folder of a virtual environment to run in, instead of the node's own.
     """
 
-    def __init__(self, root: Path, worker_user: WorkerUser | None = None) -> None:
+    def __init__(
+        self, root: Path, worker_user: WorkerUser | None = None, environment: Path | None = None
+    ) -> None:
         self._root = root
+        self._environment = environment
+        self._is_closed = False
         self._worker_user = worker_user.variable() if worker_user else {}
         self._parent: _Parent | None = None
         self._starting = asyncio.Lock()
@@ -111,6 +116,7 @@ class HostProcesses:
                 send(self._parent.control, Request(pack))
 
     async def close(self) -> None:
+        self._is_closed = True
         async with self._starting:
             if (parent := self._parent) is not None:
                 self._parent = None
@@ -120,6 +126,8 @@ class HostProcesses:
 
     async def _running_parent(self) -> _Parent:
         async with self._starting:
+            if self._is_closed:
+                raise OSError("the parent process of its workers has been ended")
             parent = self._parent
             if parent is not None and parent.process.returncode is not None:
                 self._parent = None
@@ -142,7 +150,10 @@ class HostProcesses:
     def _on_parent_gone(self, parent: _Parent) -> None:
         """Kill what its tasks had started now, since this node may never run another task."""
         asyncio.get_running_loop().remove_reader(parent.control)
-        kill_leftovers(mark_of(self._root))
+        kill_leftovers(self._mark())
+
+    def _mark(self) -> dict[str, str]:
+        return mark_of(self._root, self._environment.name if self._environment else None)
 
     @staticmethod
     def _disconnect(parent: _Parent) -> None:
@@ -150,14 +161,14 @@ class HostProcesses:
         parent.control.close()
 
     async def _start_parent(self) -> _Parent:
-        mark = mark_of(self._root)
+        mark, environment = self._mark(), self._environment
         kill_leftovers(mark)
         control, theirs = socket.socketpair()
         control.setblocking(False)
         log = tempfile.TemporaryFile("ab+", dir=self._root, prefix="worker-")  # noqa: SIM115 - kept
         try:
             process = await asyncio.create_subprocess_exec(
-                sys.executable,
+                environment / "bin/python" if environment else sys.executable,
                 "-m",
                 WORKER,
                 str(theirs.fileno()),
@@ -165,7 +176,7 @@ class HostProcesses:
                 stdout=log,
                 stderr=log,
                 cwd=self._root,
-                env=worker_variables() | mark | self._worker_user,
+                env=worker_variables(environment) | mark | self._worker_user,
                 pass_fds=(theirs.fileno(),),
                 start_new_session=True,
             )
@@ -310,12 +321,15 @@ class HostProcess:
                     os.kill(self._pid, signal.SIGKILL)
 
 
-def worker_variables() -> dict[str, str]:
-    """This process's environment, in which the worker finds the same peerdisco."""
+def worker_variables(environment: Path | None = None) -> dict[str, str]:
+    """This process's environment, in which the worker finds the same peerdisco.
+
+    In a virtual `environment`, which has that itself, it finds nothing else of the node's.
+    """
     packages = str(Path(__file__).parents[2])
     known = os.environ.get("PYTHONPATH", "")
     paths = [packages, *(path for path in known.split(os.pathsep) if path and path != packages)]
-    return {
+    variables = {
         **dict.fromkeys(MATHS_THREADS, "1"),
         # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
         "MIMALLOC_ARENA_RESERVE": "32M",
@@ -324,6 +338,12 @@ def worker_variables() -> dict[str, str]:
         # A partition function may call `hash`, which must agree for a string in every worker.
         "PYTHONHASHSEED": "0",
     }
+    if environment is not None:
+        for name in ("PYTHONPATH", "PYTHONHOME", "PYTHONPYCACHEPREFIX"):
+            variables.pop(name, None)
+        variables["PATH"] = os.pathsep.join([str(environment / "bin"), *os.get_exec_path()])
+        variables["VIRTUAL_ENV"] = str(environment)
+    return variables
 
 
 class OomKills:
@@ -372,24 +392,27 @@ def _text(file: Path) -> str:
         return ""
 
 
-def mark_of(root: Path) -> dict[str, str]:
+def mark_of(root: Path, part: str | None = None) -> dict[str, str]:
     """The environment variable that marks a node's task processes and their descendants.
 
-    It identifies the node's data directory, whatever path leads to it.
+    It identifies the node's data directory, whatever path leads to it. The processes of an
+    environment, and those of builds, are each a `part` with a mark of its own.
     """
     status = root.stat()
-    return {OWNER_VARIABLE: f"{status.st_dev}:{status.st_ino}"}
+    node = f"{status.st_dev}:{status.st_ino}"
+    return {OWNER_VARIABLE: node if part is None else f"{node}/{part}"}
 
 
-def kill_leftovers(mark: dict[str, str]) -> None:
+def kill_leftovers(mark: dict[str, str], *, is_prefix: bool = False) -> None:
     """Kill all processes with that mark. Call it only while no parent of tasks is running."""
-    [wanted] = [f"{name}={value}".encode() for name, value in mark.items()]
+    [wanted] = [f"\0{name}={value}".encode() for name, value in mark.items()]
+    wanted += b"" if is_prefix else b"\0"
     for _ in range(SCANS_MAX):
         found = False
         for entry in Path("/proc").glob("[0-9]*"):
             # It may have ended meanwhile, or belong to another user.
             with contextlib.suppress(OSError):
-                if wanted in (entry / "environ").read_bytes().split(b"\0"):
+                if wanted in b"\0" + (entry / "environ").read_bytes():
                     os.kill(int(entry.name), signal.SIGKILL)
                     found = True
         if not found:

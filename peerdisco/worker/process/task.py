@@ -29,6 +29,7 @@ from typing import BinaryIO, NoReturn
 import msgspec
 
 from peerdisco import functions as ready
+from peerdisco import native
 from peerdisco.dataflow import read_records
 from peerdisco.private_dirs import make_private
 from peerdisco.worker.foreign.task import ForeignTask
@@ -86,6 +87,8 @@ def run_tasks(
     for name in ready.__all__:
         vars(builtins).setdefault(name, getattr(ready, name))
     os.set_inheritable(frames, False)  # a subprocess would keep the socket open
+    if native.missing and Path(sys.prefix).is_relative_to(root):  # the job's own environment
+        warnings += (f"tasks run without the compiled module, which is slower: {native.missing}",)
     with socket.socket(fileno=frames) as connection:
         _TaskProcess(root, functions, connection, warnings).run()
     os._exit(0)

@@ -25,7 +25,7 @@ def leaving(line, params):
         start_new_session=True,
         capture_output=True,
         check=True,
-        env=environment(),
+        env=environment(command),
     )
     Path(params).write_bytes(said.stdout)
     while True:

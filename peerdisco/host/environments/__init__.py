@@ -1,0 +1,9 @@
+"""The Python environments that jobs bring: built by uv, kept up to a size, and used by workers.
+
+Start reading in `service.py`. `building.py` makes one, `interpreters.py` finds its Python,
+`programs.py` runs uv, and `folders.py` knows what is on the disk.
+"""
+
+from peerdisco.host.environments.service import HostEnvironments
+
+__all__ = ["HostEnvironments"]

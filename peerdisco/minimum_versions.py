@@ -1,0 +1,37 @@
+"""Whether libraries are as recent as this package requires, here or in a job's environment."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from importlib import metadata
+
+_AT_LEAST = re.compile(r"([\w.-]+)[^;]*>=\s*([\d.]+)[^;]*")
+"""A requirement of this package with a minimum version, outside any extra."""
+
+
+def outdated(version_of: Callable[[str], str | None]) -> list[tuple[str, str, str]]:
+    """Libraries that are older than this package requires, with the least and their own version."""
+    found = []
+    try:
+        requirements = metadata.requires("peerdisco") or []
+    except metadata.PackageNotFoundError:  # it runs without having been installed
+        requirements = []
+    for match in filter(None, map(_AT_LEAST.fullmatch, requirements)):
+        name, least = match.groups()
+        if (installed := version_of(name)) is not None and _numbers(installed) < _numbers(least):
+            found.append((name, least, installed))
+    return found
+
+
+def installed_here(name: str) -> str | None:
+    """The version of a library in this installation."""
+    try:
+        return metadata.version(name)
+    except metadata.PackageNotFoundError:  # omitted on purpose, or its import fails
+        return None
+
+
+def _numbers(version: str) -> list[int]:
+    release = re.split(r"[^\d.]", version)[0]
+    return [int(number) for number in release.split(".") if number]
