@@ -65,17 +65,23 @@ def test_the_parts_that_a_failed_job_has_left_in_a_folder_are_taken_over(cluster
     assert not (tmp_path / "_temporary").exists()
 
 
-def test_parts_with_other_columns_are_written_again(cluster, tmp_path):
+def test_the_parts_for_a_tag_are_resumed(cluster, three, peerdisco):
+    options = {"output": "tag://resumed:parts", "output_format": "csv"}
+    first = failed(cluster, **options)
+    job = Job("parts", peer=cluster).run(input=NUMBERS, map=ten, resume=first, **options)
+    assert [3, 0] == reused(job)
+    first.purge()
+    assert ROWS == csv_rows([peerdisco("ddfs", "cat", "resumed:parts", peer=three[0].http).stdout])
+
+
+def test_the_parts_in_a_folder_are_not_cached(cluster, tmp_path):
     pytest.importorskip("fsspec")
-    options = {"output": tmp_path.as_uri(), "output_format": "csv"}
-    first = failed(cluster, output_columns="a,b", **options)
-    job = Job("parts", peer=cluster).run(
-        input=NUMBERS, map=ten, resume=first, output_columns="x,y", **options
-    )
-    assert [0, 0] == reused(job)
-    texts = [path.read_text() for path in sorted(tmp_path.glob("part-*"))]
-    assert all(text.startswith("x,y") for text in texts)
-    assert ROWS == csv_rows(texts)
+    options = {"map": ten, "output": tmp_path.as_uri(), "output_format": "csv", "cache": True}
+    for _ in range(2):
+        job = Job("folder", peer=cluster).run(input=NUMBERS, **options)
+        assert [0, 0] == reused(job)
+        assert 1 == sum("files of an output folder" in text for _, (_, _, text) in job.events())
+    assert ROWS == csv_rows(path.read_text() for path in sorted(tmp_path.glob("part-*")))
 
 
 @pytest.mark.parametrize(
