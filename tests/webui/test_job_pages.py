@@ -148,6 +148,17 @@ async def test_the_page_of_a_job_shows_the_newest_events_and_all_on_demand(job, 
     assert "?events=all" not in every
 
 
+@pytest.mark.parametrize(("until", "is_shown"), [(0.0, False), (5.0, False), (1e10, True)])
+async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, is_shown):
+    stages = (StageView(name="map", done=9, reused=7),)
+    job.view = msgspec.structs.replace(
+        JOB, state=JobState.DEAD, stages=stages, resumable_until=until
+    )
+    html = await read(web, "/jobs/j")
+    assert "7 reused" in html
+    assert is_shown == ("--resume" in html)
+
+
 async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(job, web):
     job.times = None
     html = await read(web, "/jobs/j")

@@ -93,12 +93,12 @@ def _names(streams: Any) -> str:
 
 
 def _hash(value: object) -> str:
-    from peerdisco.program.fingerprint import Fingerprint, Unkeyable  # few jobs need it
+    from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
         with own_modules_by_value():
             return Fingerprint(value).digest[:HASH_BYTES].hex()
-    except Unkeyable:  # packing says why
+    except Exception:  # the job may still be picklable, and must not fail for this
         return "unknown"
 
 
