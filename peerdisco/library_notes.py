@@ -12,6 +12,11 @@ from peerdisco.messages import Library
 OTHER_VERSIONS = "nodes have other versions of the job's libraries, so results may differ"
 """Begins a warning that clients always show, unless they have shown all its rows before."""
 
+UNLOADABLE = (
+    "Modules that are installed on your machine must also be installed on the nodes, or be among "
+    "the job's packages=[...]"
+)
+
 NAMES_SHOWN_MAX = 5
 ROWS_MAX = 20
 
@@ -41,6 +46,19 @@ def remedy(libraries: Iterable[Library]) -> str:
         f"Install {'it' if len(wanted) == 1 else 'them'} there (pip install {' '.join(wanted)}), "
         'or let the job bring its libraries with packages="same"'
     )
+
+
+def import_note(
+    module: str, libraries: Iterable[Library], node: str, *, has_environment: bool
+) -> str:
+    """The note for a task or an item that has failed to import a module."""
+    known = [one for one in libraries if f"{one.module}.".startswith(f"{module}.")]
+    name = described(known) or module
+    if has_environment:
+        note = f"The job's environment has no {name}: add it to the job's packages=[...]."
+    else:
+        note = f"Node {node} cannot import {name}. {remedy(known)}."
+    return note if known else f"{note} If it is a module of your own, name it in required_modules."
 
 
 def listed(names: Sequence[str]) -> str:

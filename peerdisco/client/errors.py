@@ -43,7 +43,8 @@ class JobError(PeerdiscoError):
         if self.error is None:
             return heading
         lines = [heading, *self.circumstances()]
-        if "No module named" in self.message + self.error.traceback:
+        said = self.message + self.error.traceback
+        if "No module named" in said and "packages=" not in said:  # nodes of earlier releases
             lines.append(
                 "  Your own modules are sent with the job if the program that submits it can "
                 "import them; name those that no import statement mentions in "

@@ -110,6 +110,7 @@ class BlockMaker:
 
     Attributes:
         count: The items that it has taken.
+        other_imports: Those that the sharer has not seen: of numbers, and of earlier jobs' calls.
     """
 
     def __init__(
@@ -125,7 +126,7 @@ class BlockMaker:
         self._common: Table = {}
         self._named = b""
         self._pinned_imports: Imports = {}
-        self._plain_imports: Imports = {}
+        self.other_imports: Imports = {}
         self._plain: _PlainPickler | None = None
         self._begin()
         self.count = 0
@@ -153,9 +154,10 @@ class BlockMaker:
 
     def imports(self) -> Imports:
         """Those of the function, the initializer and the items so far."""
-        of_items = {name: min(need, Need.ITEMS) for name, need in self._sharer.imports().items()}
+        seen = merged(self._sharer.imports(), self.other_imports)
+        of_items = {name: min(need, Need.ITEMS) for name, need in seen.items()}
         required = dict.fromkeys(self._values.get("required_modules", ()), Need.RUN)
-        return merged(required, of_items, self._plain_imports, self._pinned_imports)
+        return merged(required, of_items, self._pinned_imports)
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
         """All blocks of a map. Raises Unpicklable, Changed, OverLimit and what `items` raises."""
@@ -323,7 +325,7 @@ class BlockMaker:
         if self._group:
             data = pickle.dumps(self._group, 5)
             if _NUMPY_SCALAR in data:
-                self._plain_imports["numpy"] = Need.ITEMS
+                self.other_imports["numpy"] = Need.ITEMS
             self._groups.append((len(self._group), data))
             self.count += len(self._group)
             self._block_bytes += len(data)

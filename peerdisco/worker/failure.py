@@ -17,6 +17,7 @@ import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
 from peerdisco.dataflow.values.exceptions import builtin_base
 from peerdisco.jobpack import BadPack, PythonMismatch
+from peerdisco.library_notes import import_note
 from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.program.files import sources_shown
@@ -92,6 +93,25 @@ def explain(
         is_transient=kind is ErrorKind.USER and is_transient(error, retry_on),
         is_unloadable=isinstance(error, MissingHere),
     )
+
+
+def add_note(error: BaseException, note: str) -> None:
+    """As the method does, but once: the same exception may have been raised before."""
+    notes = vars(error).setdefault("__notes__", [])  # its class may be frozen
+    if isinstance(notes, list) and note not in notes:
+        notes.append(note)
+
+
+def note_missing_module(error: BaseException, functions: Functions | None, node: str) -> None:
+    """Add advice to an exception that a missing library has caused."""
+    cause = error if isinstance(error, ModuleNotFoundError) else error.__cause__
+    spec = functions.spec if functions else None
+    if not isinstance(cause, ModuleNotFoundError) or not cause.name or spec is None:
+        return
+    is_listed = any(one.module == cause.name for one in spec.libraries)
+    if is_listed or "." not in cause.name:  # else the library is there
+        is_own = spec.environment is not None
+        add_note(error, import_note(cause.name, spec.libraries, node, has_environment=is_own))
 
 
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:

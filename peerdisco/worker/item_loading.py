@@ -23,6 +23,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
 from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, key_of, trailer_of
 from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, is_closure
+from peerdisco.library_notes import UNLOADABLE
 from peerdisco.messages import Batch
 from peerdisco.program.per_process import PerProcess, built
 from peerdisco.worker.definitions import Definitions, ProgramUnpickler
@@ -154,8 +155,8 @@ class ItemLoader:
             raise
         except Exception as error:
             raise MissingHere(
-                f"cannot load the {what} on this node: {type(error).__name__}: {error}. Modules "
-                "that are installed on your machine must also be installed on the nodes"
+                f"cannot load the {what} on this node: {type(error).__name__}: {error}. "
+                f"{UNLOADABLE}"
             ) from error
 
     def _of_item(self, reference: Reference) -> _Loaded:

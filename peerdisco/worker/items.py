@@ -17,7 +17,13 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.items.blocks import Entry
 from peerdisco.items.sharing import SCALARS
 from peerdisco.program.per_process import built
-from peerdisco.worker.failure import is_transient, last_line, traceback_of
+from peerdisco.worker.failure import (
+    add_note,
+    is_transient,
+    last_line,
+    note_missing_module,
+    traceback_of,
+)
 from peerdisco.worker.item_files import Listing, left_warning, missing_note
 from peerdisco.worker.item_loading import ItemLoader
 from peerdisco.worker.item_results import ResultWriter
@@ -55,6 +61,7 @@ class ItemsTask(Task):
     ) -> None:
         super().__init__(request, functions, files)
         assert request.assignment.batch is not None
+        self._job_functions = functions
         self._batch = request.assignment.batch
         self._clock = clock
         self._listing = listing
@@ -85,7 +92,7 @@ class ItemsTask(Task):
             try:
                 self._function = loader.prepare()
             except FileNotFoundError as error:
-                _note(error, missing_note(self._request.node))
+                add_note(error, missing_note(self._request.node))
                 raise
             before = self._files_here()
             with self._files.open_write(path) as file:
@@ -144,7 +151,7 @@ class ItemsTask(Task):
         except InputError as error:
             return _Raised(error, fails_task=True)
         except BaseException as error:
-            _note(error, "The item cannot be unpickled on the node.")
+            add_note(error, "The item cannot be unpickled on the node.")
             raise
         began = self._clock.now()
         function = built(function)
@@ -157,14 +164,15 @@ class ItemsTask(Task):
             value = self._retried(entry, value)
         if type(value) is _Raised:
             if isinstance(value.error, FileNotFoundError):
-                _note(value.error, missing_note(self._request.node))
+                add_note(value.error, missing_note(self._request.node))
+            note_missing_module(value.error, self._job_functions, self._request.node)
             if value.fails_task:
                 raise value.error
             return self._add_failure(value.error, results)
         try:
             return results.add(value)
         except BaseException as error:
-            _note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
+            add_note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
             return self._add_failure(error, results)
 
     def _retried(self, entry: Entry, value: Any) -> Any:
@@ -193,9 +201,3 @@ class _Raised:
     def __init__(self, error: BaseException, *, fails_task: bool = False) -> None:
         self.error = error
         self.fails_task = fails_task
-
-
-def _note(error: BaseException, note: str) -> None:
-    notes = vars(error).setdefault("__notes__", [])  # its class may be frozen
-    if isinstance(notes, list) and note not in notes:  # it may have been raised before
-        notes.append(note)

@@ -13,10 +13,13 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import cloudpickle
+from msgspec.structs import replace
 
 from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
+from peerdisco.library_notes import UNLOADABLE
+from peerdisco.messages import JobSpec
 from peerdisco.program.extras import EXTRAS, STAGES
 from peerdisco.program.per_process import Objects
 from peerdisco.written_output import COMMIT
@@ -162,6 +165,7 @@ class Functions:
     """A job as one task has loaded it: its options, and its parameters, which are still pickled.
 
     Attributes:
+        spec: That of the pack, without its inputs, which may be many.
         extras: Only kept alive: nothing else may refer to a subclass.
         objects: What its `per_process` functions have built.
         kept: What its tasks leave for the next ones in a lasting process, by its class.
@@ -171,6 +175,7 @@ class Functions:
     payload: jobpack.Payload
     loader: Loader
     extras: object = None
+    spec: JobSpec | None = None
     objects: Objects = field(default_factory=Objects, compare=False)
     kept: dict[type, Any] = field(default_factory=dict, compare=False)
 
@@ -218,6 +223,7 @@ class _Pickled:
 
     payload: jobpack.Payload
     cloudpickle: str
+    spec: JobSpec
 
     def load(self, loader: Loader) -> Functions:
         try:
@@ -231,14 +237,20 @@ class _Pickled:
             raise type(error)(f"{error} ({versions})") from error
         if not isinstance(named, dict):
             raise BadFunctions("the job pack does not contain named functions")
-        return Functions(WorkerOptions.from_mapping(named), self.payload, loader, named.get(EXTRAS))
+        return Functions(
+            WorkerOptions.from_mapping(named), self.payload, loader, named.get(EXTRAS), self.spec
+        )
 
 
 def _read(files: Files, path: str) -> _Pickled:
     with files.open_read(path) as file:
         data = file.read()
     pack = jobpack.parse(data)
-    return _Pickled(jobpack.payload(data, pack), pack.cloudpickle)
+    return _Pickled(
+        jobpack.payload(data, pack),
+        pack.cloudpickle,
+        replace(pack.spec, inputs=(), origins=(), blocks=None),
+    )
 
 
 def _loaded(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) -> Any:
@@ -247,6 +259,5 @@ def _loaded(what: str, loader: Loader, data: bytes, payload: jobpack.Payload) ->
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"
         raise MissingHere(
-            f"cannot load the job's {what} on this node: {reason}. Modules that are "
-            "installed on your machine must also be installed on the nodes"
+            f"cannot load the job's {what} on this node: {reason}. {UNLOADABLE}"
         ) from error

@@ -17,7 +17,7 @@ from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
 from peerdisco.output_index import INDEX, digest_of, encode_index, outputs_of
 from peerdisco.worker.context import TaskContext
-from peerdisco.worker.failure import explain
+from peerdisco.worker.failure import explain, note_missing_module
 from peerdisco.worker.input_streams import Ask, InputStreams
 from peerdisco.worker.item_files import Listing
 from peerdisco.worker.items import Clock, ItemsTask
@@ -297,6 +297,7 @@ class _Attempt:
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:
         entries = self._task.entries if self._task is not None else None
         task = self._request.assignment
+        note_missing_module(error, self._loaded, self._request.node)
         explained = explain(
             error,
             url=entries.url if entries is not None else "",

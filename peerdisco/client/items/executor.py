@@ -64,7 +64,7 @@ class Executor(futures.Executor):
         self._limit: int | None = options.get("max_cores")
         self._cluster = cluster = connect(peer)
         new_job = partial(
-            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options
+            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options, {}
         )
         new_job()  # refuses bad options now; a job is submitted only with its first calls
         self._need = _need(options)

@@ -45,6 +45,7 @@ from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.limits import OverLimit
 from peerdisco.messages import Block
 from peerdisco.option_checks import check_not_async
+from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
@@ -102,6 +103,7 @@ class ItemJob:
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
         self._after = 0
+        self._imports: Imports = {}
 
     @classmethod
     def of_items(
@@ -131,12 +133,17 @@ class ItemJob:
         name: str | None,
         peer: Peer,
         options: Mapping[str, Any],
+        imports: Imports | None = None,
     ) -> ItemJob:
-        """An open job, which is submitted with its first calls. Raises TypeError and BadJob."""
+        """An open job, which is submitted with its first calls. Raises TypeError and BadJob.
+
+        `imports` has those of an Executor's earlier calls, and gets those of this job's.
+        """
         if initializer is not None:
             _check_function("initializer", initializer)
         self, maker = cls._new(name or "calls", peer, options)
         maker.prepare(initializer, initargs)
+        maker.other_imports = {} if imports is None else imports
         self._maker = maker
         return self
 
@@ -163,12 +170,22 @@ class ItemJob:
             raise Closed(f"job {self.job.name} takes no more calls")
         with self._submitting():
             blocks, numbers = maker.of_calls(calls, alone)
+            if self._has_new_libraries(maker) and self._exists:  # nodes check them once for a job
+                raise Closed(f"job {self.job.name} does not have the libraries of these calls")
             if blocks and self._exists:
                 self._add(maker, blocks)
             elif blocks:
                 self._submit(maker, blocks)
         self._maker = maker
         return numbers
+
+    def _has_new_libraries(self, maker: BlockMaker) -> bool:
+        """Whether the last calls import a library that those before did not."""
+        before, self._imports = self._imports, maker.imports()
+        if self._imports == before:
+            return False
+        maker.other_imports.update(self._imports)
+        return not set(libraries_of(self._imports)) <= set(libraries_of(before))
 
     def close(self) -> None:
         """Let the job end when the calls so far are done."""

@@ -193,7 +193,7 @@ class NodeReadiness:
     def verdict(self, stages: Sequence[Candidates]) -> tuple[TaskError | None, tuple[str, ...]]:
         """The job's error if all nodes of a stage are unable; or else why it waits.
 
-        A job that has begun waits for nodes that are down: one of them has been ready.
+        A job that has begun waits instead, if the nodes that were ready may be those that are away.
         """
         for stage in self._ahead(stages) if self._hindered else ():
             unable = [node for node in stage.living if self.is_unable(node)]
@@ -202,8 +202,8 @@ class NodeReadiness:
                 continue
             away = [node for node in (*stage.absent, *silent) if not self.is_unable(node)]
             why = self._reasons(unable)
-            if away and self._draft.attempts_given:
-                return None, (f"the job waits for {self._names(away)} to return: {why}",)
+            if self._draft.attempts_given and (away or not stage.is_narrowed):
+                return None, (f"the job waits for a node that is down or gone, since {why}",)
             if away:
                 why += f"\n(Not asked, since down or unreachable: {self._names(away)})"
             which = "node that has the resources it asks for" if stage.is_narrowed else "node"

@@ -48,7 +48,9 @@ COLLECTED_SHARE = 0.3
 """The share of these that run alone, with leases so short that garbage is collected."""
 REUSE_SHARE = 0.12
 """The share of the remaining seeds in which jobs that reuse outputs are that replacement."""
-SUBSTITUTES = ("foreign", "total_order", "written", "resources", "reuse", *ITEM_JOBS)
+LIBRARIES_SHARE = 0.05
+"""The share of the seeds that are left, for jobs with libraries and environments."""
+SUBSTITUTES = ("foreign", "libraries", "total_order", "written", "resources", "reuse", *ITEM_JOBS)
 """Workloads that are never drawn, and only replace others."""
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
@@ -210,7 +212,12 @@ def generate(
     if has_items and is_known:
         return with_items(schedule)
     reuses = stream(seed, "swarm", "reuses").random() < REUSE_SHARE
-    return with_work(schedule, ("reuse",)) if reuses and "reuse" in workloads else schedule
+    if reuses and "reuse" in workloads:
+        return with_work(schedule, ("reuse",))
+    requires = stream(seed, "swarm", "libraries").random() < LIBRARIES_SHARE
+    return (
+        with_work(schedule, ("libraries",)) if requires and "libraries" in workloads else schedule
+    )
 
 
 def with_items(schedule: Schedule) -> Schedule:

@@ -10,6 +10,7 @@ written      such pipelines, whose tasks write a tag; some are killed
 total_order  sorts by sampled ranges
 reuse        pipelines that are cached or resumed, while their inputs and their code change
 resources    jobs at the same time, whose stages ask for slots, memory, GPUs and labels
+libraries    jobs whose libraries or environments some nodes cannot have
 foreign      jobs of a worker in another language
 paused       word counts while an operator pauses and resumes nodes
 mistake      jobs whose own code misbehaves
@@ -35,6 +36,7 @@ from peerdisco_sim.workloads.churn import ChurnWork, UpgradeWork
 from peerdisco_sim.workloads.crowd import CrowdWork
 from peerdisco_sim.workloads.intruder import IntruderWork
 from peerdisco_sim.workloads.items import ExecutorWork, MapWork
+from peerdisco_sim.workloads.libraries import LibrariesWork
 from peerdisco_sim.workloads.operator import OperatorWork
 from peerdisco_sim.workloads.pauses import PausedWork
 from peerdisco_sim.workloads.programs import PROGRAMS, pipeline
@@ -60,6 +62,7 @@ WORKLOADS: Mapping[str, Factory] = {
     "written": WrittenWork,
     "resources": ResourcesWork,
     "reuse": ReuseWork,
+    "libraries": LibrariesWork,
     "pagerank": PageRankWork,
     "paused": PausedWork,
     "map": MapWork,

@@ -27,6 +27,7 @@ from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused, says_changed
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work
+from peerdisco_sim.world.libraries import ALL
 from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
 
 OWNER = "simulation"
@@ -40,6 +41,7 @@ RESULT_PAUSE_S = 0.2
 READ_S = 3.0
 """For one read: even without faults, a lossy network may fail a connection."""
 
+NO_NODE = "can run on no node"
 GIVEN_UP = "was abandoned"
 """A node abandons an incomplete submission after a minute."""
 NAMES_MAX = 3
@@ -315,6 +317,13 @@ class JobRunner:
             if program.fails.strip() not in f"{error.message} {error.traceback}":
                 detail = f"{view.name} failed with {error.message!r}, not {program.fails!r}"
                 self._work.wrong("J3 wrong cause", detail)
+        elif program.unable and NO_NODE in error.message:
+            # Only faults can hide the other nodes, and a job that has begun waits for them.
+            may_be_alone = bool(self._work.arena.cluster.faults) and not view.stages[0].done
+            if program.unable != ALL and not may_be_alone:
+                self._work.wrong(
+                    "J3 failed although a node is able", f"{view.name}: {error.message}"
+                )
         elif self._has_changed(error.message):
             pass  # its input was another job's temporary results
         elif not is_excused(error, self._work.arena.recorder.events, began):
@@ -326,7 +335,9 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
     stages = [*(program.stages or (Stage("map", Grouping.SPLIT),))]
     if program.has_reduce and not program.stages:
         stages.append(Stage("reduce", Grouping.GROUP_LABEL))
-    is_new = program.stages or program.is_total or program.options.backups is not None
+    is_new = (
+        program.unable or program.stages or program.is_total or program.options.backups is not None
+    )
     spec = JobSpec(
         name=name,
         owner=OWNER,
@@ -343,6 +354,8 @@ def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]
         options=program.options,
         reuse=program.reuse,
         resumable_s=program.resumable_s,
+        libraries=program.libraries,
+        environment=program.environment,
         output=str(program.functions.get("output", "")),
         output_format=str(program.functions.get("output_format", "")),
     )

@@ -48,7 +48,8 @@ class SampleProgram:
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
         auto_partitions: Whether its reduces are sized by the data.
-        reuse: As in its JobSpec, and so is `resumable_s`.
+        reuse: As in its JobSpec, and so are `resumable_s`, `libraries` and `environment`.
+        unable: The node that cannot have these, or `all`.
     """
 
     functions: Functions
@@ -66,6 +67,9 @@ class SampleProgram:
     auto_partitions: bool = False
     reuse: messages.Reuse | None = None
     resumable_s: float = 0.0
+    libraries: tuple[messages.Library, ...] = ()
+    environment: messages.Environment | None = None
+    unable: str = ""
 
 
 # -- word count -----------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 from peerdisco.machine import Machine, SettingLookup, Store, default_setting
 from peerdisco_sim.network.transport_security import PlaintextSecurity
 from peerdisco_sim.world.disk import SimDisk
+from peerdisco_sim.world.libraries import SimInstallation
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import ServiceFactory, SimProcesses, WorkerCosts
 from peerdisco_sim.world.store import StoreFile
@@ -31,6 +32,7 @@ def sim_machine(
     processes = node.devices["processes"]
     assert isinstance(processes, SimProcesses)
     entropy = node.stream("entropy")
+    installation = SimInstallation(node, processes)
     return Machine(
         disk=disk,
         open_store=lambda name: open_store(node, name),
@@ -42,6 +44,8 @@ def sim_machine(
         from_own_user=lambda *_: True,
         setting=setting,
         own_host=lambda _: node.ip,
+        environments=installation,
+        installation=installation,
     )
 
 

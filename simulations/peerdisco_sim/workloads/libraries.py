@@ -1,0 +1,67 @@
+"""Jobs with libraries or environments that one node, or every node, cannot have.
+
+A map fails on a node that should have got no task. See `world/libraries.py` for the names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Iterator, Mapping
+
+from peerdisco.functions import Task
+from peerdisco.jobpack import PYTHON
+from peerdisco.library_notes import OTHER_VERSIONS
+from peerdisco.messages import Environment, Library, Need
+from peerdisco_sim.run.schedule import Value
+from peerdisco_sim.streams import Stream
+from peerdisco_sim.workloads.jobs import JobRunner
+from peerdisco_sim.workloads.programs import SampleProgram, count_words, word_count
+from peerdisco_sim.workloads.work import Work
+from peerdisco_sim.world.libraries import ALL, MISSING, OTHER
+
+DEFAULTS: Mapping[str, Value] = {"clients": 2, "jobs_max": 8, "pause_s": 1.5}
+
+
+def count_unless_on(text: str, params: str) -> Iterator[tuple[str, int]]:
+    """Map: counts words, but not on the node that `params` names."""
+    if params in (Task.host, ALL):
+        raise ImportError(f"{Task.host} is not ready for this job")
+    return count_words(text, None)
+
+
+class LibrariesWork(Work):
+    """Each client runs jobs one after the other, until the fault phase ends."""
+
+    def __init__(self, params: Mapping[str, Value]) -> None:
+        super().__init__("libraries", params, DEFAULTS)
+
+    async def work(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for user in range(self.number("clients")):
+                group.create_task(self._run_jobs(user))
+
+    async def _run_jobs(self, user: int) -> None:
+        draws, client = self.draws(user), self.client()
+        for number in range(self.number("jobs_max")):
+            program = self._program(draws)
+            finished = await JobRunner(self, client).run(f"libraries-{user}-{number}", program)
+            if finished is not None:
+                warnings = [one for one in finished.view.warnings if OTHER_VERSIONS in one]
+                if len(warnings) != (program.environment is None):
+                    self.wrong("J1 not one warning", f"{finished.view.name}: {warnings}")
+            await self.pause(draws, self.seconds("pause_s"))
+            if self.stopping:
+                return
+
+    def _program(self, draws: Stream) -> SampleProgram:
+        where = ALL if draws.random() < 0.2 else draws.choice(self.arena.cluster.names)
+        program = word_count(draws)
+        functions = {**program.functions, "map": count_unless_on, "params": where}
+        program = dataclasses.replace(program, functions=functions, unable=where)
+        if draws.random() < 0.5:
+            lock = f"{MISSING}{where}=={draws.randint(1, 2)}\n"
+            return dataclasses.replace(program, environment=Environment(PYTHON, lock))
+        names = MISSING + where, OTHER + ALL
+        libraries = tuple(Library(name, name, "1.0", Need.LOAD) for name in names)
+        return dataclasses.replace(program, libraries=libraries)

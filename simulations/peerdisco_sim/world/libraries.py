@@ -1,0 +1,66 @@
+"""The libraries and the environments of a simulated node, which are only names.
+
+A name says what becomes of it: `not_on_n1` is missing on n1, `other_on_n1` has another version
+there, and `all` stands for every node. An environment whose lock names `not_on_n1` fails on n1.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+
+from peerdisco.machine import NoEnvironment, OnProgress, Prepared, Processes, ReadBlob
+from peerdisco.messages import Environment, Library
+from peerdisco_sim.world.node import SimNode
+
+MISSING, OTHER, ALL = "not_on_", "other_on_", "all"
+OTHER_VERSION = "0.1"
+LOOKUP_S = (0.0002, 0.0002, 0.05, 1.0)
+BUILD_STEP_S = (0.1, 0.1, 1.0, 6.0)
+BUILD_STEPS = ("Creating the environment", "Installing its packages")
+
+
+class SimInstallation:
+    """The `Installation` and the `Environments` of a node, for one boot."""
+
+    def __init__(self, node: SimNode, processes: Processes) -> None:
+        self._node = node
+        self._processes = processes
+        self._built: dict[str, None] = {}
+
+    async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
+        await self._take(LOOKUP_S, "lookup")
+        return {
+            one.module: OTHER_VERSION if self._is_named(OTHER, one.module) else one.version
+            for one in libraries
+            if not self._is_named(MISSING, one.module)
+        }
+
+    async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
+        return await self.find(libraries) if libraries else {}
+
+    async def run(self) -> None:
+        pass
+
+    @asynccontextmanager
+    async def prepare(
+        self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
+    ) -> AsyncIterator[Prepared]:
+        del read_blob
+        pins = [line.split()[0].partition("==") for line in environment.lock.splitlines()]
+        if environment.lock not in self._built:
+            for step in BUILD_STEPS:
+                on_progress(step)
+                await self._take(BUILD_STEP_S, "build")
+            for name, _, _ in pins:
+                if self._is_named(MISSING, name):
+                    raise NoEnvironment(f"there is no wheel of {name}")
+            self._built[environment.lock] = None
+        yield Prepared(self._processes, environment.python, {name: one for name, _, one in pins})
+
+    def _is_named(self, prefix: str, name: str) -> bool:
+        return name in (prefix + self._node.name, prefix + ALL)
+
+    async def _take(self, durations_s: Sequence[float], what: str) -> None:
+        await asyncio.sleep(self._node.stream(what).choice(durations_s))

@@ -1,0 +1,174 @@
+"""Which libraries a job imports, and which of them a machine has."""
+
+import importlib
+import importlib.metadata
+import pickle
+import platform
+import sys
+from functools import partial
+from pathlib import Path
+
+import cloudpickle
+import pytest
+
+from peerdisco import jobpack
+from peerdisco.functions import parquet_reader
+from peerdisco.host.installation import HostInstallation
+from peerdisco.items.blocks import BlockMaker
+from peerdisco.messages import Environment, Library, Need
+from peerdisco.program.distributions import find, normalised
+from peerdisco.program.libraries import with_requirements
+
+STAGES = jobpack.classic_stages(maps=True, reduces=False, partitions=0)
+SOURCE = """
+class Thing: pass
+def function(*_): pass
+def closure():
+    return lambda *_: 1
+"""
+FILES = {
+    "imaging/__init__.py": SOURCE,
+    "Pillow_Like-9.0.dist-info/METADATA": (
+        "Name: Pillow_Like\nVersion: 9.0\nRequires-Dist: Debian (>=1)\n"
+        "Requires-Dist: cloud-store; extra == 'all'\n\nRequires-Dist: cloud-queue\n"
+    ),
+    "Pillow_Like-9.0.dist-info/RECORD": "imaging/__init__.py,,\n",
+    "debyaml.py": "raise AssertionError('it was imported')",
+    "Debian-6.0.egg-info/PKG-INFO": "Name: Debian\nVersion: 6.0\n",
+    "Debian-6.0.egg-info/top_level.txt": "debyaml\n",
+    "Debian-6.0.egg-info/requires.txt": "old>=1\n\n[docs]\ncloud-queue\n",
+    "old.py": "",
+    "old-0.5-py3.11.egg-info": "Name: old\nVersion: 0.5\n",
+    "bare.py": SOURCE,
+    "cloudy/store/__init__.py": SOURCE,
+    "cloud_store-2.0.dist-info/METADATA": "Name: cloud-store\nVersion: 2.0\n",
+    "cloud_store-2.0.dist-info/RECORD": "cloudy/store/__init__.py,,\n",
+    "cloudy/queue.py": "",
+    "cloud_queue-3.0.dist-info/METADATA": "Name: cloud-queue\nVersion: 3.0\n",
+    "cloud_queue-3.0.dist-info/RECORD": "cloudy/queue.py,,\n",
+}
+IMAGING = partial(Library, "imaging", "pillow-like", "9.0")
+
+
+def write(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """A folder with these libraries, and beside it one for the program's own modules."""
+    write(tmp_path / "site-packages", FILES)
+    write(tmp_path / "own", {"helper.py": "import bare\ndef f():\n    import old\n    bare.Thing"})
+    monkeypatch.syspath_prepend(tmp_path / "own")
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+    yield tmp_path / "site-packages"
+    for name in ("imaging", "bare", "cloudy", "cloudy.store", "helper"):
+        sys.modules.pop(name, None)
+
+
+def libraries(**functions):
+    return jobpack.parse(jobpack.build(jobpack.new_spec("a", STAGES, {}), functions)).spec.libraries
+
+
+def test_every_installed_module_has_the_distribution_that_python_names():
+    for module, names in importlib.metadata.packages_distributions().items():
+        if module.isidentifier() and (found := find(module)) and found.file:
+            known = {(normalised(name), importlib.metadata.version(name)) for name in names}
+            assert found.distribution[:2] in known, module
+
+
+def test_a_job_that_imports_nothing_names_nothing():
+    def mapper(line, params):
+        import json
+
+        from peerdisco.functions import Task
+
+        yield json.loads(line), Task.host
+
+    assert () == libraries(map=mapper, params=[Path(), len, partial(int)])
+
+
+@pytest.mark.parametrize(
+    "source", ["imaging", "imaging.Thing", "[imaging.Thing()]", "imaging.function", "imaging.closure()"]
+)
+def test_a_library_is_needed_just_if_unpickling_fails_without_it(site, monkeypatch, source):
+    value = eval(source, {"imaging": importlib.import_module("imaging")})  # noqa: S307
+    data, found = cloudpickle.dumps(value), libraries(params=value)
+    monkeypatch.setitem(sys.modules, "imaging", None)
+    try:
+        pickle.loads(data)  # noqa: S301
+    except ImportError:
+        assert (IMAGING(Need.LOAD),) == found
+    else:
+        assert () == found
+
+
+def test_imports_inside_functions_are_found_without_importing_them(site):
+    def mapper(line, params):
+        import absent.inner
+        import debyaml
+        import helper
+        from cloudy import queue
+
+        return absent, debyaml, helper, queue
+
+    assert (
+        Library("absent"),
+        Library("bare", need=Need.LOAD),  # the helper is sent whole
+        Library("cloudy.queue", "cloud-queue", "3.0"),
+        Library("debyaml", "debian", "6.0"),
+        IMAGING(),
+        Library("old", "old", "0.5"),
+    ) == libraries(map=mapper, required_modules=("imaging", "helper"))
+
+
+def test_a_library_that_may_come_another_way_is_not_needed(site):
+    thing = importlib.import_module("imaging").Thing
+    assert (IMAGING(),) == libraries(params=thing, required_files={"lib/imaging.py": b""})
+
+
+def test_our_own_readers_and_formats_name_arrow():
+    for options in ({"map_reader": partial(parquet_reader)}, {"output_format": "parquet"}):
+        found = {one.module: one.need for one in libraries(**options)}
+        assert {"numpy": Need.RUN, "pyarrow": Need.RUN} == found
+
+
+def test_a_map_needs_the_libraries_of_its_function_more_than_those_of_its_items(site):
+    function = importlib.import_module("imaging").function
+    item = importlib.import_module("cloudy.store").Thing()
+    maker = BlockMaker(None, {})
+    pack = maker.pack("a", maker.of_items(function, [(1,), (item,)]))
+    of_items = Library("cloudy.store", "cloud-store", "2.0", Need.ITEMS)
+    assert (of_items, IMAGING(Need.LOAD)) == jobpack.parse(pack).spec.libraries
+
+
+def test_requirements_are_followed_but_not_extras(site):
+    versions = with_requirements([IMAGING(), Library("bare"), Library("absent")])
+    assert versions.pop("bare").startswith("crc32:")
+    assert {"debian": "6.0", "old": "0.5", "pillow-like": "9.0"} == versions
+
+
+@pytest.mark.slow
+async def test_a_node_sees_what_new_workers_would(tmp_path, monkeypatch):
+    folder = tmp_path / "not-yet-there"
+    monkeypatch.setenv("PYTHONPATH", str(folder))
+    node = HostInstallation(tmp_path)
+    wanted = [Library(name) for name in ("bare", "cloudy.new", "cloudy.queue", "debyaml")]
+    write(tmp_path, {"bare.py": "# in the data directory"})
+    assert {} == await node.find(wanted)
+    write(folder, FILES | {"sitecustomize.py": "print('[{hello', end='')"})
+    assert {"bare": "", "cloudy.queue": "3.0", "debyaml": "6.0"} == await node.find(wanted)
+    write(folder, {"cloudy/new.py": ""})
+    assert "cloudy.new" in await node.find(wanted)
+    expected = {"python": platform.python_version(), "debian": "6.0", "old": "0.5"}
+    assert expected == await node.versions([Library("debyaml")])
+
+
+async def test_another_python_is_refused_unless_the_job_has_an_environment():
+    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9")
+    with pytest.raises(jobpack.PythonMismatch, match='packages="same"'):
+        await jobpack.read_spec(jobpack.build(spec, {}))
+    spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9", environment=Environment("3.9", ""))
+    assert 3 == (await jobpack.read_spec(jobpack.build(spec, {}))).wire
