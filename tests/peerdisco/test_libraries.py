@@ -72,6 +72,7 @@ def libraries(**functions):
     return jobpack.parse(jobpack.build(jobpack.new_spec("a", STAGES, {}), functions)).spec.libraries
 
 
+@pytest.mark.slow
 def test_every_installed_module_has_the_distribution_that_python_names():
     for module, names in importlib.metadata.packages_distributions().items():
         if module.isidentifier() and (found := find(module)) and found.file:
@@ -91,14 +92,15 @@ def test_a_job_that_imports_nothing_names_nothing():
 
 
 @pytest.mark.parametrize(
-    "source", ["imaging", "imaging.Thing", "[imaging.Thing()]", "imaging.function", "imaging.closure()"]
+    "source",
+    ["imaging", "imaging.Thing", "[imaging.Thing()]", "imaging.function", "imaging.closure()"],
 )
-def test_a_library_is_needed_just_if_unpickling_fails_without_it(site, monkeypatch, source):
-    value = eval(source, {"imaging": importlib.import_module("imaging")})  # noqa: S307
+def test_a_library_is_needed_just_if_unpickling_fails_without_it(site, source):
+    value = eval(source, {"imaging": importlib.import_module("imaging")})
     data, found = cloudpickle.dumps(value), libraries(params=value)
-    monkeypatch.setitem(sys.modules, "imaging", None)
+    sys.modules["imaging"] = None
     try:
-        pickle.loads(data)  # noqa: S301
+        pickle.loads(data)
     except ImportError:
         assert (IMAGING(Need.LOAD),) == found
     else:
