@@ -103,7 +103,7 @@ class Api:
         self.blobs = add(BlobsApi(storage))
         self.tags = add(TagsApi(storage, self.blobs))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
-        self.jobs = add(JobsApi(jobs, name_of, submissions.pack))
+        self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
         self.tasks = add(TasksApi(coordination.details, name_of))
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))

@@ -21,6 +21,7 @@ from peerdisco.coordination import (
     StageStatus,
 )
 from peerdisco.coordination.errors import JobLost
+from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.history import forecasts_in, numbered, urgent_in
 from peerdisco.coordination.state.view import job_summary
@@ -77,6 +78,7 @@ class JobsApi:
         directory: Jobs by name.
         name_of: Returns the display name of a node id.
         pack: Makes a job pack of what a user submits.
+        items: Knows which items of a job have no result.
     """
 
     def __init__(
@@ -84,7 +86,9 @@ class JobsApi:
         directory: Jobs,
         name_of: Callable[[str], str],
         pack: Callable[[bytes, Caller], Awaitable[bytes]],
+        items: ItemJobs,
     ) -> None:
+        self._items = items
         self._directory = directory
         self._name_of = name_of
         self._pack = pack
@@ -133,8 +137,16 @@ class JobsApi:
         return json_response(await self.status(name))
 
     async def _results(self, request: web.Request) -> web.Response:
-        """The URLs of the results, empty until the job is ready."""
+        """The URLs of the results, empty until the job is ready; 409 if they lack an item."""
         job = await self.status(request.match_info["name"])
+        if job.state is JobState.READY and job.items_failed:
+            with translated_jobs():
+                lost = await self._items.first_lost(job.name)
+            if lost is not None and lost.error is not None:
+                raise errors.Conflict(
+                    f"the results of job {job.name} lack item {lost.first}: {lost.error.message}. "
+                    f"GET /api/v1/jobs/{job.name}/batches lists the others"
+                )
         return json_response(JobResults(state=job.state, results=job.results))
 
     async def _events(self, request: web.Request) -> web.Response:

@@ -9,7 +9,7 @@ from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import AddItems, DoneBatches, DoneRequest
+from peerdisco.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
 from peerdisco.coordination.state.view import done_batches, without_items
 
 
@@ -50,6 +50,16 @@ class ItemJobs:
         except JobOver:
             found = await self._archived(request)
         return _checked(request.job, found)
+
+    async def first_lost(self, job: str) -> DoneBatch | None:
+        """The first item whose worker was lost, so that no result has its record."""
+        after = 0
+        while True:
+            page = await self.done(DoneRequest(job, after))
+            lost = next((one for one in page.batches if one.error is not None), None)
+            if lost is not None or not page.has_more:
+                return lost
+            after += len(page.batches)
 
     async def _archived(self, request: DoneRequest) -> DoneBatches:
         job = await self._jobs.archived(request.job)

@@ -97,7 +97,7 @@ def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
                 name, seeds * (name != "n1"), spread.ready, {"coordination.voters_lost_s": 30.0}
             )
             world.run_for(AGREED_S)
-        jobs = JobsApi(spread.node("n3").coordination.jobs, str, None)
+        jobs = JobsApi(spread.node("n3").coordination.jobs, str, None, None)
         page = done(spread, "n3", jobs.list(prefix="", after="", limit=9))
         assert ([("j", "ann", "active")], False) == (
             [(one.name, one.owner, one.state) for one in page.jobs],

@@ -114,7 +114,7 @@ class Gaps:
 
 
 async def test_dropped_events_are_marked_in_their_place_on_every_page():
-    views = JobsApi(Gaps(), str.upper, None)
+    views = JobsApi(Gaps(), str.upper, None, None)
     whole = [(one.number, one.text) for one in await views.events("j", after=0, limit=99)]
     expected = [
         (1, "new"),
@@ -149,7 +149,7 @@ class FakeDirectory:
 
 async def test_a_page_of_jobs_has_a_cursor_and_says_whether_it_is_complete():
     directory = FakeDirectory()
-    views = JobsApi(directory, str.upper, None)
+    views = JobsApi(directory, str.upper, None, None)
     page = await views.list(prefix="j", after="7", limit=3)
     assert [("j@7", "dead", "N1")] == [(job.name, job.state, job.coordinator) for job in page.jobs]
     assert ("j@7", False) == (page.next, page.incomplete)
@@ -161,12 +161,12 @@ async def test_a_page_of_jobs_has_a_cursor_and_says_whether_it_is_complete():
 async def test_a_list_by_an_impossible_prefix_is_complete(prefix):
     directory = FakeDirectory()
     directory.whole = False
-    views = JobsApi(directory, str.upper, None)
+    views = JobsApi(directory, str.upper, None, None)
     page = await views.list(prefix=prefix, after="", limit=3)
     assert ((), "", False) == (page.jobs, page.next, page.incomplete)
 
 
 async def test_events_have_names_of_nodes_instead_of_ids():
-    views = JobsApi(FakeDirectory(), str.upper, None)
+    views = JobsApi(FakeDirectory(), str.upper, None, None)
     events = await views.events("j", after=0, limit=9)
     assert [("", "hello"), ("N2", "Took over from N1")] == [(one.node, one.text) for one in events]
