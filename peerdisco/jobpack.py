@@ -322,7 +322,7 @@ def check_blocks(blocks: Sequence[Block]) -> None:
     if len(blocks) > INPUTS_MAX:
         raise BadPack(f"a job's items can have at most {INPUTS_MAX} blocks: use several jobs")
     for block in blocks:
-        if not 0 < block.count <= BLOCK_ITEMS_MAX:
+        if not 0 < block.count <= BLOCK_ITEMS_MAX or not 0 <= block.taken <= block.count:
             raise BadPack(f"a block must have 1 to {BLOCK_ITEMS_MAX} items")
         if bool(block.url) == bool(block.data) or len(block.data) > BLOCK_LOGGED_BYTES_MAX:
             raise BadPack(

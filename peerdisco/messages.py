@@ -165,13 +165,15 @@ class Block(Message, frozen=True, array_like=True):
 
     Attributes:
         url: Of their blob; empty if they are in `data`.
-        values: URLs of the blobs of large values that they refer to.
+        values: URLs of the other blobs that they need, such as large values.
+        taken: How many of them take over the value of an earlier map, and so are quick.
     """
 
     count: int
     url: str = ""
     data: bytes = b""
     values: tuple[str, ...] = ()
+    taken: int = 0
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -652,6 +654,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
             and `records_out` of these have returned a value.
         stamp: What else the outputs depend on, as only its node can tell; see `Stored`.
         made_by: If the outputs were restored, the job that has made them.
+        failed_items: As `failed` of a `DoneBatch`.
     """
 
     outputs: tuple[Output, ...]
@@ -669,6 +672,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     work_s: float = 0.0
     stamp: bytes = b""
     made_by: str = ""
+    failed_items: bytes = b""
 
 
 class Stored(Message, frozen=True, array_like=True):

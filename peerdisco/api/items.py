@@ -61,6 +61,8 @@ class ItemsApi:
                 url=one.url,
                 error=error_view(one.error) if one.error else None,
                 work_s=one.work_s,
+                size=one.size,
+                failed=one.failed,
             )
             for one in found.batches
         )

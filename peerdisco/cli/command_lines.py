@@ -61,8 +61,10 @@ _PARTS: dict[str, Callable[[str], str]] = {
 
 def command_lines(
     words: Sequence[str], files: Sequence[str], *, null: bool, quote: bool
-) -> Iterator[bytes]:
-    """A line for `sh -c` for each combination of arguments. Raises BadInput, also when iterated.
+) -> Iterator[tuple[bytes, bytes]]:
+    """For each combination of arguments, a line for `sh -c` and what tells it from other ones.
+
+    Raises BadInput, also when iterated.
 
     Args:
         words: The command, then its sources of arguments.
@@ -93,7 +95,11 @@ def command_lines(
     if not sources:
         raise BadInput(f"name a file of arguments after {FILES}")
     pieces = _parse(command, len(sources))
-    return (_line(pieces, *numbered) for numbered in enumerate(product(*sources), 1))
+    has_number = any(not isinstance(one, str) and one.found[0] == "{#}" for one in pieces)
+    return (
+        (_line(pieces, number, some), os.fsencode("\0".join((str(number * has_number), *some))))
+        for number, some in enumerate(product(*sources), 1)
+    )
 
 
 def _read(file: str, *, null: bool) -> list[str]:

@@ -7,10 +7,14 @@ from __future__ import annotations
 
 import math
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Iterator, Sequence
+from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
+from itertools import tee
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, cast
 
 import click
@@ -21,7 +25,7 @@ from peerdisco.cli.lazy import Failure
 from peerdisco.cli.output import peer_command, warnings_printed
 from peerdisco.cli.stream import contents
 from peerdisco.cli.values import as_json
-from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.client.errors import BadInput, JobError, NotFound, PeerdiscoError
 from peerdisco.client.items import mapping
 from peerdisco.client.items.item_job import ITEM_OPTIONS
 from peerdisco.client.resolve import VARIABLE, connect, find
@@ -33,27 +37,48 @@ from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
+    from peerdisco.client.cluster import Cluster
 
 FAILURES_COUNTED_MAX = 101
 OWN_ERROR = 255
 """With the number of failed commands, these are the exit codes of GNU parallel."""
+LINE_SHOWN_MAX = 300
+"""A longer command line is abridged where the summary says how to resume it."""
 SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED", VARIABLE, PACK_VARIABLE)
 """An embedded node changes these variables for its tasks; commands get the user's.
 
 So one that uses peerdisco itself does not wait for the slots that it and its like have taken.
 """
+_WORDS = "peerdisco.map.words"
 
 
 class _Command(click.Command):
     """A command whose small exit codes are taken, so that its own errors need others."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        given = list(args)
         with _own_exit_codes():
-            return super().parse_args(ctx, args)
+            rest = super().parse_args(ctx, args)
+        ctx.meta[_WORDS] = _shown_again(given, len(ctx.params.get("words") or ()))
+        return rest
 
     def invoke(self, ctx: click.Context) -> Any:
         with _own_exit_codes():
             return super().invoke(ctx)
+
+
+def _shown_again(given: list[str], words: int) -> str:
+    """The command line for a resumption. It has no `--peer`, which may be a secret."""
+    options, kept = iter(given[: len(given) - words]), []
+    for option in options:
+        if option in ("--resume", "--peer"):
+            next(options, None)
+        elif not option.startswith(("--resume=", "--peer=")):
+            kept.append(option)
+    line = shlex.join([*kept, *given[len(given) - words :]])
+    has_peer = any(one.startswith("--peer") for one in given[: len(given) - words])
+    is_shown = len(line) <= LINE_SHOWN_MAX and line.isprintable()
+    return "--peer ... " * has_peer + line if is_shown else "..."
 
 
 @contextmanager
@@ -147,6 +172,11 @@ def _size(text: str) -> int:
 @click.option("-n", "--name", default="map", help="Prefix of the job's name.")
 @click.option("--detach", is_flag=True, help="Print the job's name instead of the output.")
 @click.option("--attach", metavar="JOB", help="Print the output of an earlier map instead.")
+@click.option(
+    "--resume",
+    metavar="JOB",
+    help="An earlier map. Arguments whose command has succeeded there do not run again.",
+)
 @click.option("-j", "--jobs", type=int, help="Another name for --max-cores; 0 is no limit.")
 @job_flags({*ITEM_OPTIONS} - {"timeout"})
 @peer_command
@@ -176,36 +206,50 @@ def map_command(
     """
     show = sys.stderr.isatty() if progress is None else progress
     if attach is not None:
-        if words or arg_files or dry_run or detach:
+        if words or arg_files or dry_run or detach or settings["resume"] is not None:
             raise click.UsageError("--attach runs nothing new: leave out the command")
         cluster = find(peer)
         found = mapping.Map[Outcome](
             resolve_job(cluster, attach), cluster, return_exceptions=True, show=show
         )
-        if not is_named(Shell.__module__, (cluster.job_pack(found.name),)):
-            raise _not_commands(found.name)  # its results may not tell: all could be exceptions
-        sys.exit(_print_outcomes(found, output, keep_order=keep_order))
+        _check_commands(cluster, found.name)
+        sys.exit(_print_resumably(found, output, "...", keep_order=keep_order))
     lines = command_lines(words, arg_files, null=null, quote=quote)
     if dry_run:
-        for number, line in enumerate(lines, 1):
+        for number, (line, _) in enumerate(lines, 1):
             shown = {"number": number, "command": os.fsdecode(line)}
             sys.stdout.buffer.write((as_json(shown) if output.json else line) + b"\n")
         sys.stdout.buffer.flush()
         return
-    cluster = find(peer) if detach else connect(peer)  # an embedded node would end with us
+    # An embedded node would end with us, and has no earlier map.
+    cluster = find(peer) if detach or settings["resume"] is not None else connect(peer)
     shell = _shell(settings, is_embedded=cluster.ends_with_us)
     options = given_options(settings)
     if settings["jobs"]:
         options["max_cores"] = settings["jobs"]
     options |= {"name": settings["name"], "required_files": contents(settings["files"])}
+    if settings["resume"] is not None:
+        options["resume"] = resolve_job(cluster, settings["resume"])
+        with suppress(NotFound):  # the map explains that
+            _check_commands(cluster, options["resume"])
+    both = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]
     with warnings_printed():
-        new = mapping.map(shell, lines, peer=cluster, return_exceptions=True, show=show, **options)
+        new = mapping.map(shell, *both, peer=cluster, return_exceptions=True, show=show, **options)
     if detach:
         output.value({"name": new.name}, new.name)
         return
+    again = click.get_current_context().meta[_WORDS]
     with _stopped_with_us(new, is_embedded=cluster.ends_with_us):
-        exit_code = _print_outcomes(new, output, keep_order=keep_order)
+        exit_code = _print_resumably(new, output, again, keep_order=keep_order)
+    if not (exit_code or cluster.ends_with_us):
+        _purge(new)
     sys.exit(exit_code)
+
+
+def _check_commands(cluster: Cluster, name: str) -> None:
+    """The results of a job may not tell whether it ran commands: all could be exceptions."""
+    if not is_named(Shell.__module__, (cluster.job_pack(name),)):
+        raise _not_commands(name)
 
 
 def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
@@ -244,6 +288,32 @@ def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> It
             with suppress(OSError):
                 click.echo(f"peerdisco: the commands go on; {again} prints their output", err=True)
         raise
+
+
+def _print_resumably(
+    commands: mapping.Map[Outcome], output: Output, words: str, *, keep_order: bool
+) -> int:
+    """As `_print_outcomes`; unless all have succeeded, it says how to run only the others."""
+    exit_code = 0
+    try:
+        exit_code = _print_outcomes(commands, output, keep_order=keep_order)
+    except (KeyboardInterrupt, JobError, CancelledError) as error:
+        vars(error).pop("__notes__", None)  # they are for Python programs
+        exit_code = OWN_ERROR
+        raise
+    finally:
+        if exit_code and not commands.job.cluster.ends_with_us:
+            line = f"peerdisco map --resume {commands.name} {words}"
+            click.echo(f"peerdisco: to run only what has not succeeded: {line}", err=True)
+    return exit_code
+
+
+def _purge(commands: mapping.Map[Outcome]) -> None:
+    """All its output has been printed. That this fails is no failure of the commands."""
+    try:
+        commands.purge()
+    except PeerdiscoError as error:
+        click.echo(f"peerdisco: job {commands.name} stays until you purge it: {error}", err=True)
 
 
 def _print_outcomes(commands: mapping.Map[Outcome], output: Output, *, keep_order: bool) -> int:

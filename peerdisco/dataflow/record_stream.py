@@ -216,6 +216,28 @@ def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
     return values
 
 
+def frame_places(file: BinaryIO) -> tuple[list[int], list[int]]:
+    """The first record and the offset of each frame, then of the end. Raises CorruptRecords."""
+    firsts, offsets = [0], [len(MAGIC)]
+    while True:
+        file.seek(offsets[-1])
+        if len(head := file.read(_FRAME.size)) < _FRAME.size:
+            raise CorruptRecords("the record stream is truncated: its end mark is missing")
+        kind, _, size, records = _FRAME.unpack(head)
+        if kind == _END:
+            if records != firsts[-1]:  # the checksums of the frames were not read
+                raise CorruptRecords("the record stream is damaged: its counts do not add up")
+            return firsts, offsets
+        firsts.append(firsts[-1] + records)
+        offsets.append(offsets[-1] + _FRAME.size + size)
+
+
+def frame_at(file: BinaryIO, offset: int) -> bytes:
+    """The decompressed content of one frame. Raises CorruptRecords."""
+    file.seek(offset)
+    return _decompress(zstandard.ZstdDecompressor(), _read_frame(file).stored)
+
+
 def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
     """The batches of small streams of pairs that are trusted and known to be intact.
 

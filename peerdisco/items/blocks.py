@@ -4,7 +4,7 @@ A block has groups of items, and the table of the parcels that these refer to. A
 arguments if these are numbers and short texts: a group pickles thousands of them at once. Any other
 is pickled as soon as it is read, so that it fails alone and nothing can change it later: a
 bytearray has small arguments of plain data, and bytes have (function, arguments, keywords). A task
-unpickles only the groups of its batch.
+unpickles only the groups of its batch. A block of a resumed map may have a `Plan` instead.
 """
 
 from __future__ import annotations
@@ -50,6 +50,9 @@ PLAIN_PAUSE_MAX = 256
 NAMED_BYTES_MAX = 16 << 10
 """How much of the first block's parcels is repeated in the pack."""
 
+RUN = -1
+"""In a `Plan`, the place of an item that takes over no value."""
+
 _NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
 """In the pickle of a group that has numbers of numpy."""
 
@@ -81,16 +84,43 @@ class Setup(NamedTuple):
     named: bytes
 
 
+class Plan(NamedTuple):
+    """Items of which some take over the values of an earlier map; see `resuming.py`.
+
+    Attributes:
+        source: The URL of the block that has these items, after its first `skip`.
+        results: The URL and the size of each blob of earlier results.
+        places: For each item `RUN`, or where its value is `located`.
+    """
+
+    source: str
+    skip: int
+    results: list[tuple[str, int]]
+    places: list[int]
+
+
+def located(place: int) -> tuple[int, int]:
+    """The number of a blob of results, and a position in it."""
+    return divmod(place, jobpack.BLOCK_ITEMS_MAX)
+
+
 class Content(NamedTuple):
     """What is in a block: its parcels, and each group's number of items and pickle."""
 
     table: Table
     groups: list[tuple[int, bytes]]
+    plan: Plan | None = None
 
     @classmethod
-    def of(cls, data: bytes) -> Content:
-        """Decode a block's bytes, in a worker. Raises ZstdError if they are damaged."""
-        return cls(*pickle.loads(zstandard.decompress(data)))  # noqa: S301 - it runs them anyway
+    def of(cls, data: bytes, loads: Callable[[bytes], Any] = pickle.loads) -> Content:
+        """Decode a block's bytes; by default as a worker. Raises ZstdError if they are damaged."""
+        table, groups, *plan = loads(zstandard.decompress(data))
+        return cls(table, groups, Plan(*plan) if plan else None)
+
+    def encoded(self) -> bytes:
+        """A block's bytes."""
+        compressor = zstandard.ZstdCompressor(1, write_checksum=True)
+        return compressor.compress(pickle.dumps((self.table, self.groups, *(self.plan or ())), 5))
 
     def entries(self, skip: int, count: int) -> Iterator[Entry]:
         """So many items, after the first `skip`."""
@@ -220,9 +250,13 @@ class BlockMaker:
         )
         options = sent_to(Destination.WORKER, values)
         options.pop("required_modules", None)  # they are in the preparation
-        retries = values.get("retries")
-        setup = Setup(self._function, self._preparation, self._common, retries, self._named)
-        return jobpack.build(spec, {**options, "items": tuple(setup)}, imports=self.imports())
+        return jobpack.build(spec, {**options, "items": tuple(self.setup)}, imports=self.imports())
+
+    @property
+    def setup(self) -> Setup:
+        """What all its items need."""
+        retries = self._values.get("retries")
+        return Setup(self._function, self._preparation, self._common, retries, self._named)
 
     def _pin_preparation(self) -> None:
         initializer, modules = self._initializer[0], self._values.get("required_modules", ())
@@ -341,8 +375,7 @@ class BlockMaker:
             small = (one for one in self._table.values() if isinstance(one, bytes))
             self._named = b"".join(small)[:NAMED_BYTES_MAX]
         urls = tuple(dict.fromkeys(one for one in places if isinstance(one, str)))
-        compressor = zstandard.ZstdCompressor(1, write_checksum=True)
-        data = compressor.compress(pickle.dumps((self._table, self._groups), 5))
+        data = Content(self._table, self._groups).encoded()
         count = sum(count for count, _ in self._groups)
         if len(data) < BLOCK_LOGGED_BYTES_MAX and self._logged_bytes < LOGGED_BYTES_MAX:
             self._logged_bytes += len(data)

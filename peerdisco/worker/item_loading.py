@@ -21,12 +21,13 @@ from zstandard import ZstdError
 
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
-from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Trailer, key_of, trailer_of
+from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Table, Trailer, key_of, trailer_of
 from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, is_closure
 from peerdisco.library_notes import UNLOADABLE
 from peerdisco.messages import Batch
 from peerdisco.program.per_process import PerProcess, built
 from peerdisco.worker.definitions import Definitions, ProgramUnpickler
+from peerdisco.worker.item_taking import OldResults, Taken
 from peerdisco.worker.loading import Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.ranged_file import InputError
@@ -95,23 +96,42 @@ class ItemLoader:
         self._checked: BoundedDict[bytes, bool] = BoundedDict(DEFINITIONS_MAX)
         self._function: _Loaded | None = None
         self._preparation: _Loaded | None = None
-        self._block: tuple[object, Content] = None, Content({}, [])
+        self._blocks: BoundedDict[bytes | str, Content] = BoundedDict(1)
+        self._table: Table = {}
         self._open: Callable[[str], Any] = lambda _: None
         self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
         self.loading_s = 0.0
         self.has_left_files = False
 
-    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry]:
+    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry | Taken]:
         """The items of a task. Raises InputError."""
         self._open = partial(_content_of, files, request)
-        block = batch.block
-        if self._block[0] != block:
-            try:
-                self._block = block, Content.of(block.data or bytes(self._open(block.url)))
-            except ZstdError as error:
-                raise InputError(f"this node's copy of {block.url} is damaged: {error}") from None
         self.loading_s = 0.0
-        return self._block[1].entries(batch.skip, batch.count)
+        content = self._content(batch.block.data or batch.block.url)
+        if (plan := content.plan) is None:
+            return content.entries(batch.skip, batch.count)
+        self._blocks.maximum = 2  # with the plan's source
+        old = OldResults(plan, lambda url: files.open_read(request.blob_paths[url]))
+        return old.entries(
+            batch.skip,
+            batch.count,
+            lambda: self._content(plan.source).entries(plan.skip + batch.skip, batch.count),
+        )
+
+    def _content(self, place: bytes | str) -> Content:
+        """That of a block, whose parcels are used from now on."""
+        if (content := self._blocks.use(place)) is None:
+            try:
+                content = Content.of(
+                    place if isinstance(place, bytes) else bytes(self._open(place))
+                )
+            except ZstdError as error:
+                raise InputError(
+                    f"this node's copy of {place!s:.100} is damaged: {error}"
+                ) from None
+            self._blocks[place] = content
+        self._table = content.table
+        return content
 
     def prepare(self) -> Function | None:
         """Run the initializer if it has not; the function of a map.
@@ -201,7 +221,7 @@ class ItemLoader:
 
     def _load(self, reference: Reference) -> _Loaded:
         key = reference[0]
-        place = self.setup.table.get(key) or self._block[1].table[key]
+        place = self.setup.table.get(key) or self._table[key]
         content = self._open(place) if isinstance(place, str) else bytearray(place)
         view = memoryview(content)
         if isinstance(place, str) and not self._checked.use(key):

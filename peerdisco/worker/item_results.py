@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copyreg
 import pickle
+import zlib
 from contextlib import suppress
 from types import FunctionType, SimpleNamespace
 from typing import Any, BinaryIO
@@ -64,6 +65,7 @@ class ResultWriter:
         self._parts: list[bytes] = []
         self._pickler: _ResultPickler | None = None
         self._flushed_size = 0
+        self._failed = bytearray()
         self.values: list[Any] = []
         self.size = self.failures = 0
 
@@ -85,6 +87,22 @@ class ResultWriter:
         self.size += len(value)
         return self.size - self._flushed_size >= BATCH_BYTES_TARGET
 
+    def add_pickled(self, data: bytes, classes: dict[str, bytes]) -> bool:
+        """Add a value from another frame, with the classes of that; returns like `add`."""
+        self._pickles[len(self.values)] = data
+        self.values.append(None)
+        self._classes |= classes
+        self.size += len(data)
+        return self.size - self._flushed_size >= BATCH_BYTES_TARGET
+
+    def mark_failed(self) -> None:
+        """A map that resumes this one is to run the last item again."""
+        self._failed += bytes(self.count - 1 - len(self._failed)) + b"\1"
+
+    def failed(self) -> bytes:
+        """Those items, as a `DoneBatch` has them."""
+        return zlib.compress(self._failed.ljust(self.count, b"\0")) if self._failed else b""
+
     def add_failure(self, error: BaseException, trace: str) -> bool:
         """Add an exception, with as much of its content as can be pickled; returns like `add`."""
         line, pickled = last_line(error), b""
@@ -100,6 +118,7 @@ class ResultWriter:
         raised = self._raised[len(self.values)] = line, trace, pickled, as_data(error)
         self.values.append(None)
         self.failures += 1
+        self.mark_failed()
         self.size += sum(map(len, raised))
         return self.size - self._flushed_size >= BATCH_BYTES_TARGET
 

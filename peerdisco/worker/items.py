@@ -27,6 +27,7 @@ from peerdisco.worker.failure import (
 from peerdisco.worker.item_files import Listing, left_warning, missing_note
 from peerdisco.worker.item_loading import ItemLoader
 from peerdisco.worker.item_results import ResultWriter
+from peerdisco.worker.item_taking import Taken
 from peerdisco.worker.loading import Function, Functions
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.ranged_file import InputError
@@ -71,6 +72,7 @@ class ItemsTask(Task):
         retries = self._loader.setup.retries
         self._retries = (RETRIES if self._options.retry_on else 0) if retries is None else retries
         self._function: Any = None
+        self._has_failed: Callable[[Any], bool] | None = None
         self._done = 0
 
     @property
@@ -90,10 +92,12 @@ class ItemsTask(Task):
         try:
             entries = loader.begin(self._request, batch, self._files)
             try:
-                self._function = loader.prepare()
+                if batch.block.taken < batch.block.count:  # else a model would be loaded in vain
+                    self._function = loader.prepare()
             except FileNotFoundError as error:
                 add_note(error, missing_note(self._request.node))
                 raise
+            self._has_failed = getattr(type(self._function), "is_failed_outcome", None)
             before = self._files_here()
             with self._files.open_write(path) as file:
                 results = ResultWriter(file, batch.first)
@@ -113,6 +117,7 @@ class ItemsTask(Task):
                 if left := self._files_here() - before:
                     loader.has_left_files = True
                     self.entries.warnings[left_warning(min(left))] = None
+                self.failed_items = results.failed()
                 return [Segment(0, path, results.finish(), self._done)]
         finally:
             self._function = None
@@ -124,7 +129,7 @@ class ItemsTask(Task):
             return set()
         return self._listing(self._request.work_directory)
 
-    def _call_some(self, entries: Iterator[Entry], results: ResultWriter, until: float) -> None:
+    def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
         """Go on until that time, or until a frame of results is full."""
         function: Function = self._function
         append, now = results.values.append, self._clock.now
@@ -141,11 +146,13 @@ class ItemsTask(Task):
             if now() >= until:
                 return
 
-    def _call(self, entry: Entry) -> Any:
+    def _call(self, entry: Entry | Taken) -> Any:
         if isinstance(entry, tuple):
             return self._function(*entry)
         if isinstance(entry, bytearray):
             return self._function(*pickle.loads(entry))  # noqa: S301 - it runs the job's code anyway
+        if isinstance(entry, Taken):
+            return entry.value if entry.pickled is None else entry
         try:
             function, arguments, keywords = self._loader.call_in(entry)
         except InputError as error:
@@ -169,11 +176,16 @@ class ItemsTask(Task):
             if value.fails_task:
                 raise value.error
             return self._add_failure(value.error, results)
+        if type(value) is Taken and value.pickled is not None:
+            return results.add_pickled(value.pickled, value.classes)
         try:
-            return results.add(value)
+            is_full = results.add(value)
         except BaseException as error:
             add_note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
             return self._add_failure(error, results)
+        if self._has_failed is not None and self._has_failed(value):
+            results.mark_failed()
+        return is_full
 
     def _retried(self, entry: Entry, value: Any) -> Any:
         for retry in range(self._retries):

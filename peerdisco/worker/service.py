@@ -292,6 +292,7 @@ class _Attempt:
             column_orders=self.task.column_orders,
             heavy_keys=self.task.heavy_keys,
             work_s=self.task.work_s,
+            failed_items=self.task.failed_items,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -69,7 +69,7 @@ class Task:
         named: The names of its inputs.
         chunk_records: Number of records in the next chunk.
         copier: Copies the parts of its records.
-        work_s: As in `Finished`.
+        work_s, failed_items: As in `Finished`.
         versions: Of the inputs that it has opened by itself.
         has_reader: Whether a function is given the names of its inputs.
     """
@@ -99,6 +99,7 @@ class Task:
         self.entries.warnings.update(dict.fromkeys(self._options.warnings))
         self.records_out = 0
         self.work_s = 0.0
+        self.failed_items = b""
         self.chunk_records = 1
         self._sorts = self._groups = 0
         self._is_total = is_total(self._options.sort)

@@ -27,6 +27,7 @@ from peerdisco.client.errors import (
     Refused,
     Unavailable,
 )
+from peerdisco.client.items.resuming import resumption_of
 from peerdisco.client.job import REFUSALS, Job, warn_within_task
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.progress import show_new
@@ -39,6 +40,7 @@ from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure as Failure
 from peerdisco.items.blocks import BlockMaker, Call, Function
 from peerdisco.items.parcels import Part
+from peerdisco.items.resuming import Resumed
 from peerdisco.items.sharing import Changed, Sharer
 from peerdisco.job_options import OPTIONS, BadOption, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
@@ -71,6 +73,11 @@ class Closed(PeerdiscoError):
 def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """The values of those that are set. Raises TypeError for an unknown name, and BadJob."""
     for name in options:
+        if name in ("cache", "resume"):
+            raise TypeError(
+                f"the option {name!r} does not apply here: to take over the values of an earlier "
+                "map, pass that as resume= to peerdisco.map"
+            )
         if name not in ITEM_OPTIONS:
             kind = "is only for MapReduce jobs" if name in OPTIONS else "does not exist"
             hint = did_you_mean(name, ITEM_OPTIONS) or f": use one of {', '.join(ITEM_OPTIONS)}"
@@ -88,6 +95,7 @@ class ItemJob:
         job: For its name and status, and to kill or purge it.
         count: The items that this object has submitted.
         is_patient: Whether its requests wait through an outage, as they do once the job exists.
+        resumed: What it has taken over, if this object has resumed a map.
         bytes_sent, bytes_read: Of the blobs that it has stored, and of the results it has read.
     """
 
@@ -95,6 +103,7 @@ class ItemJob:
         self.job = Job(name, peer)
         self.count = self.bytes_sent = self.bytes_read = 0
         self.is_patient = False
+        self.resumed: Resumed | None = None
         self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
@@ -113,15 +122,21 @@ class ItemJob:
         name: str | None,
         peer: Peer,
         options: Mapping[str, Any],
+        resume: str | None = None,
     ) -> ItemJob:
         """Submit a job that calls a function with each tuple of arguments.
 
+        It takes over the values of the map whose full name is `resume`.
         Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
         """
         _check_function("function", function)
         self, maker = cls._new(name or "map", peer, options)
+        ignored = getattr(type(function), "uncompared_arguments", 0)
+        old = None if resume is None else resumption_of(self.job.cluster, resume, ignored)
         with self._submitting():
             blocks = maker.of_items(function, items)
+            if old is not None:
+                blocks, self.resumed = old.plan(blocks, maker.setup, self._store, self._keep)
             self._submit(maker, blocks)
         return self
 
@@ -321,6 +336,18 @@ class ItemJob:
         if len(self._unlisted) >= UNLISTED_BLOBS_MAX:
             self._list_blobs()
         return blob.url
+
+    def _keep(self, urls: list[str]) -> list[str]:
+        """List blobs of another job, so that they outlive it; returns those that are lost."""
+        self._list_blobs()
+        lost = []
+        for start in range(0, len(urls), UNLISTED_BLOBS_MAX):
+            self._unlisted = some = urls[start : start + UNLISTED_BLOBS_MAX]
+            try:
+                self._list_blobs()
+            except NotFound:
+                lost += some if len(some) == 1 else [u for one in some for u in self._keep([one])]
+        return lost
 
     def _list_blobs(self) -> None:
         if self._unlisted:

@@ -7,6 +7,7 @@ in the cluster, so results can be read again, by any program, and also of a job 
 from __future__ import annotations
 
 import operator
+import sys
 import threading
 import time
 from bisect import bisect_right, insort
@@ -31,6 +32,7 @@ from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
+from peerdisco.items.resuming import Resumed
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_webui.rest.jobs import DoneBatch, JobView
@@ -59,6 +61,7 @@ def map(  # noqa: A001 - it stands for the builtin
     peer: Peer = None,
     return_exceptions: bool = False,
     show: Show = None,
+    resume: Map[Any] | Job | str | None = None,
     **options: Any,
 ) -> Map[T]:
     """Call a function on each item, in the cluster; returns once that has stored all items.
@@ -70,6 +73,8 @@ def map(  # noqa: A001 - it stands for the builtin
         peer: `host:port` of any node, or a client string; see `connect`.
         return_exceptions: As of `Map`.
         show: As of `Map`.
+        resume: An earlier map that has ended, or its name. Items with the same arguments as one
+            that has returned a value there take that over, whatever the function is now.
         options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
 
     Raises:
@@ -78,7 +83,12 @@ def map(  # noqa: A001 - it stands for the builtin
     """
     if not (callable(function) and iterables):
         raise TypeError("map() takes a callable, and then at least one iterable of its arguments")
-    items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options)
+    old = None
+    if resume is not None:
+        peer, old = _resumed(resume, peer)
+    items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options, old)
+    if items.resumed is not None:
+        sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")
     results: Map[T] = Map.__new__(Map)
     results._begin(items, items.count, True, return_exceptions, show)  # noqa: SLF001 - it is a constructor
     return results
@@ -103,6 +113,8 @@ class Map(Generic[T]):
         name: The full name of its job.
         job: That `Job`, for its status and events.
         return_exceptions: May be changed at any time.
+        resumed: If `map` has made it with `resume`, the numbers of items that were `taken` over,
+            and of those that run as `failed`, `unfinished` or `new`; else None.
     """
 
     def __init__(
@@ -129,6 +141,7 @@ class Map(Generic[T]):
     ) -> None:
         self.job, self.name = items.job, items.job.name
         self.return_exceptions = return_exceptions
+        self.resumed: Resumed | None = items.resumed
         self._items, self._count, self._is_trusted = items, count, trusted
         self._progress = _Progress(items.job, show)
         self._lock = threading.Lock()
@@ -312,7 +325,9 @@ class Map(Generic[T]):
         # It may have been raised before.
         notes = [note for note in notes if not str(note).startswith(heading)]
         others = "With return_exceptions=True, exceptions are values and the others can be read."
-        own = "\n".join(filter(None, [f"{heading}{index}. {others}", self._advice()]))
+        own = "\n".join(
+            filter(None, [f"{heading}{index}. {others}", self._advice(), self._how_to_resume()])
+        )
         vars(error)["__notes__"] = [*notes, own]
         raise error
 
@@ -325,6 +340,15 @@ class Map(Generic[T]):
             f'peerdisco.Map("{self.name}") has its results.'
         )
 
+    def _how_to_resume(self) -> str:
+        when = "After a mend" if self._has_ended or not self._missing else "When it has ended"
+        if self.job.cluster.ends_with_us:
+            when = "While this program runs"
+        return (
+            f'{when}, peerdisco.map(function, items, resume="{self.name}") runs only the items '
+            "that have no value."
+        )
+
     def _raise_end(self) -> NoReturn:
         """Raise why the job has ended without some items."""
         try:
@@ -333,7 +357,8 @@ class Map(Generic[T]):
             if done := self._count - self._missing:
                 error.add_note(
                     f"{done} of {self._count} items were done; "
-                    f'peerdisco.Map("{self.name}").finished() has their results.'
+                    f'peerdisco.Map("{self.name}").finished() has their results.\n'
+                    + self._how_to_resume()
                 )
             raise
         raise PeerdiscoError(f"job {self.name} is ready, but lacks {self._missing} of its results")
@@ -411,6 +436,20 @@ def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
             return data
     data.set_result(None)
     return data
+
+
+def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
+    """The cluster of the new map, by default that of the earlier one; and that one's full name."""
+    job = resume.job if isinstance(resume, Map) else resume
+    if isinstance(job, Job):
+        return job.cluster if peer is None else connect(peer), job.name
+    if not (isinstance(job, str) and job):
+        raise TypeError(f"resume takes an earlier Map or its name; got {resume!r:.100}")
+    cluster = connect(peer)
+    try:
+        return cluster, job if "@" in job else _only_map(cluster, job)
+    except NotFound as error:
+        raise BadJob(f"cannot resume: {error}") from None
 
 
 def _only_map(cluster: Cluster, name: str) -> str:

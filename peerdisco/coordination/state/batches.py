@@ -4,6 +4,7 @@ A batch has one item until a task has finished. Then it is meant to take `BATCH_
 towards the end, so that all slots finish together (guided self-scheduling, Polychronopoulos and
 Kuck, 1987). A wrong guess costs little: a task stops when its slice of time is over, and the rest
 of its batch is cut into many. So is a batch whose worker is lost, until the item at fault is alone.
+A block whose values are all taken over from an earlier map is one batch, and is not measured.
 
 Only the batches are in the log. A new coordinator derives what is left, and measures anew. Part of
 `core.py`.
@@ -101,7 +102,10 @@ class BatchCutter:
     def _add(self, gap: _Gap) -> None:
         if gap.items:
             heappush(self._gaps, gap)
-            self._uncut += gap.items
+            self._uncut += self._work(gap)
+
+    def _work(self, gap: _Gap) -> int:
+        return 0 if self._items.is_taken(gap.first) else gap.items
 
     def has_slots(self, node: str, slots: int, need: Resources) -> None:
         """A node runs or requests so many attempts. At first it does not know what they need."""
@@ -113,11 +117,12 @@ class BatchCutter:
         """A task has just become done, by a success or because its batch was given up."""
         first, count = self._draft.item_range(task)
         done = self._draft.task((0, task)).records_in
+        is_measured = not self._items.is_taken(first)
         if done < count:
             pieces = max(PIECES_MIN, self._width(able))
             self._add(_Gap(first + done, count - done, -(-(count - done) // pieces)))
-            self._item_s = None
-        elif isinstance(outcome, Finished):
+            self._item_s = None if is_measured else self._item_s
+        elif is_measured and isinstance(outcome, Finished):
             self._item_s = max(outcome.work_s / count, ITEM_MIN_S)
 
     def next_event(self, able: Collection[str], now: float, wall: float) -> InputsListed | None:
@@ -150,8 +155,9 @@ class BatchCutter:
 
     def _cut(self, able: Collection[str]) -> Input:
         gap = heappop(self._gaps)
-        size = min(self._size(self._width(able)), gap.items, gap.size_max or gap.items)
-        self._uncut -= gap.items
+        wanted = self._size(self._width(able)) if self._work(gap) else gap.items
+        size = min(wanted, gap.items, gap.size_max or gap.items)
+        self._uncut -= self._work(gap)
         self._add(gap._replace(first=gap.first + size, items=gap.items - size))
         return Input((), items=(gap.first, size))
 

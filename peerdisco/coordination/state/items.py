@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from peerdisco.coordination.state.messages import DoneBatch
-from peerdisco.messages import Batch, Block, ErrorKind, TaskError
+from peerdisco.messages import Batch, Block, ErrorKind, Finished, TaskError
 
 CRASHED_FEW = 20
 """A job ends when so many items have crashed their workers, and fewer than that have not."""
@@ -64,6 +64,24 @@ class Items(msgspec.Struct, array_like=True):
         """A range of items as a worker needs it."""
         number = bisect_right(self.starts, first) - 1
         return Batch(first, count, first - self.starts[number], slice_s, self.blocks[number])
+
+    def is_taken(self, item: int) -> bool:
+        """Whether all items of its block only copy the values of an earlier map."""
+        block = self.blocks[bisect_right(self.starts, item) - 1]
+        return block.taken == block.count
+
+    def about_taken(self) -> str:
+        """The event of a resumed map; empty for any other."""
+        taken = sum(block.taken for block in self.blocks)
+        run = self.total - taken
+        return f"Resumed: {taken} of {self.total} items taken over, {run} to run" if taken else ""
+
+    def finish(self, first: int, outcome: Finished) -> None:
+        """Add the results of a task."""
+        output, count, failed = outcome.outputs[0], outcome.records_in, outcome.failed_items
+        self.done.append(
+            DoneBatch(first, count, output.url, None, outcome.work_s, output.size, failed)
+        )
 
     def crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
         """Make an error the result of an item; the job's own error if too many end like that."""

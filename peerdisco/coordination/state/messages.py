@@ -184,6 +184,8 @@ class DoneBatch(Message, frozen=True, array_like=True, gc=False):
 
     Attributes:
         work_s: How long they took, without loading.
+        size: Of the blob.
+        failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
     """
 
     first: int
@@ -191,6 +193,8 @@ class DoneBatch(Message, frozen=True, array_like=True, gc=False):
     url: str = ""
     error: TaskError | None = None
     work_s: float = 0.0
+    size: int = 0
+    failed: bytes = b""
 
 
 class DoneBatches(Message, frozen=True, array_like=True):

@@ -50,7 +50,7 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.losses import lose, reopen_lost
-from peerdisco.coordination.state.messages import AttemptState, DoneBatch, TaskAttempt
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.revision import revise
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
@@ -183,6 +183,8 @@ def _submitted(state: JobState, event: JobSubmitted) -> None:
         if event.spec.blocks is not None:
             state.items = Items(event.spec.is_open)
             state.items.add(event.spec.blocks)
+            if resumed := state.items.about_taken():
+                state.history.add_event(event.at, "", resumed)
 
 
 def _cache_opened(state: JobState, event: CacheOpened) -> None:
@@ -369,9 +371,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     state.history.add_event(at, attempt.node, message, name, attempt.task, seconds, how)
     state.logged_results += outcome.logged_results
     if state.items is not None:
-        first, _ = state.item_range(attempt.task)
-        url, work_s = outcome.outputs[0].url, outcome.work_s
-        state.items.done.append(DoneBatch(first, outcome.records_in, url, work_s=work_s))
+        state.items.finish(state.item_range(attempt.task)[0], outcome)
     # If only lost outputs are back, the earlier attempt counts: others have read what it put.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results

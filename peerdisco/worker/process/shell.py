@@ -72,7 +72,15 @@ class Shell:
     expects_scratch: ClassVar = True
     """Its user has asked for a temporary directory, so files left there are worth no warning."""
 
-    def __call__(self, command: bytes) -> Outcome:
+    uncompared_arguments: ClassVar = 1
+    """The command may have been mended, so a resumed map compares only what was put into it."""
+
+    @staticmethod
+    def is_failed_outcome(outcome: Outcome) -> bool:
+        """Whether a map that resumes this one is to run the command again."""
+        return outcome["exit_code"] != 0
+
+    def __call__(self, command: bytes, _arguments: bytes = b"") -> Outcome:
         """Run a command. Raises NotADirectoryError if this node cannot enter the directory."""
         line, began = os.fsdecode(command), time.monotonic()
         if self.directory is None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 import pytest
 
 from peerdisco.client.items import mapping
-from peerdisco.client.resolve import is_node
+from peerdisco.client.resolve import connect, is_node
 from peerdisco.client.target import LOCAL
 from tests.peerdisco.cli.conftest import command
 
@@ -210,3 +211,16 @@ def test_a_map_of_python_is_not_taken_for_commands_whatever_its_results(run, thr
         done = run("--attach", mapping.map(function, items, peer=three[0].http).name)
         assert (255, 1) == (done.exit_code, len(done.stderr.splitlines()))
         assert "did not run shell commands" in done.stderr
+
+
+def test_the_summary_resumes_what_has_failed_and_a_success_is_purged(run, three):
+    failed = run("-k", "-n", "mended", "echo old {}; test {} != b", ":::", "a", "b", "c")
+    words = shlex.split(failed.stderr.splitlines()[-1].partition("succeeded: ")[2])
+    name = words[3]
+    assert ["peerdisco", "map", "--resume", name, "--peer", "...", "-k"] == words[:7]
+    assert ["echo old {}; test {} != b", ":::", "a", "b", "c"] == words[-5:]
+    done = run("--resume", name, "-k", "-n", "mended", "echo new {}", ":::", "c", "b", "d", "a")
+    assert (0, "old c\nnew b\nnew d\nold a\n") == (done.exit_code, done.stdout)
+    assert "2 of 4 items taken over" in done.stderr
+    assert [name] == [job.name for job in connect(three[0].http).all_jobs("mended@")]
+    assert "1 a\n" == run("--resume", name, "echo {#} {}", ":::", "a").stdout

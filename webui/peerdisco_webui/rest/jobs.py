@@ -195,6 +195,8 @@ class DoneBatch(View, frozen=True, kw_only=True):
 
     Attributes:
         work_s: How long they took, without loading.
+        size: Of the blob.
+        failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
     """
 
     first: int
@@ -202,6 +204,8 @@ class DoneBatch(View, frozen=True, kw_only=True):
     url: str = ""
     error: ErrorView | None = None
     work_s: float = 0.0
+    size: int = 0
+    failed: bytes = b""
 
 
 class DoneBatches(View, frozen=True, kw_only=True):
