@@ -57,6 +57,7 @@ MARKS: Mapping[str, str] = {
     "items.shared": "a task read a large value that items share",
     "items.split": "a batch was cut smaller, since it had lost its worker",
     "items.crashed": "an item that crashes its worker got that as its result",
+    "items.resumed": "a map took over values of an earlier one",
     "items.refused": "a job took no more items",
     "items.idle_end": "an open job ended, since it had nothing to do",
 }

@@ -15,6 +15,8 @@ from peerdisco_sim.world.processes import computing
 from peerdisco_sim.world.world import World
 
 RETURNS, RAISES, CRASHES = "returns", "raises", "crashes"
+AGAIN = "again "
+"""Before the token of an item, among the runs of a resumed map."""
 QUICK_S = (1e-5, 0.003, 0.05)
 SLOW_S = (0.4, 2.5)
 """The longer one exceeds the slice of a task."""
@@ -26,7 +28,7 @@ _RUNS: WeakKeyDictionary[World, Counter[str]] = WeakKeyDictionary()
 
 
 class Item(NamedTuple):
-    """The arguments of `perform`. No other item of a run has the same `token`."""
+    """The arguments of `perform`. Only a resumed map has the `token` of another item."""
 
     token: str
     seconds: float
@@ -58,8 +60,18 @@ def perform(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, in
     return token, zlib.crc32(data)
 
 
+def perform_again(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, int]:
+    """The function of a resumed map: the same, but its runs are counted apart."""
+    process = computing()
+    if not process.is_doomed:
+        runs_in(process.world)[token] -= 1
+        runs_in(process.world)[AGAIN + token] += 1
+    return perform(token, seconds, fate, data)
+
+
 # Results have tracebacks, and the path of the checkout must not change a run.
 perform.__code__ = perform.__code__.replace(co_filename="<calls>")
+perform_again.__code__ = perform_again.__code__.replace(co_filename="<calls>")
 
 
 def runs_in(world: World) -> Counter[str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from io import BytesIO
 from itertools import count
 from typing import Any
@@ -20,8 +20,10 @@ import msgspec
 from peerdisco.client.names import input_tag
 from peerdisco.coordination.state.batches import IDLE_S
 from peerdisco.dataflow.record_stream import item_results
+from peerdisco.dataflow.values.item_results import Failure
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.items.parcels import Part
+from peerdisco.items.resuming import Resumption
 from peerdisco.job_options import checked
 from peerdisco.messages import Block, RunOptions
 from peerdisco_common.urls import blob_url
@@ -31,7 +33,17 @@ from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
-from peerdisco_sim.workloads.calls import CRASHES, Item, draw_items, draw_shared, perform, runs_in
+from peerdisco_sim.workloads.calls import (
+    AGAIN,
+    CRASHES,
+    RETURNS,
+    Item,
+    draw_items,
+    draw_shared,
+    perform,
+    perform_again,
+    runs_in,
+)
 from peerdisco_sim.workloads.excuses import has_rotted, is_excused
 from peerdisco_sim.workloads.jobs import OWNER, RUN_S_MAX, WAIT_S, WATCH_TIMEOUT_S, JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
@@ -43,6 +55,7 @@ DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
 TIMEOUT_S = 10.0
 """Without backups nothing else ends a task that hangs."""
 KILL_CHANCE, PURGE_CHANCE, ORDINARY_CHANCE = 0.15, 0.3, 0.15
+RESUME_CHANCE = 0.4
 REPEAT_CHANCE = 0.2
 """Of a request that arrives once more, long after its response."""
 
@@ -79,12 +92,14 @@ class ItemsWork(Work):
         notes = (event.data for event in events if event.kind == "job")
         set_back = dict.fromkeys(note["job"] for note in notes if note["what"] == "setback")
         for job in self.jobs:
-            times = [runs[item.token] for item in job.items]
+            times = [runs[job.prefix + item.token] for item in job.items]
+            if again := [token for token in job.taken_over if runs[AGAIN + token]]:
+                self.wrong("J14 item ran twice", f"{job.name} has not taken over {again[0]}")
             job.rules.ran(times, may_repeat=job.name in set_back)
 
 
 class MapWork(ItemsWork):
-    """Closed jobs; and now and then an ordinary one without backups."""
+    """Closed jobs, some of which are resumed; and now and then an ordinary one without backups."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("map", params)
@@ -96,13 +111,22 @@ class MapWork(ItemsWork):
             await JobRunner(self, client).run(name, program)
             return
         job = _Job(self, client, draws)
-        if await job.submit(name, is_open=False):
-            async with asyncio.TaskGroup() as group:
-                group.create_task(job.read())
-                if draws.random() < KILL_CHANCE:
-                    await asyncio.sleep(draws.uniform(0.0, 3.0))
-                    await job.kill()
-            await job.finish()
+        if not await job.submit(name, is_open=False):
+            return
+        await self._follow(job, draws)
+        new = _Job(self, client, draws)
+        is_resumed = draws.random() < RESUME_CHANCE and await new.resume(f"{name}-resumed", job)
+        await job.finish()  # it may purge the job, on which the new one must not depend
+        if is_resumed:
+            await self._follow(new, draws)
+            await new.finish()
+
+    async def _follow(self, job: _Job, draws: Stream) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(job.read())
+            if draws.random() < KILL_CHANCE:
+                await asyncio.sleep(draws.uniform(0.0, 3.0))
+                await job.kill()
 
 
 class ExecutorWork(ItemsWork):
@@ -146,6 +170,8 @@ class _Job:
 
     Attributes:
         items: All that it was offered, by their numbers.
+        prefix: Before their tokens, where their runs are counted.
+        taken_over: The tokens of those that had a value in the job that it resumes.
     """
 
     name: str
@@ -161,6 +187,12 @@ class _Job:
         self._began = work.now
         self._shared = draw_shared(draws)
         self._unsent: dict[str, bytes] = {}
+        self.blobs: dict[str, bytes] = {}
+        self.pack = b""
+        self.values: dict[str, None] = {}
+        self.results: dict[str, bytes] = {}
+        self.prefix = ""
+        self.taken_over: list[str] = []
         self._added: list[NewItems] = []
         self._is_killed = self._is_read = False
 
@@ -179,8 +211,51 @@ class _Job:
             parts = range(1 if is_open else draws.randint(1, 4))
             blocks = [block for _ in parts for block in self._pickle(is_open=is_open)]
             await self._upload()
-            return self._maker.pack(alias, blocks, temporary_tag=input_tag(alias))
+            self.pack = self._maker.pack(alias, blocks, temporary_tag=input_tag(alias))
+            return self.pack
 
+        return await self._submit(name, pack)
+
+    async def resume(self, name: str, old: _Job) -> bool:
+        """Submit most items of an ended map, shuffled or not, with mended and new ones."""
+        draws = self._draws
+        items = [
+            one._replace(fate=RETURNS) if draws.random() < 0.5 else one
+            for one in old.items
+            if draws.random() < 0.9
+        ]
+        items += draw_items(draws, self._work.tokens, self._shared)
+        if draws.random() < 0.5:
+            draws.shuffle(items)
+        self.prefix, self.blobs = AGAIN, dict(old.blobs)
+        kept: list[str] = []
+
+        def keep(urls: list[str]) -> list[str]:
+            kept[:] = urls
+            return []
+
+        async def pack(alias: str) -> bytes:
+            self.name, self.items = alias, items
+            self.rules = ItemRules(alias, self._work.wrong)
+            maker = BlockMaker(self._store, {**checked({"timeout": TIMEOUT_S}), "owner": OWNER})
+            blocks = maker.of_items(perform_again, [tuple(item) for item in items])
+            done = [one for one in old.rules.batches if not one.url or one.url in old.results]
+            resumption = Resumption(old.pack, done, self.blobs.__getitem__)
+            blocks, resumed = resumption.plan(blocks, maker.setup, self._store, keep)
+            self.taken_over = [item.token for item in items if item.token in old.values]
+            if resumed.taken != len(self.taken_over):
+                self._work.wrong("J12 wrong count", f"{alias}: {resumed}")
+            self._work.marks["items.resumed"] += bool(resumed.taken)
+            await self._upload()
+            listing = Append(urls=tuple((url,) for url in kept), unique=True, owner=alias)
+            if kept and not await self._post(f"tags/{input_tag(alias)}", listing, may_get=404):
+                self._unsent = {url: old.results[url] for url in kept}  # a fault has destroyed one
+                await self._upload()
+            return maker.pack(alias, blocks, temporary_tag=input_tag(alias))
+
+        return await self._submit(name, pack)
+
+    async def _submit(self, name: str, pack: Callable[[str], Awaitable[bytes]]) -> bool:
         if not await self._runner.submit_pack(name, pack):
             return False
         self.rules.offered(len(self.items))
@@ -226,7 +301,7 @@ class _Job:
     def _store(self, parts: Sequence[Part]) -> str:
         data = b"".join(parts)
         url = blob_url(chunk_list_of(data).id)
-        self._unsent[url] = data
+        self._unsent[url] = self.blobs[url] = data
         return url
 
     async def _upload(self) -> None:
@@ -325,9 +400,12 @@ class _Job:
                 self._work.wrong("J1 item failed without a fault", f"{self.name}: {batch}")
         elif (body := await self._runner.blob(self.name, batch.url)) is not None:
             results: list[Any] = item_results(BytesIO(body), trusted=True)
+            self.results[batch.url] = body
             if len(results) != batch.count:
                 self._work.wrong("J1 wrong result", f"{self.name}: {len(results)} in {batch}")
             for item, result in zip(items, results, strict=False):
+                if not isinstance(result, Failure):
+                    self.values[item.token] = None
                 # Workers map large values, and trust a copy that their node has read recently.
                 if not item.explains(result) and not (item.has_blob and has_rotted(events)):
                     self._work.wrong("J1 wrong result", f"{self.name}: {result} for {item[:3]}")
