@@ -7,14 +7,17 @@
     submit    5,000 single `submit` calls, then all results
     sweep     2,000 calls that compute for 20 ms
     shared    200 calls that share an array of 100 MB
+    environment   100 small jobs each without `packages`, with them, and with `wheels` as well; the
+              nodes install from the index that pip or uv is set to
 
 peerdisco has three daemons with a slot each, the pool and joblib three processes, Ray and Dask two.
 They take turns, and their results must be equal.
 
 The last line is one JSON object of medians; null where nothing was measured. `..._x_peer` is the
 CPU time of all our processes, until they are quiet again, over that of the better of Ray and Dask.
-`sweep_x_local` is our wall time over that of the pool. See `jobs.py` for how the peers are
-installed, and how to keep Ray off the network.
+`sweep_x_local` is our wall time over that of the pool. `warm_..._x_plain` is the CPU time of a
+small job in an environment that the nodes have over that of one without. See `jobs.py`
+for how the peers are installed, and how to keep Ray off the network.
 """
 
 from __future__ import annotations
@@ -28,21 +31,24 @@ from common_parts.comparison import OURS, compare, ratio
 from common_parts.options import comparison_parser
 from common_parts.reference import print_machine, reference_s
 from common_parts.system import WORK_S_MAX
+from functions_parts import environment
 from functions_parts.calls import SIZE_FILE
 
 LOCAL = "local"
 CLUSTERS = ("ray", "dask")
 WORKS = ("tiny", "submit", "sweep", "shared")
+ENVIRONMENT = "environment"
 
 
 def main() -> None:
     """Measure and print the results."""
-    parser = comparison_parser(__doc__, WORKS, (*CLUSTERS, "joblib"), WORK_S_MAX)
+    parser = comparison_parser(__doc__, (*WORKS, ENVIRONMENT), (*CLUSTERS, "joblib"), WORK_S_MAX)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     before = print_machine()
-    names = (LOCAL, OURS, *peers.available(options.peers))
-    works = dict.fromkeys(options.only, "")
+    works = {work: "" for work in options.only if work != ENVIRONMENT}
+    names = (LOCAL, OURS, *peers.available(options.peers)) if works else ()
+    warm = environment.measure(options.size, options.rounds) if ENVIRONMENT in options.only else {}
     with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
         folder = Path(directory)
         (folder / SIZE_FILE).write_text(str(options.size))
@@ -52,6 +58,8 @@ def main() -> None:
         "submit_x_peer": ratio(runs, "submit", CLUSTERS),
         "sweep_x_local": ratio(runs, "sweep", [LOCAL], "seconds"),
         "shared_x_peer": ratio(runs, "shared", CLUSTERS),
+        "warm_environment_x_plain": warm.get("packages"),
+        "warm_wheels_x_plain": warm.get("wheels"),
         "reference_s": [before, reference_s()],
     }
     print(json.dumps(figures))

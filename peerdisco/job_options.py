@@ -328,6 +328,34 @@ _TABLE = (
         sources=Source.BOTH,
     ),
     Option(
+        "packages",
+        "The libraries that the job brings, in place of those of the nodes: a list of "
+        "requirements, a requirements or lock file, `script` for the PEP 723 header of the "
+        "program, or `same` for this program's versions of what the job imports.",
+        Destination.CLIENT,
+        checks.packages,
+        wire=3,
+        flag=Flag(
+            "Libraries that the job brings: requirements, a file of them, script or same.",
+            checks.packages_flag,
+            metavar="REQUIREMENT,...|FILE",
+        ),
+    ),
+    Option(
+        "wheels",
+        "For nodes without an index: with `True` this machine fetches the wheels of `packages` and "
+        "sends them, and with a folder it takes them from there. Default: only those that no "
+        "configured index has provided.",
+        Destination.CLIENT,
+        checks.wheels,
+        wire=3,
+        flag=Flag(
+            "Send the wheels of the packages, from an index or a folder.",
+            checks.wheels_flag,
+            metavar="true|false|FOLDER",
+        ),
+    ),
+    Option(
         "schemes",
         'Functions that open inputs: `{"db": open_row}` for `db://...`, where `open_row(url)` '
         "returns a binary file. fsspec opens all other schemes that nodes do not know.",

@@ -347,15 +347,15 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
 def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
     """A pack with the same functions and parameters, and another spec."""
     header = encode(Header(spec, pack.cloudpickle))
-    return _HEAD.pack(data[: len(MAGIC)], len(header)) + header + data[pack.payload_offset :]
+    magic = MAGIC[:-1] + bytes([max(spec.wire, data[len(MAGIC) - 1])])
+    return _HEAD.pack(magic, len(header)) + header + data[pack.payload_offset :]
 
 
-async def read_spec(pack: bytes) -> JobSpec:
-    """The checked spec of a new job. Raises BadPack."""
+async def read_spec(pack: bytes, pythons: Callable[[], Iterable[str]] = tuple) -> JobSpec:
+    """The checked spec of a new job; `pythons` are those of the other nodes. Raises BadPack."""
 
     def read() -> JobSpec:
         spec = parse(pack, python=None).spec
-        check_python(spec, PYTHON)
         check_new(spec)
         if header_end(pack) > limits.SPEC_BYTES_MAX:
             raise BadPack(
@@ -364,11 +364,13 @@ async def read_spec(pack: bytes) -> JobSpec:
             )
         return spec
 
-    if len(pack) <= PLAIN_HEADER_BYTES:
-        return read()
     import asyncio  # not for clients
 
-    return await asyncio.get_running_loop().run_in_executor(None, read)
+    is_long = len(pack) > PLAIN_HEADER_BYTES
+    spec = await asyncio.get_running_loop().run_in_executor(None, read) if is_long else read()
+    if spec.python != PYTHON and spec.python not in pythons():
+        check_python(spec, PYTHON)
+    return spec
 
 
 def _header(data: bytes) -> Header:

@@ -321,6 +321,7 @@ class Machine:
         own_host: The machine's current address, given its previous one; polled regularly.
         environments: Builds and keeps the environments of jobs.
         installation: The libraries of all other jobs.
+        platform: Decides which wheels run here; see `host/own_platform.py`.
     """
 
     disk: Disk
@@ -335,3 +336,4 @@ class Machine:
     own_host: Callable[[str], str] = str
     environments: Environments = field(default_factory=NoEnvironments)
     installation: Installation = field(default_factory=SameInstallation)
+    platform: str = ""

@@ -37,7 +37,7 @@ from peerdisco.overrides import C, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
-from peerdisco.status.facts import FACTS_KEY, NodeFacts, name_of
+from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, name_of
 from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.single_copies import announce_single_copies
@@ -285,7 +285,7 @@ class Node:
             pauses=self.pauses,
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
-            read_spec=read_spec,
+            read_spec=lambda pack: read_spec(pack, self._pythons),
             room_bytes=self.storage.health.room_bytes,
         )
 
@@ -429,6 +429,10 @@ class Node:
         """A fresh value for PEERDISCO."""
         return self._access.client_string(self.http_address)
 
+    def _pythons(self) -> list[str]:
+        living = filter(None, map(self.membership.member, self.membership.alive()))
+        return [facts.python for facts in facts_of_workers(living)]
+
     async def _announce_facts(self) -> None:
         space = await self._machine.disk.space()
         facts = NodeFacts(
@@ -447,6 +451,7 @@ class Node:
             memory_bytes=self.config.memory_bytes,
             gpus=len(self.config.gpus),
             labels=self.config.labels,
+            platform=self._machine.platform,
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
 

@@ -27,6 +27,10 @@ AUTO = "auto"
 """As a job's `partitions`: its reduces are sized by the data."""
 FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
+SAME = "same"
+"""As a job's `packages`: the client's versions of what it imports."""
+SCRIPT = "script"
+"""As a job's `packages`: those in the header of the running program."""
 INPUT_NAME_CHARACTERS_MAX = 100
 
 Check = Callable[[str, Any], Any]
@@ -281,3 +285,50 @@ def exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
     if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
         raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
     return classes
+
+
+def packages(name: str, value: Any) -> str | tuple[str, ...]:
+    """A keyword, the absolute path of a file, or requirements. Errors show no credentials."""
+    if isinstance(value, str) and value in (SAME, SCRIPT):
+        return value
+    if isinstance(value, str | os.PathLike):
+        if os.path.isfile(value):
+            path = os.path.abspath(value)
+            return (path,) if path.endswith((".whl", ".tar.gz", ".zip")) else path
+        which = "such file" if "://" in str(value) else f"file {str(value)!r:.200}"
+        problem = f"there is no {which}"
+    elif isinstance(value, list | tuple | set | frozenset):
+        lines = [os.path.abspath(one) if isinstance(one, os.PathLike) else one for one in value]
+        if all(isinstance(one, str) and one.strip() and one.isprintable() for one in lines):
+            return tuple(sorted(lines) if isinstance(value, set | frozenset) else lines)
+        problem = "each item must be one line of text, or a path"
+    else:
+        problem = f"got {type(value).__name__}"
+    raise BadOption(
+        f"{name} must be a list of requirements such as ['numpy>=2'], a requirements or lock file, "
+        f"{SCRIPT!r} or {SAME!r}; {problem}"
+    )
+
+
+def packages_flag(text: str) -> str | list[str]:
+    """The value of `--packages`: as the option, but requirements have commas between them."""
+    looks_like_file = text.endswith((".txt", ".in", ".toml", ".lock", ".py")) and "," not in text
+    if text in (SAME, SCRIPT) or looks_like_file or os.path.isfile(text):
+        return text
+    # Not at the commas in `a>=1,<3` and `a[b,c]`.
+    return [one.strip() for one in re.split(r",(?!\s*[<>=!~]|[^\[]*\])", text) if one.strip()]
+
+
+def wheels(name: str, value: Any) -> bool | str:
+    """True, False, or the absolute path of a folder."""
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, str | os.PathLike) and os.path.isdir(value):
+        return os.path.abspath(value)
+    got = "a URL" if "://" in str(value) else f"{value!r:.100}"
+    raise BadOption(f"{name} must be True, False or a folder that exists; got {got}")
+
+
+def wheels_flag(text: str) -> bool | str:
+    """The value of `--wheels`."""
+    return {"true": True, "false": False}.get(text.lower(), text)

@@ -58,6 +58,12 @@ def test_a_benchmark_measures(name, options, measured):
     assert figures
 
 
+@pytest.mark.slow
+def test_warm_environments_are_measured(wheels):
+    options = "--only environment --size 0 --rounds 1"
+    test_a_benchmark_measures("functions", options, ("warm_environment_x_plain",))
+
+
 PEER = """
 import json, os, subprocess, sys, time
 

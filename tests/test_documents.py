@@ -20,6 +20,9 @@ from tests.test_architecture import PACKAGES, ROOT
 COMPUTED = {
     "peerdisco.cli.configuration": [resolve.VARIABLE],
     "peerdisco.cli.map": SET_FOR_TASKS,
+    "peerdisco.client.packages.cache": (),  # those of uv and pip
+    "peerdisco.client.packages.requests": (),  # those that a requirements file names
+    "peerdisco.client.packages.tools": (),
     "peerdisco.disco.settings": DEFAULTS,
     "peerdisco.worker.process.subprocesses": INHERITED,
     "peerdisco.daemon.capacity": EMBEDDED_OPTIONS.values(),

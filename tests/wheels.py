@@ -56,7 +56,7 @@ class Wheels:
 
     def environment(self, *pins, python=PYTHON):
         """The environment with these `name==version` and what workers need, without resolving."""
-        files = [*_of_workers(python).iterdir()]
+        files = [self.folder / file.name for file in _of_workers(python).iterdir()]
         for pin in pins:
             files += self.folder.glob(pin.replace("-", "_").replace("==", "-") + "-*.whl")
         lines = []
@@ -80,6 +80,18 @@ def build_wheel(folder, name, version, source="", *, requires=(), tag="py3-none-
         f"{info}/WHEEL": f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n".encode(),
     }
     return _write(Path(folder, f"{module}-{version}-{tag}.whl"), contents, info)
+
+
+def write_project(folder, name, source, requires=()):
+    """Write a project of version 1.0 with one module, which uv builds by itself; its folder."""
+    (package := folder / "src" / name).mkdir(parents=True, exist_ok=True)
+    (package / "__init__.py").write_text(source)
+    (folder / "pyproject.toml").write_text(
+        f'[project]\nname = "{name}"\nversion = "1.0"\ndependencies = {list(requires)}\n'
+        f'requires-python = ">={PYTHON}"\n'
+        '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
+    )
+    return folder
 
 
 def find_python(minor):

@@ -20,7 +20,7 @@ from peerdisco.joining.identity import Identity
 from peerdisco.layout_group import LIVING
 from peerdisco.messages import GPU
 from peerdisco.security.certificates import authority_certificate
-from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of
+from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of, facts_of_workers
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
 from peerdisco.status.safety import fewest_copies, lacking, unavailable_groups
@@ -148,6 +148,7 @@ class ClusterApi:
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]
         quiet_s = self._now() - self._moved_at
+        workers = facts_of_workers(living)
         return ClusterFacts(
             cluster=self._identity.secret.cluster_id,
             node=self._identity.node_id,
@@ -162,6 +163,8 @@ class ClusterApi:
             stuck=unavailable_groups(layout, living),
             awaited=self._awaited(),
             python=PYTHON,
+            pythons=tuple(sorted({one.python for one in workers} - {""})),
+            platforms=tuple(sorted({one.platform for one in workers} - {""})),
             lacking=lacking(layout, living, quiet_s),
             copies=fewest_copies(living),
             single_copies=single_copies(living),
@@ -224,4 +227,6 @@ class ClusterApi:
             gpus=facts.gpus,
             gpus_taken=tuple(share / GPU for share in load.gpus_taken),
             labels=facts.labels,
+            python=facts.python,
+            platform=facts.platform,
         )

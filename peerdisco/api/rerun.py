@@ -70,6 +70,8 @@ class RerunApi:
             raise errors.Conflict(f"cannot run {name} again: its calls came from an Executor")
         blobs = dict.fromkeys(url for block in pack.spec.blocks or () for url in block.urls)
         kept += [(url,) for url in blobs]
+        if (environment := pack.spec.environment) is not None:
+            kept += [(wheel.url,) for wheel in environment.wheels]
         tag = INPUT_TAG + new if kept else ""
         # A retry must make the same pack, so the pack has no time of submission.
         spec = msgspec.structs.replace(pack.spec, name=new, submitted_at=0.0, temporary_tag=tag)

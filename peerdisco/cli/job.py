@@ -16,6 +16,7 @@ from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
 from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco.option_checks import SCRIPT
 from peerdisco.sampling import STAGE_NAMES
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ def submit(
     `peerdisco job results NAME --records` prints the results; with `-P runner inline`, `--wait`
     does.
     """
-    from peerdisco.cli.program import load, load_pack
+    from peerdisco.cli.program import file_of, load, load_pack
     from peerdisco.client.errors import BadInput
 
     if (pack := load_pack(program)) is not None:
@@ -131,6 +132,8 @@ def submit(
     arguments |= given
     if isinstance(resumed := arguments.get("resume"), str) and resumed:
         arguments["resume"] = resolve_job(cluster, resumed)
+    if arguments.get("packages") == SCRIPT:  # the running program is peerdisco
+        arguments["packages"] = file_of(program)
     has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
     if inputs == ("-",) or not (inputs or has_input):
         arguments["input"] = _listed_inputs()

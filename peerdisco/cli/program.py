@@ -67,6 +67,12 @@ def load(
     return _from_functions(module, name, cluster)
 
 
+def file_of(program: str) -> str:
+    """The file of a program that was loaded."""
+    path = program.partition(":")[0]
+    return path if path.endswith(".py") else str(sys.modules[program.rpartition(".")[0]].__file__)
+
+
 def load_pack(program: str) -> bytes | None:
     """The content of a Disco job pack, `-` for standard input; None for any other file."""
     if program == "-":

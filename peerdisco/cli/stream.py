@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 
 from peerdisco.cli.output import client_command
-from peerdisco.option_checks import number_or_auto
+from peerdisco.option_checks import number_or_auto, packages_flag, wheels_flag
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -64,6 +64,18 @@ if TYPE_CHECKING:
     help="text, csv, jsonl or parquet.  [default: by extension]",
 )
 @click.option("--resume", metavar="JOB", help="Take over the finished tasks of a failed job.")
+@click.option(
+    "--packages",
+    type=packages_flag,
+    metavar="REQUIREMENT,...|FILE",
+    help="Python packages whose programs the commands use: requirements, or a file of them.",
+)
+@click.option(
+    "--wheels",
+    type=wheels_flag,
+    metavar="true|false|FOLDER",
+    help="Send the wheels of the packages, from an index or a folder.",
+)
 @click.option("--detach", is_flag=True, help="Print the job's name instead of its results.")
 @client_command
 def stream(
@@ -78,6 +90,8 @@ def stream(
     target: str | None,
     output_format: str | None,
     resume: str | None,
+    packages: str | list[str] | None,
+    wheels: bool | str | None,
     detach: bool,
     cluster: Cluster,
     output: Output,
@@ -106,6 +120,8 @@ def stream(
         encoding=encoding,
         required_files=contents(files),
         resume=resume,
+        packages=packages,
+        wheels=wheels,
         **commands,
     )
     output.results(job, detach=detach)

@@ -44,6 +44,7 @@ from peerdisco.client.jobs.progress import (
 from peerdisco.client.jobs.records import Records
 from peerdisco.client.jobs.side_results import SideResults
 from peerdisco.client.names import input_tag, unique_job_name
+from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
@@ -165,6 +166,8 @@ class Job(Future):
         cpus: int | None = None,
         gpus: float | None = None,
         labels: str | Collection[str] | None = None,
+        packages: Collection[str | Path] | str | Path | None = None,
+        wheels: bool | str | Path | None = None,
         cache: bool | str = False,
         cache_for: float | None = None,
         resume: Job | str | None = None,
@@ -224,13 +227,14 @@ class Job(Future):
             return self
         plan = planned(arguments)
         check_target(self.cluster, plan.values.get("output", ""))
-        pack, pushed = packed(self.cluster, name, plan)
+        packages = Packages(self.cluster, plan.values)
+        pack, pushed = packed(self.cluster, name, plan, packages)
         is_sent = False
         try:
             if pushed:
                 self.cluster.append(input_tag(name), pushed, owner=name, brief=True)
             is_sent = True
-            self.cluster.submit(pack)
+            packages.submit(pack)
         except BaseException as error:
             refused = isinstance(error, Refused) and error.status in REFUSALS
             if pushed and (refused or isinstance(error, BadJob) or not is_sent):

@@ -40,7 +40,8 @@ _FROM_PIP = {
 }
 """For each setting of pip, uv's variable and what separates its values."""
 _URL = re.compile(
-    r"(\b[a-z][a-z0-9+]*://)(?:[^/\s]*@)?([^\s?`'\"]*)(?:\?[^\s`'\")]*)?", re.IGNORECASE
+    r"(\b[a-z][a-z0-9+]*://)(?:[^/\s]*@|[^/\s:]*:\S*@)?([^\s?`'\"]*)(?:\?[^\s`'\")]*)?",
+    re.IGNORECASE,
 )
 
 
@@ -98,15 +99,20 @@ def _has_own_index() -> bool:
     return any(_OWN_INDEX_SETTING.search(file.read_text(errors="replace")) for file in readable)
 
 
-def _pip_settings() -> dict[str, str]:
-    """What `pip install` would use; later files override earlier ones, and variables all."""
+def pip_files() -> list[str]:
+    """Where pip looks for its settings; later files override earlier ones."""
     named, home = os.environ.get("PIP_CONFIG_FILE", ""), os.path.expanduser("~")
     *shared, own = (f"{folder}/pip" for folder in _config_folders())
     on_mac = f"{home}/Library/Application Support/pip"
     folders = (*shared, "/etc", f"{home}/.pip", on_mac, own, sys.prefix)
-    files = [] if named == os.devnull else [*(f"{one}/pip.conf" for one in folders), named]
+    files = [*(f"{one}/pip.conf" for one in folders), *filter(None, [named])]
+    return [] if named == os.devnull else files
+
+
+def _pip_settings() -> dict[str, str]:
+    """What `pip install` would use."""
     parser = configparser.RawConfigParser(strict=False)
-    for file in files:
+    for file in pip_files():
         try:
             parser.read(file, encoding="utf-8")
         except (configparser.Error, ValueError):  # pip reports it; the text may hold a password

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable
 
 from peerdisco.messages import Capacity
 from peerdisco_common.codec import BadMessage, Message, decode
@@ -33,6 +34,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         left_open: Whether it still admits all local users, as an earlier release did.
         trusts_network: Whether it serves Disco's clients on other machines.
         memory_bytes: As in `Capacity`, and so are `gpus` and `labels`.
+        platform: Decides which wheels run there; empty if unknown.
     """
 
     name: str = ""
@@ -50,6 +52,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
     memory_bytes: int = 0
     gpus: int = 0
     labels: tuple[str, ...] = ()
+    platform: str = ""
 
     @property
     def for_tasks(self) -> Capacity:
@@ -126,6 +129,12 @@ def facts_of(value: bytes | None) -> NodeFacts:
         return decode(value, NodeFacts) if value else NodeFacts()
     except BadMessage:
         return NodeFacts()
+
+
+def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:
+    """Those of the members that have slots."""
+    facts = (facts_of(member.metadata.get(FACTS_KEY)) for member in members)
+    return [one for one in facts if one.slots]
 
 
 def name_of(member: Member) -> str:

@@ -10,6 +10,7 @@ import io
 import os
 import sys
 import time
+import weakref
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -33,6 +34,7 @@ from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.progress import show_new
 from peerdisco.client.names import input_tag, owner, unique_job_name
 from peerdisco.client.opening import read_any
+from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer
 from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.errors import CorruptRecords
@@ -45,7 +47,7 @@ from peerdisco.items.sharing import Changed, Sharer
 from peerdisco.job_options import OPTIONS, BadOption, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.limits import OverLimit
-from peerdisco.messages import Block
+from peerdisco.messages import Block, Library
 from peerdisco.option_checks import check_not_async
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.worker.process.main_shim import is_in_task
@@ -56,6 +58,7 @@ T = TypeVar("T")
 ITEM_OPTIONS = (
     *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
     *("max_cores", "priority", "required_files", "required_modules", "isolated", "owner"),
+    *("packages", "wheels"),
 )
 """The options of `Job.run` that a job over items takes."""
 
@@ -108,6 +111,9 @@ class ItemJob:
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
         """None unless it may be given items."""
+        self._packages: Packages
+        self._libraries: Callable[[], Sequence[Library]]
+        """Those of the function and of the items so far. Both are set with the maker."""
         self._exists = self._may_exist = self._has_tag = self._has_warned = False
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
@@ -171,7 +177,11 @@ class ItemJob:
     def _new(cls, name: str, peer: Peer, options: Mapping[str, Any]) -> tuple[ItemJob, BlockMaker]:
         values = checked_options(options)
         self = cls(unique_job_name(name), peer, trusted=True)
-        return self, BlockMaker(self._store, values, Sharer(self._warnings.setdefault, PICKLING))
+        maker = BlockMaker(self._store, values, Sharer(self._warnings.setdefault, PICKLING))
+        self._packages = Packages(self.job.cluster, values)
+        known = weakref.proxy(maker)  # a map keeps this object, and not what it has pickled
+        self._libraries = lambda: libraries_of(known.imports(), values)
+        return self, maker
 
     def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[int | Exception]:
         """Add calls; for each its number, or why it cannot be pickled.
@@ -297,7 +307,7 @@ class ItemJob:
         self._list_blobs()
         self._may_exist = True
         try:
-            self._patiently(lambda: self.job.cluster.submit(pack))  # the same pack is the same job
+            self._patiently(lambda: self._packages.submit(pack))  # the same pack is the same job
         except Refused as error:
             self._may_exist = error.status not in REFUSALS
             raise
@@ -326,6 +336,8 @@ class ItemJob:
         self._warnings.clear()
 
     def _store(self, parts: Sequence[Part]) -> str:
+        if self._packages.follows_imports and not self.bytes_sent and not self._exists:
+            self._packages.prepare(self._libraries())  # it may refuse the job
         name, first = self.job.name, parts[0]
         body: Any = first if len(parts) == 1 else partial(_PartsFile, parts)
         blob = self._patiently(

@@ -51,6 +51,7 @@ from peerdisco_webui.rest.messages import BlobView
 
 TASKS_MIN = 2
 """Maps and reduces, if the input can be split: code that works with one only would fail later."""
+OWN_LIBRARIES = "{} runs tasks with the libraries of this program, not with the job's packages"
 
 
 class InlineJob:
@@ -70,6 +71,8 @@ class InlineJob:
         if arguments["partitions"] in (1, AUTO) and has_reduce:
             arguments = arguments | {"partitions": TASKS_MIN}
         plan = planned(arguments)
+        if plan.values.pop("packages", None) is not None:
+            warn(OWN_LIBRARIES.format("runner='inline'"))
         self.cluster = _Workspace(peer)
         check_target(self.cluster, plan.values.get("output", ""))
         # Packing also refuses the jobs that could not be sent to a cluster.
@@ -187,6 +190,8 @@ def run_again(
             f"cannot read the functions of {job}, perhaps from a node of an older version: {error}"
         ) from error
     pack = parse(data)
+    if pack.spec.environment is not None:
+        warn(OWN_LIBRARIES.format("debug"))
     functions = _loaded(data, pack) if arguments is None else planned(arguments).functions
     if is_commit(pack.spec, names.index(stage)):
         raise BadJob(f"the task {task} only commits the output, and runs no function of the job")
@@ -292,9 +297,6 @@ class _LocalUploads(_LazyCluster):
 
     def chunk_bytes(self, total: int) -> int:
         return max(1, min(size_for(total, 1), total // TASKS_MIN))
-
-    def python(self) -> str:
-        return ""
 
     def put_blob(self, body: Body, **_: Any) -> BlobView:
         path = self._folder / f"file-{next(self._numbers)}"

@@ -36,6 +36,7 @@ from peerdisco.client.jobs.inputs import (
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.jobs.traits import traits_of
 from peerdisco.client.names import input_tag, owner
+from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.chunks import CHUNK_BYTES
 from peerdisco.client.storage.folders import with_partition_types
@@ -60,8 +61,13 @@ PICKLING = ModuleLock()
 """The modules to be pickled by value are registered with cloudpickle for all threads at once."""
 
 
-def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
-    """The job pack, and the URLs of the files that were uploaded for it."""
+def packed(
+    cluster: Cluster, name: str, plan: Plan, packages: Packages | None = None
+) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
+    """The job pack, and the URLs of the files that were uploaded for it.
+
+    `packages` will submit it; None for a job that stays in this process.
+    """
     from peerdisco import jobpack  # programs that only look at jobs do not need it
 
     spec, old = _new_spec(name, plan), _resumed(cluster, plan)
@@ -70,6 +76,8 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     plans = plan.by_input or {"": plan}
     sources = [_find(cluster, key, one, protected.append) for key, one in plans.items()]
     spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(one.wire for one in sources)))
+    if packages is not None and "packages" in plan.values:
+        _with_lock(spec, plan, packages)
     if "cache" in plan.values:
         from peerdisco.client.jobs.recipes import with_recipes  # other jobs need not load it
 
@@ -80,7 +88,7 @@ def packed(cluster: Cluster, name: str, plan: Plan) -> tuple[bytes, tuple[tuple[
     try:
         if any(isinstance(entry, Path) for one in sources for entry in one.found):
             count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)
-            _check(cluster, _build(spec, plan.functions, []), count)
+            _check(_build(spec, plan.functions, []), count, packages)
         pushed = [(one, _push(cluster, name, one, old)) for one in sources]
         files = tuple(file for _, some in pushed for file in some.pushed)
         if spec.reuse is not None and spec.reuse.ranges:  # they must outlive the resumed job
@@ -246,7 +254,17 @@ def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
     return tuple(labels) if any(labels) else ()
 
 
-def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
+def _with_lock(spec: JobSpec, plan: Plan, packages: Packages) -> None:
+    """Let recipes see the lock, which changes with a project's code even if no version does."""
+    from peerdisco import jobpack
+
+    if packages.follows_imports and "cache" in plan.values:
+        with suppress(jobpack.Unpicklable, jobpack.BadPack):  # the next build raises it
+            packages.prepare(jobpack.parse(_build(spec, plan.functions, [])).spec.libraries)
+    plan.values["packages"] = packages.lock
+
+
+def _check(pack: bytes, inputs: int, packages: Packages | None) -> None:
     """Raises BadJob or BadPack for a job that the nodes would refuse after the uploads."""
     from peerdisco import jobpack
 
@@ -258,7 +276,9 @@ def _check(cluster: Cluster, pack: bytes, inputs: int) -> None:
         )
     if inputs > INPUTS_MAX:
         raise BadJob(f"the job has {inputs} inputs; the limit is {INPUTS_MAX}: join small files")
-    jobpack.check_python(jobpack.parse(pack, python=None).spec, cluster.python())
+    spec = jobpack.parse(pack, python=None).spec
+    if packages is not None:
+        packages.check(spec)
 
 
 def _build(spec: JobSpec, functions: dict[str, Any], warnings: list[str]) -> bytes:

@@ -40,7 +40,7 @@ NOT_IN_KEY = frozenset(
     {
         *("input", "inputs", "split_size"),  # they are in the keys of the tasks
         *("retries", "retry_on", "timeout", "max_failed_inputs", "backups"),
-        *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner"),
+        *("cpus", "gpus", "labels", "memory", "max_cores", "priority", "runner", "wheels"),
         *("owner", "save", "save_results", "status_interval", "warnings"),
         *("cache", "cache_for", "resume", "recompute_from", "resumable_for"),
     }

@@ -57,6 +57,8 @@ class MemberView(View, frozen=True, kw_only=True):
         memory_bytes: What tasks may reserve there; 0 if it is unknown.
         gpus: How many devices it has.
         gpus_taken: The share of each device that tasks have, from 0 to 1; empty if unknown.
+        python: Its own `major.minor`; empty when unknown, like the next.
+        platform: Decides which wheels run there, such as `linux x86_64 glibc 2.36`.
     """
 
     id: str
@@ -81,6 +83,8 @@ class MemberView(View, frozen=True, kw_only=True):
     gpus: int = 0
     gpus_taken: tuple[float, ...] = ()
     labels: tuple[str, ...] = ()
+    python: str = ""
+    platform: str = ""
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
@@ -126,6 +130,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         notices: Messages for the operator.
         single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
             `ddfs:durability`; no guarantee covers their data.
+        pythons: The different ones of the living nodes with slots, as in `MemberView`.
+        platforms: Likewise.
     """
 
     cluster: str
@@ -143,6 +149,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     copies: int = -1
     notices: tuple[str, ...] = ()
     single_copies: tuple[str, ...] = ()
+    pythons: tuple[str, ...] = ()
+    platforms: tuple[str, ...] = ()
 
 
 class Level(enum.StrEnum):

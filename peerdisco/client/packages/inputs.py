@@ -1,0 +1,242 @@
+"""`Inputs`: a request as `uv pip compile` takes it, and what that command leaves to its caller.
+
+It reads no lock files, and ignores hashes, and a script's indexes and required Python.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import re
+import shutil
+import tomllib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+import cloudpickle
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.packages.requests import Request, expanded
+from peerdisco.client.packages.tools import Tools
+from peerdisco.host import uv
+from peerdisco.messages import Library
+from peerdisco.program.distributions import normalised
+from peerdisco.program.libraries import with_requirements
+
+OURS = "peerdisco"
+"""On public indexes this name is not ours. Workers get the node's own copy."""
+WORKERS_NEED = ("blake3", "cbor2", "cloudpickle", "lz4", "msgspec", "zstandard")
+
+_COMMENT = re.compile(r"(^|\s)#.*")
+_OUR_EXTRAS = re.compile(r"(?<![\w.-])peerdisco\s*\[([\w\s,-]*)\]", re.IGNORECASE)
+_HASHED = re.compile(r"^\s*([\w.-]+)(.*--hash.*)", re.MULTILINE)
+_INDEX = re.compile(
+    r"(?:^\s*-[if]|(?:index-url|find-links)[\s=\[]|^url\s*=)[\s=\[\"']*([^\s\"']+)", re.MULTILINE
+)
+_SELECTION = re.compile(r"""['"]([\w.-]+)['"]\s+(not\s+)?in\s+(extras|dependency_groups)""")
+_PYPI = re.compile(r"https://pypi\.(python\.)?org/simple/?")
+
+
+@dataclass(slots=True)
+class Inputs:
+    """What uv reads.
+
+    Attributes:
+        tries: Requirements and constraints, as lines; a later pair counts if the earlier ones fail.
+        files: Further files with requirements.
+        hashes: For the packages that were asked for with hashes, the SHA-256 of their files.
+        indexes: The URLs and folders that the request itself names, other than PyPI.
+    """
+
+    tries: list[tuple[list[str], list[str]]]
+    files: list[str] = field(default_factory=list)
+    hashes: dict[str, set[str]] = field(default_factory=dict)
+    indexes: list[str] = field(default_factory=list)
+
+
+def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
+    """Raises BadJob and Failed."""
+    if request.libraries:
+        return Inputs([([*one, *_of_workers()], other) for one, other in _same(request.libraries)])
+    name, text, lines, files = os.path.basename(request.file), request.text, [*request.lines], []
+    if is_script := _is_script(request.file):
+        _check_python(request.file, _toml(request.file, text))
+    if is_script or name == "pyproject.toml":
+        lines = list(_indexes_in(_toml(request.file, text)))
+    if locked := _lock_of(request, tools):
+        _check_python(request.file, lock := _toml(name, locked))
+        lines += _of_lock(lock, os.path.dirname(request.file))
+        text = "\n".join(lines)
+    elif is_script and not name.endswith(".py"):  # uv goes by the name
+        files = [shutil.copy(request.file, os.fspath(scratch / "script.py"))]
+    elif request.file:
+        files = [request.file]
+    text = _COMMENT.sub("", expanded(text)).replace("\\\n", " ")
+    extras = [one.strip() for some in _OUR_EXTRAS.findall(text) for one in some.split(",")]
+    inputs = Inputs([([*lines, *_of_workers(extras)], [])], files)
+    for package, rest in _HASHED.findall(text):
+        digests = re.findall(r"sha256:([0-9a-f]{64})", rest.lower())
+        inputs.hashes.setdefault(normalised(package), set()).update(digests)
+    inputs.indexes = [one for one in _INDEX.findall(text) if not _PYPI.fullmatch(one)]
+    return inputs
+
+
+def without_ours_in_builds(scratch: Path) -> tuple[str, str]:
+    """The option by which a build that requires peerdisco fails, instead of asking an index."""
+    (file := scratch / "build.txt").write_text(
+        f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl"
+    )
+    return "--build-constraints", str(file)
+
+
+def local_path(source: Mapping[str, Any], folder: str = "") -> str:
+    """The absolute path of a file or a directory in a pylock.toml; empty if it is remote."""
+    if "path" in source:
+        return os.path.abspath(os.path.join(folder, source["path"]))
+    url = urlsplit(source.get("url", ""))
+    return unquote(url.path) if url.scheme == "file" else ""
+
+
+def _of_workers(extras: Sequence[str] = ()) -> Iterator[str]:
+    """What workers need of peerdisco's own requirements, and those of these extras of it."""
+    yield f"cloudpickle=={'.'.join(cloudpickle.__version__.split('.')[:2])}.*"
+    yield from (name for name in WORKERS_NEED if name != "lz4")  # that is not for every Python
+    with suppress(metadata.PackageNotFoundError):  # as in the environment of another job
+        for line in metadata.requires(OURS) or ():
+            if extra := re.search(r"; extra == .(\w+).$", line):
+                if extra[1] in extras and extra[1] != "packages":
+                    yield line[: extra.start()]
+            elif line.startswith(WORKERS_NEED):
+                yield line
+
+
+def _is_script(file: str) -> bool:
+    with suppress(OSError), open(file, "rb") as source:
+        return file.endswith(".py") or b"# /// script" in source.read()
+    return False
+
+
+def _toml(file: str, text: str) -> dict[str, Any]:
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise BadJob(f"the packages in {file} are not valid TOML: {error}") from None
+
+
+def _check_python(file: str, table: Mapping[str, Any]) -> None:
+    """Functions run only on the Python that has pickled them, so that is this one."""
+    try:
+        from packaging.specifiers import InvalidSpecifier, SpecifierSet
+    except ImportError:
+        raise BadJob(uv.MISSING.replace("uv", "packaging", 1)) from None
+    wanted, own = str(table.get("requires-python", "")), platform.python_version().rstrip("+")
+    try:
+        is_met = SpecifierSet(wanted).contains(own, prereleases=True)
+    except InvalidSpecifier:
+        raise BadJob(f"invalid requires-python in {file}: {wanted!r:.100}") from None
+    if not is_met:
+        raise BadJob(
+            f"{file} requires Python {wanted}, but this is {own}, and a job runs on the version "
+            "that submits it: submit it with such a Python, as `uv run` does"
+        )
+
+
+def _indexes_in(table: Mapping[str, Any]) -> Iterator[str]:
+    """Those in `[[tool.uv.index]]`, as options."""
+    with suppress(KeyError, TypeError, AttributeError):  # uv reports what is malformed
+        for index in table["tool"]["uv"]["index"]:
+            if not index.get("explicit"):
+                option = "--index-url" if index.get("default") else "--extra-index-url"
+                is_flat = index.get("format") == "flat"
+                yield f"{'--find-links' if is_flat else option} {index['url']}"
+
+
+def _lock_of(request: Request, tools: Tools) -> str:
+    """The pylock.toml of a request, if it is for a lock file or a script that has one."""
+    folder, name = os.path.split(request.file)
+    export = ("export", "--frozen", "--format", "pylock.toml")
+    if name == "uv.lock":  # the project's own modules are sent with the job
+        return tools.uv(*export, "--no-default-groups", "--no-emit-project", "--directory", folder)
+    if name.endswith(".py") and os.path.isfile(f"{request.file}.lock"):
+        return tools.uv(*export, "--script", request.file, "--directory", folder)
+    if name.endswith(".toml") and name != "pyproject.toml":
+        if "lock-version" not in _toml(name, request.text):
+            raise BadJob(f"{request.file} is neither a pylock.toml nor a pyproject.toml")
+        return request.text
+    return ""
+
+
+def _of_lock(lock: Mapping[str, Any], folder: str) -> Iterator[str]:
+    """The lines of a requirements file that says the same."""
+    groups = lock.get("default-groups", ())
+
+    def selected(found: re.Match[str]) -> str:
+        is_in = found[3] != "extras" and found[1] in groups
+        return f"python_version {'>' if is_in != bool(found[2]) else '<'} '3.0'"
+
+    sources: dict[str, None] = {}
+    try:
+        for package in lock.get("packages", ()):
+            files = [*package.get("wheels", ()), package.get("sdist", {})]
+            digests = [
+                one.get("hashes", {}).get("sha256") for one in [*files, package.get("archive", {})]
+            ]
+            marker = _SELECTION.sub(selected, package.get("marker", ""))
+            words = [_requirement(package, folder), f"; {marker}" if marker else ""]
+            yield " ".join([*words, *(f"--hash=sha256:{one}" for one in digests if one)])
+            for path in filter(None, (local_path(one, folder) for one in files)):
+                sources[f"--find-links {Path(path).parent.as_uri()}"] = None
+            if not _PYPI.fullmatch(index := package.get("index", "https://pypi.org/simple")):
+                sources[f"--extra-index-url {index}"] = None
+    except (KeyError, AttributeError, TypeError) as error:
+        raise BadJob(f"the lock file has an invalid package: {error!r:.100}") from None
+    yield from sources
+
+
+def _requirement(package: Mapping[str, Any], folder: str) -> str:
+    source = package.get("vcs") or package.get("directory") or package.get("archive")
+    if source is None:
+        return f"{package['name']}=={package['version']}"
+    url = Path(path).as_uri() if (path := local_path(source, folder)) else source["url"]
+    if "vcs" in package:
+        url = f"{source['type']}+{url}@{source['commit-id']}"
+    inner = f"#subdirectory={source['subdirectory']}" if source.get("subdirectory") else ""
+    return f"{package['name']} @ {url}{inner}"
+
+
+def _same(libraries: Sequence[Library]) -> Iterator[tuple[list[str], list[str]]]:
+    """Pins of this program's versions, ever less exact: indexes lack builds such as `+cpu`."""
+    versions = {name: one for name, one in with_requirements(libraries).items() if ":" not in one}
+    versions.pop(OURS, None)
+    sources = {name: line for name in versions if (line := _installed_from(name))}
+    imported = {one.name for one in libraries} & versions.keys()
+
+    def pins(names: Iterable[str], *, is_exact: bool) -> list[str]:
+        chosen = {n: versions[n] if is_exact else versions[n].partition("+")[0] for n in names}
+        return [sources.get(name, f"{name}=={one}") for name, one in sorted(chosen.items())]
+
+    yield pins(imported, is_exact=True), pins(versions, is_exact=True)
+    yield pins(imported, is_exact=False), pins(versions, is_exact=False)
+    yield pins(imported, is_exact=False), list(sources.values())
+
+
+def _installed_from(name: str) -> str:
+    """The requirement of what was not installed from an index (PEP 610), which may have a namesake.
+
+    Empty also if that path is gone; conda's packages name the folder in which they were built.
+    """
+    try:
+        origin = json.loads(metadata.distribution(name).read_text("direct_url.json") or "")
+        if (path := local_path(origin)) and not os.path.exists(path):
+            return ""
+        if vcs := origin.get("vcs_info"):
+            origin |= {"type": vcs["vcs"], "commit-id": vcs["commit_id"]}
+        return _requirement({"name": name, "vcs" if vcs else "archive": origin}, "")
+    except (metadata.PackageNotFoundError, ValueError, KeyError):
+        return ""

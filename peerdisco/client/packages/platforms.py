@@ -1,0 +1,69 @@
+"""The platforms that nodes announce (`host/own_platform.py`), in the terms of uv and of markers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from peerdisco.client.errors import BadJob
+from peerdisco.host.own_platform import own_platform
+
+MANYLINUX = (17, 28, *range(31, 41))
+"""The versions of glibc 2 for which uv can resolve."""
+
+_PLATFORM = re.compile(r"(\w+) (\w+) ?([a-z]*) ?([\d.]*)")
+
+
+class Platform(NamedTuple):
+    """A system, its processors, and its C library or its release."""
+
+    system: str
+    machine: str
+    library: str
+    version: tuple[int, ...]
+
+    def __str__(self) -> str:
+        return " ".join(filter(None, (*self[:3], ".".join(map(str, self.version)))))
+
+    @property
+    def marker(self) -> str:
+        """True on this platform, and on those that differ only in their C library."""
+        return f"sys_platform == '{self.system}' and platform_machine == '{self.machine}'"
+
+    @property
+    def options(self) -> list[str] | None:
+        """Those with which uv resolves for it; None if it cannot."""
+        machine = {"arm64": "aarch64"}.get(self.machine, self.machine)
+        fitting = [one for one in MANYLINUX if (2, one) <= self.version]
+        if machine in ("x86_64", "aarch64"):
+            if self.system == "darwin":
+                return ["--python-platform", f"{machine}-apple-darwin"]
+            if self.library == "musl":
+                return ["--python-platform", f"{machine}-unknown-linux-musl"]
+            if self.library == "glibc" and fitting:
+                return ["--python-platform", f"{machine}-manylinux_2_{fitting[-1]}"]
+        return [] if str(self) == own_platform() else None
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """What else uv must know."""
+        version = ".".join(map(str, (*self.version, 0)[:2]))
+        is_known = self.system == "darwin" and self.version
+        return {"MACOSX_DEPLOYMENT_TARGET": version} if is_known else {}
+
+
+def platforms_to_serve(announced: Iterable[str]) -> list[Platform]:
+    """The oldest of each kind, since its wheels also run on newer ones. Raises BadJob."""
+    oldest: dict[tuple[object, ...], Platform] = {}
+    for found in filter(None, map(_PLATFORM.fullmatch, announced)):
+        version = tuple(int(part) for part in found[4].split(".") if part)
+        one = Platform(found[1], found[2], found[3], version)
+        if one.options is not None:  # other nodes say themselves if the lock does not fit
+            oldest[one[:3]] = min(one, oldest.get(one[:3], one))
+    if not oldest:
+        raise BadJob(
+            f"uv cannot resolve packages for the nodes ({', '.join(announced)}) on this machine: "
+            "submit the job from one like them"
+        )
+    return sorted(oldest.values())

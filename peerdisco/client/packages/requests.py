@@ -1,0 +1,115 @@
+"""`Request`: what a value of `packages` asks for. It is made for each job, so nothing is run."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from peerdisco.client.errors import BadJob
+from peerdisco.messages import Library
+from peerdisco.option_checks import SAME, SCRIPT
+from peerdisco.program.distributions import stamp_of
+
+INCLUDED_FILES_MAX = 100
+
+_HEADER = re.compile(r"^# /// script$\s((?:^#(?: .*)?$\s)+?)^# ///$", re.MULTILINE)  # PEP 723
+_INCLUDE = re.compile(r"^\s*(?:-[rc]|--requirements?|--constraints?)[\s=]*(\S+)", re.MULTILINE)
+_VARIABLE = re.compile(r"\$\{(\w+)\}")
+
+
+class Request(NamedTuple):
+    """Requirements as lines, in a file, or as the libraries of this program.
+
+    Attributes:
+        text: All that was asked for, also in included files; of a script only its header. It may
+            have credentials.
+        wheels: As the option; a folder has its absolute path.
+        libraries: For `same`, those that the job imports.
+    """
+
+    text: str
+    wheels: bool | str | None
+    lines: tuple[str, ...] = ()
+    file: str = ""
+    libraries: tuple[Library, ...] = ()
+
+    def __repr__(self) -> str:
+        return "<Request>"  # debuggers and reporters of errors print local variables
+
+
+def request_for(
+    wanted: str | Sequence[str], wheels: bool | str | None, libraries: Sequence[Library]
+) -> Request:
+    """The request for checked values of the options. Raises BadJob."""
+    if not isinstance(wanted, str):
+        return Request(_with_included("\n".join(wanted), os.curdir), wheels, tuple(wanted))
+    if wanted == SAME:
+        named = tuple(one for one in libraries if one.name)
+        # The stamps stand for the versions of what these require, which take long to look up.
+        folders = {one: stamp_of(one) for one in sys.path if str(one).endswith("-packages")}
+        text = repr((sorted({(one.name, one.version) for one in named}), folders))
+        return Request(text, wheels, libraries=named)
+    file = _own_script() if wanted == SCRIPT else wanted
+    text = _read(file)
+    if file.endswith(".py") or wanted == SCRIPT:
+        return Request(_header(file, text), wheels, file=file)
+    return Request(_with_included(text, os.path.dirname(file)), wheels, file=file)
+
+
+def variables_in(text: str) -> list[str]:
+    """The values of the environment variables that a requirements file names."""
+    return [os.environ.get(name, "") for name in _VARIABLE.findall(text)]
+
+
+def expanded(text: str) -> str:
+    """With the values in place of these names."""
+    return _VARIABLE.sub(lambda found: os.environ.get(found[1], found[0]), text)
+
+
+def _own_script() -> str:
+    file = getattr(sys.modules.get("__main__"), "__file__", None)
+    if not file or not os.path.isfile(file):
+        raise BadJob(
+            'packages="script" reads the header of the running program, but that is no file: '
+            "pass a list of requirements"
+        )
+    return os.path.abspath(str(file))
+
+
+def _header(file: str, text: str) -> str:
+    """The TOML in a script's comments."""
+    if (found := _HEADER.search(text)) is None:
+        raise BadJob(
+            f"{file} has no header with its dependencies (PEP 723): add one, as with `uv add "
+            f"--script {os.path.basename(file)} numpy`, or pass a list of requirements"
+        )
+    return "".join(f"{line[2:]}\n" for line in found[1].splitlines())
+
+
+def _with_included(text: str, folder: str) -> str:
+    return "\n".join([text, *_included(text, folder, set())])
+
+
+def _included(text: str, folder: str, seen: set[str]) -> Iterator[str]:
+    for name in _INCLUDE.findall(expanded(text)):
+        file = os.path.abspath(os.path.join(folder, name))
+        if "://" in name or file in seen:
+            continue
+        seen.add(file)
+        if len(seen) > INCLUDED_FILES_MAX:
+            raise BadJob(f"the job's requirements include more than {INCLUDED_FILES_MAX} files")
+        yield (inner := _read(file))
+        yield from _included(inner, os.path.dirname(file), seen)
+
+
+def _read(file: str) -> str:
+    try:
+        data = Path(file).read_bytes()
+    except OSError as error:
+        raise BadJob(f"cannot read {file}, for the job's packages: {error.strerror}") from None
+    is_wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # `pip freeze` in PowerShell
+    return data.decode("utf-16" if is_wide else "utf-8-sig", "replace").replace("\r\n", "\n")

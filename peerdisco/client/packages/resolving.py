@@ -1,0 +1,122 @@
+"""Resolves a request with uv, once for each platform of the nodes, and makes one lock of that.
+
+The lock has the hashes of the files for these platforms only, which keeps a job's pack small.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import tomllib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.packages.cache import Resolution
+from peerdisco.client.packages.inputs import (
+    OURS,
+    WORKERS_NEED,
+    Inputs,
+    inputs_of,
+    without_ours_in_builds,
+)
+from peerdisco.client.packages.platforms import Platform, platforms_to_serve
+from peerdisco.client.packages.requests import Request
+from peerdisco.client.packages.tools import Failed, Tools
+from peerdisco.client.packages.wheels import Pin, Wheels, described
+from peerdisco.jobpack import PYTHON
+from peerdisco.messages import Environment
+
+
+def resolved(request: Request, announced: Sequence[str]) -> Resolution:
+    """The environment for a request on nodes of these platforms. Raises BadJob."""
+    tools, platforms = Tools(request), platforms_to_serve(announced)
+    pins: dict[Platform, list[Pin]] = {}
+    with tempfile.TemporaryDirectory(prefix="peerdisco-") as scratch:
+        try:
+            inputs = inputs_of(request, tools, Path(scratch))
+            wheels = Wheels(request, inputs, tools, Path(scratch))
+            for platform in platforms:
+                before = [f"{one.name}=={one.version}" for one in next(iter(pins.values()), ())]
+                packages = _compiled(request, inputs, tools, platform, before, Path(scratch))
+                pins[platform] = [wheels.pin(package, platform) for package in packages]
+        except (Failed, OSError) as error:
+            problem = f"cannot get the job's packages: {error}"
+        else:
+            files = sorted({pin.file for some in pins.values() for pin in some if pin.file})
+            sent = tuple(map(described, files))
+            environment = Environment(PYTHON, _lock(pins), sent, wheels.is_complete)
+            return Resolution(environment, tuple(files), tuple(wheels.stamps.items()))
+    raise BadJob(tools.cleaned(problem))
+
+
+def _compiled(
+    request: Request,
+    inputs: Inputs,
+    tools: Tools,
+    platform: Platform,
+    preferred: Sequence[str],
+    scratch: Path,
+) -> list[dict[str, Any]]:
+    """The packages for a platform, as in a pylock.toml; with the preferred versions if possible."""
+    (scratch / "excluded.txt").write_text(OURS)
+    words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
+    words += ["--python-version", PYTHON, *(platform.options or ())]
+    words += ["--excludes", f"{scratch}/excluded.txt", *without_ours_in_builds(scratch)]
+    tries = [(lines, [*versions, *preferred]) for lines, versions in inputs.tries if preferred]
+    for lines, versions in (*tries, *inputs.tries):
+        (scratch / "versions.txt").write_text("".join(f"{one}\n" for one in versions))
+        constraints = ["--constraints", f"{scratch}/versions.txt"] if versions else []
+        try:
+            text = tools.uv(
+                *words, *constraints, stdin="\n".join(lines), variables=platform.variables
+            )
+        except Failed as error:
+            reason = str(error)
+        else:
+            return [one for one in tomllib.loads(text).get("packages", ()) if one["name"] != OURS]
+    raise BadJob(
+        f"cannot resolve the job's packages for Python {PYTHON} on {platform}. Nothing was "
+        f"submitted. uv says:\n{reason}{_advice(request, reason)}"
+    )
+
+
+def _advice(request: Request, reason: str) -> str:
+    if request.libraries:
+        return (
+            '\npackages="same" asks for the versions that this program has. If they come from '
+            "conda or the system, pass a list of requirements instead."
+        )
+    if any(name in reason for name in WORKERS_NEED):
+        folder = request.wheels
+        where = (
+            f", so {os.path.basename(folder)}/ must have them" if isinstance(folder, str) else ""
+        )
+        return f"\nWorkers themselves need {', '.join(WORKERS_NEED)}{where}."
+    return ""
+
+
+def _lock(pins: Mapping[Platform, Sequence[Pin]]) -> str:
+    """One line for each version of a package, with a marker unless all platforms have it."""
+    hashes: dict[tuple[str, str], set[str]] = {}
+    markers: dict[tuple[str, str], set[str]] = {}
+    versions: dict[tuple[str, str], str] = {}
+    for platform, some in pins.items():
+        for pin in some:
+            hashes.setdefault(pin[:2], set()).update(pin.hashes)
+            markers.setdefault(pin[:2], set()).add(platform.marker)
+            if (
+                other := versions.setdefault((pin.name, platform.marker), pin.version)
+            ) != pin.version:
+                raise BadJob(
+                    f"nodes with glibc would get {pin.name} {other}, and those with musl "
+                    f"{pin.version}: ask for a version that exists for both"
+                )
+    everywhere = {platform.marker for platform in pins}
+    lines = []
+    for (name, version), where in markers.items():
+        marker = "" if where == everywhere else " ; " + " or ".join(sorted(where))
+        listed = "".join(f" --hash=sha256:{one}" for one in sorted(hashes[name, version]))
+        lines.append(f"{name}=={version}{marker}{listed}\n")
+    return "".join(sorted(lines))

@@ -1,0 +1,204 @@
+"""`Packages`: gives a job's pack its environment, stores the wheels for it, and submits it.
+
+Wheels belong to no job: one that needs them lists them in its input tag. So they outlive it until
+garbage is collected, and the next job finds them there.
+"""
+
+from __future__ import annotations
+
+import time
+import weakref
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob, NotFound, PeerdiscoError, Refused
+from peerdisco.client.names import input_tag
+from peerdisco.client.storage.chunks import whole
+from peerdisco.client.storage.upload import upload
+from peerdisco.messages import JobSpec, Library, Need
+from peerdisco.option_checks import SAME
+from peerdisco_common.urls import blob_id
+
+if TYPE_CHECKING:
+    from peerdisco.client.packages.cache import Resolution
+
+ENVIRONMENT_WIRE = 3
+NODES_KNOWN_S = 60.0
+"""For so long the platforms of a cluster's nodes are not requested again."""
+
+
+class _Nodes(NamedTuple):
+    pythons: tuple[str, ...]
+    platforms: tuple[str, ...]
+    known_until: float
+
+
+_nodes: weakref.WeakKeyDictionary[Cluster, _Nodes] = weakref.WeakKeyDictionary()
+
+
+class Packages:
+    """The packages of one job, with these checked options. Methods raise BadJob.
+
+    A job without the option gets what workers need, if no node has this program's Python. That
+    shows only when a node refuses it, so other jobs make no request for it.
+    """
+
+    def __init__(self, cluster: Cluster, values: Mapping[str, Any]) -> None:
+        self._cluster = cluster
+        self._wanted = values.get("packages")
+        self._wheels = values.get("wheels")
+        self._resolution: Resolution | None = None
+        self._libraries: Sequence[Library] = ()
+        if self._wanted is None and self._wheels is not None:
+            raise BadJob("wheels needs packages; with packages=[] only what workers need is sent")
+        if self._wanted is not None and not self.follows_imports:
+            self._resolve(self._wanted)
+
+    @property
+    def follows_imports(self) -> bool:
+        """Whether the environment depends on what the job imports."""
+        return self._wanted == SAME
+
+    @property
+    def lock(self) -> str:
+        """That of the environment, once it is resolved."""
+        return self._resolution.environment.lock if self._resolution else ""
+
+    def check(self, spec: JobSpec) -> None:
+        """Before uploads, raise what would keep the job from its nodes; also PythonMismatch."""
+        from peerdisco.jobpack import check_python
+
+        nodes = self._nodes(is_fresh=True) if self._wanted is None else None
+        self.prepare(spec.libraries)
+        if nodes and self._resolution is None and spec.python not in nodes.pythons:
+            check_python(spec, nodes.pythons[0] if nodes.pythons else "")
+
+    def prepare(self, libraries: Sequence[Library]) -> None:
+        """Resolve for a job with these libraries, if it depends on them."""
+        if self.follows_imports and (self._resolution is None or libraries != self._libraries):
+            self._resolve(SAME, libraries)
+        elif self._wanted is None and self._lacks_python(asks=False):
+            self._resolve_bare(libraries)
+
+    def submit(self, pack: bytes) -> None:
+        """Submit a job pack. A retry never creates a second job."""
+        if self._wanted is None and not self._lacks_python(asks=False):
+            try:
+                self._cluster.submit(pack)
+            except Refused as error:
+                if error.status != HTTPStatus.BAD_REQUEST or not self._lacks_python(asks=True):
+                    raise
+            else:
+                return
+        self._submit_with_environment(pack)
+
+    def _submit_with_environment(self, data: bytes) -> None:
+        from peerdisco import jobpack
+
+        pack = jobpack.parse(data, python=None)
+        self.prepare(pack.spec.libraries)
+        assert self._resolution is not None
+        environment, name = self._resolution.environment, pack.spec.name
+        spec = msgspec.structs.replace(
+            pack.spec,
+            environment=environment,
+            wire=max(ENVIRONMENT_WIRE, pack.spec.wire),
+            temporary_tag=input_tag(name) if environment.wheels else pack.spec.temporary_tag,
+        )
+        if environment.wheels:
+            self._store(name, self._resolution)
+        try:
+            self._cluster.submit(jobpack.repacked(data, pack, spec))
+        except (Refused, BadJob) as error:
+            is_refused = getattr(error, "status", 0) < HTTPStatus.INTERNAL_SERVER_ERROR
+            if environment.wheels and is_refused:  # no purge would delete the tag
+                with suppress(PeerdiscoError):
+                    self._cluster.delete_tag(input_tag(name), now=True)
+            raise
+
+    def _store(self, job: str, resolution: Resolution) -> None:
+        """List the wheels in the job's tag, after uploading those that the cluster lacks."""
+        tag, wheels = input_tag(job), resolution.environment.wheels
+        entries = [(wheel.url,) for wheel in wheels]
+        with suppress(NotFound):
+            self._cluster.append(tag, entries, owner=job, brief=True)
+            return
+        missing = [
+            pair for pair in zip(wheels, resolution.files, strict=True) if self._lacks(pair[0].url)
+        ]
+        try:
+            blobs = upload(self._cluster, [whole(Path(file)) for _, file in missing], tag=tag)
+        except FileNotFoundError as error:
+            raise BadJob(f"{error.filename} was removed meanwhile: submit the job again") from None
+        for (wheel, file), blob in zip(missing, blobs, strict=True):
+            if blob.url != wheel.url:
+                raise BadJob(f"{file} has changed meanwhile: submit the job again")
+        self._cluster.append(tag, entries, owner=job, brief=True)
+
+    def _lacks(self, url: str) -> bool:
+        with suppress(NotFound):
+            self._cluster.blob_size(blob_id(url))
+            return False
+        return True
+
+    def _resolve(self, wanted: str | Sequence[str], libraries: Sequence[Library] = ()) -> None:
+        from peerdisco.client.packages.cache import remembered
+        from peerdisco.client.packages.requests import request_for
+
+        platforms = self._nodes().platforms
+        if not platforms:
+            del _nodes[self._cluster]
+            raise BadJob(
+                "cannot choose the job's packages, since no node with slots has announced its "
+                "platform: start one, or upgrade the nodes"
+            )
+        request = request_for(wanted, self._wheels, libraries)
+
+        def resolve() -> Resolution:
+            from peerdisco.client.packages.resolving import resolved  # slow to import
+
+            return resolved(request, platforms)
+
+        self._resolution, self._libraries = remembered(request, platforms, resolve), libraries
+
+    def _resolve_bare(self, libraries: Sequence[Library]) -> None:
+        from peerdisco.jobpack import PYTHON
+
+        theirs = " and ".join(self._nodes().pythons)
+        why = f"this program runs Python {PYTHON} and the nodes {theirs}"
+        if names := [one.name or one.module for one in libraries if one.need > Need.RUN]:
+            raise BadJob(
+                f"{why}, so the job cannot use their libraries, but it needs {', '.join(names)}: "
+                f'pass packages="same", or submit it with Python {theirs}'
+            )
+        try:
+            if self._resolution is None:
+                self._resolve(())
+        except BadJob as error:
+            raise BadJob(f"{why}, so the job needs an environment: {error}") from None
+
+    def _lacks_python(self, *, asks: bool) -> bool:
+        """Whether no node has this program's Python, and some can build an environment."""
+        from peerdisco.jobpack import PYTHON
+
+        if self._resolution is not None:  # a retry must send the same pack
+            return True
+        known = self._nodes(is_fresh=True) if asks else _nodes.get(self._cluster)
+        if known is None or PYTHON in known.pythons or not known.platforms:
+            return False
+        return PYTHON not in self._nodes().pythons
+
+    def _nodes(self, *, is_fresh: bool = False) -> _Nodes:
+        known, now = _nodes.get(self._cluster), time.monotonic()
+        if is_fresh or known is None or known.known_until < now:
+            facts = self._cluster.status().facts
+            pythons = tuple(sorted({facts.python, *facts.pythons} - {""}))
+            known = _Nodes(pythons, facts.platforms, now + NODES_KNOWN_S)
+            _nodes[self._cluster] = known
+        return known

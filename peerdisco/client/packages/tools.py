@@ -1,0 +1,192 @@
+"""`Tools`: uv, git and downloads for one request. Only they get the credentials of its indexes."""
+
+from __future__ import annotations
+
+import base64
+import netrc
+import os
+import re
+import shutil
+import ssl
+import subprocess
+import sys
+import tomllib
+import urllib.request
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from http.client import HTTPException
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.packages.requests import Request, expanded, variables_in
+from peerdisco.host import uv
+
+RUN_TIMEOUT_S = 3600.0
+"""Of one program; building a project may take long."""
+SILENCE_S = 60.0
+"""A download fails after so long without a byte."""
+DOWNLOAD_TRIES = 3
+REASON_LINES_MAX = 25
+SECRET_CHARACTERS_MIN = 6
+"""Shorter ones are removed only from URLs, since they would match ordinary words."""
+
+_LOGIN = re.compile(r"\b(https?://)([^/\s'\"]+)@([^/\s'\",]+)")
+_INDEX_VARIABLE = re.compile(r"UV_(.*INDEX(_URL)?|FIND_LINKS)")
+_DEFAULT_INDEX = re.compile(r"^\s*(-i|--index-url|index-url\s*=|default\s*=\s*true)", re.MULTILINE)
+
+
+class Failed(Exception):
+    """A program or a download has failed. Its text is the reason, without credentials."""
+
+
+class Tools:
+    """Raises BadJob without uv.
+
+    Attributes:
+        settings: The files in which uv or pip may have been configured.
+    """
+
+    def __init__(self, request: Request) -> None:
+        if (program := uv.find_uv()) is None:
+            raise BadJob(uv.MISSING)
+        self._uv = program
+        self._options, self._variables = uv.uv_settings()
+        if isinstance(request.wheels, str):
+            self._options = ["--no-config", "--no-index", "--find-links", request.wheels]
+            for name in [*filter(_INDEX_VARIABLE.fullmatch, self._variables), "UV_CONFIG_FILE"]:
+                self._variables.pop(name, None)
+        elif _DEFAULT_INDEX.search(request.text) and "UV_INDEX_URL" not in os.environ:
+            self._variables.pop("UV_INDEX_URL", None)  # as with pip, the file overrides pip.conf
+        self.settings = [*map(str, _project_files()), *map(str, uv.uv_files()), *uv.pip_files()]
+        self._texts = [expanded(request.text), *map(_text_of, self.settings)]
+        self._texts += [one for name, one in self._variables.items() if name.startswith("UV_")]
+        self._logins = dict(self._all_logins())
+        passwords = [one.partition(":")[2] or one for one in self._logins.values()]
+        secrets = {*passwords, *map(unquote, passwords), *variables_in(request.text)}
+        self._secrets = [one for one in secrets if len(one) >= SECRET_CHARACTERS_MIN]
+
+    def uv(self, *words: str | Path, stdin: str = "", variables: Mapping[str, str] = {}) -> str:
+        """What a command of uv prints. Raises Failed."""
+        common = ("--python", sys.executable, "--no-python-downloads", "--color", "never")
+        return self._run([self._uv, *words, *common, *self._options], stdin, variables)
+
+    def clone(self, url: str, commit: str, folder: Path) -> None:
+        """Check out a commit of a repository. Raises Failed."""
+        variables = {"GIT_TERMINAL_PROMPT": "0"}
+        if login := self._authorization(url):
+            key = f"http.{_site(url)}/.extraHeader"
+            variables |= {"GIT_CONFIG_COUNT": "1", "GIT_CONFIG_KEY_0": key}
+            variables["GIT_CONFIG_VALUE_0"] = f"Authorization: {login}"
+        source = _LOGIN.sub(r"\1\3", url)
+        self._run(["git", "clone", "-q", "--no-checkout", "--", source, folder], "", variables)
+        for words in (
+            ("fetch", "-q", "origin", commit),  # it may be on no branch
+            ("checkout", "-q", "--detach", commit),
+            ("submodule", "update", "-q", "--init", "--recursive"),
+        ):
+            self._run(["git", "-C", folder, *words], "", variables)
+
+    def download(self, url: str, target: Path) -> None:
+        """Write a file of an index. Raises Failed."""
+        request = urllib.request.Request(_LOGIN.sub(r"\1\3", url))  # noqa: S310 - as uv has found it
+        if login := self._authorization(url):
+            request.add_unredirected_header("Authorization", login)
+        proxies = urllib.request.getproxies()
+        if proxy := self._variables.get("ALL_PROXY"):
+            proxies = {"http": proxy, "https": proxy, **proxies}
+        for _ in range(DOWNLOAD_TRIES):
+            try:
+                handlers = urllib.request.ProxyHandler(proxies), self._https()
+                opener = urllib.request.build_opener(*handlers)
+                with opener.open(request, timeout=SILENCE_S) as source, target.open("wb") as file:
+                    shutil.copyfileobj(source, file)
+                return
+            except (OSError, ValueError, HTTPException) as error:
+                reason = str(error)
+                getattr(error, "close", str)()
+        raise Failed(self.cleaned(f"cannot download {url}: {reason}"))
+
+    def cleaned(self, text: str) -> str:
+        """A text without credentials."""
+        text = uv.without_credentials(text)
+        for secret in sorted(self._secrets, key=len, reverse=True):
+            text = text.replace(secret, "****")
+        return text
+
+    def _run(self, words: list[str | Path], stdin: str, variables: Mapping[str, str]) -> str:
+        try:
+            done = subprocess.run(  # noqa: S603 - no shell
+                words,
+                input=stdin,
+                capture_output=True,
+                encoding="utf-8",
+                errors="replace",
+                env={**self._variables, **variables},
+                timeout=RUN_TIMEOUT_S,
+                check=False,
+            )
+        except subprocess.TimeoutExpired:
+            raise Failed(f"{words[0]} has not ended within {RUN_TIMEOUT_S:.0f} s") from None
+        except OSError as error:
+            raise Failed(f"cannot run {words[0]}: {error.strerror}") from None
+        if done.returncode:
+            lines = self.cleaned(done.stderr).strip().splitlines()[-REASON_LINES_MAX:]
+            raise Failed("\n".join(f"  {line}" for line in lines))
+        return done.stdout
+
+    def _https(self) -> urllib.request.HTTPSHandler:
+        context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
+        if certificate := self._variables.get("SSL_CLIENT_CERT"):
+            context.load_cert_chain(certificate)
+        return urllib.request.HTTPSHandler(context=context)
+
+    def _authorization(self, url: str) -> str:
+        """The header for the site of a URL, if this machine has a login for it."""
+        own = _LOGIN.match(url)
+        user, _, password = (own[2] if own else self._logins.get(_site(url), "")).partition(":")
+        user, password = unquote(user), unquote(password)
+        if not password:
+            with suppress(OSError, netrc.NetrcParseError):
+                hosts = netrc.netrc(os.environ.get("NETRC"))
+                if known := hosts.authenticators(urlsplit(url).hostname or ""):
+                    user, _, password = known
+        pair = base64.b64encode(f"{user}:{password}".encode()).decode()
+        return f"Basic {pair}" if user or password else ""
+
+    def _all_logins(self) -> Iterator[tuple[str, str]]:
+        """`user:password` by site: from URLs, and from the variables of indexes with names."""
+        for text in self._texts:
+            for scheme, login, host in _LOGIN.findall(text):
+                yield scheme + host.lower(), login
+            for name, url in _named_indexes(text):
+                prefix = f"UV_INDEX_{re.sub('[^A-Z0-9]', '_', name.upper())}_"
+                login = [os.environ.get(prefix + part, "") for part in ("USERNAME", "PASSWORD")]
+                if any(login):
+                    yield _site(url), ":".join(one.replace("%", "%25") for one in login)
+
+
+def _named_indexes(text: str) -> Iterator[tuple[str, str]]:
+    yield from re.findall(r"(?:^|\s)([\w.-]+)=(https?://\S+)", text)
+    with suppress(tomllib.TOMLDecodeError, AttributeError, TypeError):
+        table = tomllib.loads(text)
+        for index in table.get("tool", {}).get("uv", table).get("index", ()):
+            yield index.get("name", ""), index.get("url", "")
+
+
+def _site(url: str) -> str:
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}"
+
+
+def _project_files() -> Iterator[Path]:
+    """Those that uv looks for, from the working directory upwards."""
+    for folder in (Path.cwd(), *Path.cwd().parents):
+        found = [one for one in (folder / "uv.toml", folder / "pyproject.toml") if one.is_file()]
+        yield from found or ([folder / "uv.toml"] if folder == Path.cwd() else [])
+
+
+def _text_of(file: str) -> str:
+    with suppress(OSError):
+        return Path(file).read_text(errors="replace")
+    return ""

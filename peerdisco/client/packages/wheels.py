@@ -1,0 +1,214 @@
+"""`Wheels`: the files of resolved packages: their hashes, and the wheels that travel through DDFS.
+
+What the configuration of this machine provides, nodes are expected to get by their own. What only
+the request provides travels: a path, a URL, a repository, or an index that it names.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import tarfile
+import tempfile
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from peerdisco.client.packages import cache
+from peerdisco.client.packages.inputs import Inputs, local_path, without_ours_in_builds
+from peerdisco.client.packages.platforms import Platform
+from peerdisco.client.packages.requests import Request
+from peerdisco.client.packages.tools import Failed, Tools
+from peerdisco.jobpack import PYTHON
+from peerdisco.messages import Wheel
+from peerdisco_common.urls import BLOB
+
+FOR_ALL = "-none-any.whl"
+BUILD_TIME = "315532800"
+"""In 1980, the earliest in a zip file. With it, the usual backends build the same bytes again."""
+
+Table = Mapping[str, Any]
+"""A part of a pylock.toml."""
+
+
+class Pin(NamedTuple):
+    """A package on one platform.
+
+    Attributes:
+        file: The path of its wheel, if that travels.
+    """
+
+    name: str
+    version: str
+    hashes: tuple[str, ...]
+    file: str = ""
+
+
+class Wheels:
+    """Fetches and builds wheels, into the cache folder. Methods raise Failed and OSError.
+
+    Attributes:
+        is_complete: Whether all packages travel.
+        stamps: Those of the local files on which the pins depend, taken before they were used.
+    """
+
+    def __init__(self, request: Request, inputs: Inputs, tools: Tools, scratch: Path) -> None:
+        self._tools, self._scratch, self._allowed = tools, scratch, inputs.hashes
+        is_open = request.wheels is None
+        self.is_complete = bool(request.wheels) or (
+            is_open and any(one.startswith(("http://", "https://")) for one in inputs.indexes)
+        )
+        self._sends_local = self.is_complete or (is_open and bool(inputs.indexes))
+        folders = [request.wheels] if isinstance(request.wheels, str) else []
+        for one in inputs.indexes:  # uv looks beside the file, and here
+            path = local_path({"url": one}) or one
+            folders += [os.path.join(base, path) for base in (os.path.dirname(request.file), "")]
+        files = [f"{request.file}.lock"] if request.file.endswith(".py") else []
+        self.stamps: dict[str, str] = {}
+        for path in (*tools.settings, *files, *filter(os.path.isdir, folders)):
+            self._watch(path)
+        self._built: dict[str, Path] = {}
+
+    def pin(self, package: Table, platform: Platform) -> Pin:
+        """A package that uv has chosen for a platform."""
+        name = package["name"]
+        if "directory" in package or "vcs" in package:
+            return self._of_built(package, platform)
+        files = package.get("wheels") or [package.get("archive") or package["sdist"]]
+        digests = {self._digest(file): file for file in files}
+        if name in self._allowed:
+            digests = {one: file for one, file in digests.items() if one in self._allowed[name]}
+            if not digests:
+                raise Failed(
+                    f"no file of {name} {package.get('version', '')} for Python {PYTHON} on "
+                    f"{platform} has one of the hashes that were asked for: lock it for that "
+                    "platform, too; else the index has other files than when it was locked"
+                )
+        digest = min(digests, key=lambda one: (_name(digests[one]).endswith(FOR_ALL), one))
+        file = digests[digest]
+        is_sent = self._sends_local if local_path(file) else self.is_complete
+        if not is_sent and "archive" not in package:
+            return Pin(name, package["version"], tuple(digests))
+        path = self._fetched(file, digest)
+        if path.suffix != ".whl":
+            return self._of_built(package, platform, path)
+        return Pin(name, package["version"], tuple(digests), str(path))
+
+    def _watch(self, path: str) -> None:
+        path = os.path.abspath(path)
+        self.stamps.setdefault(path, cache.stamp(path))
+
+    def _digest(self, file: Table) -> str:
+        if path := local_path(file):
+            self._watch(path)
+            return _sha256(Path(path))
+        return str(file.get("hashes", {}).get("sha256") or _sha256(self._fetched(file, "")))
+
+    def _fetched(self, file: Table, digest: str) -> Path:
+        """The path of a file on this machine; it has that SHA-256, if one is given."""
+        if path := local_path(file):
+            return Path(path)
+        if digest and (kept := _place(digest, _name(file))).is_file():
+            kept.touch()
+            return kept
+        new = Path(tempfile.mkdtemp(dir=self._scratch), _name(file))
+        self._tools.download(file["url"], new)
+        if digest and _sha256(new) != digest:
+            raise Failed(f"{new.name} does not have the hash that its index gives: try again")
+        return _keep(new)
+
+    def _of_built(self, package: Table, platform: Platform, archive: Path | None = None) -> Pin:
+        source = package.get("directory") or package.get("vcs") or package.get("archive", {})
+        if (key := repr((source, archive))) not in self._built:
+            self._built[key] = self._build(package["name"], self._project(source, archive))
+        wheel = self._built[key]
+        if not wheel.name.endswith(FOR_ALL):
+            words = ("pip", "compile", "-", "--no-deps", "--python-version", PYTHON)
+            try:
+                self._tools.uv(
+                    *words,
+                    *platform.options or (),
+                    stdin=wheel.as_uri(),
+                    variables=platform.variables,
+                )
+            except Failed:
+                raise Failed(
+                    f"{wheel.name}, which was built on this machine, does not run on {platform}: "
+                    "build a wheel there, and name that in packages"
+                ) from None
+        return Pin(package["name"], wheel.name.split("-")[1], (_sha256(wheel),), str(wheel))
+
+    def _project(self, source: Table, archive: Path | None) -> Path:
+        """The folder to build."""
+        inner, folder = source.get("subdirectory", ""), Path(tempfile.mkdtemp(dir=self._scratch))
+        if "commit-id" in source:
+            self._tools.clone(source["url"], source["commit-id"], folder)
+        elif archive is None:
+            folder = Path(local_path(source))
+            self._watch(str(folder))
+        else:
+            is_filtered = hasattr(tarfile, "data_filter") and archive.suffix != ".zip"
+            options: dict[str, Any] = {"filter": "data"} if is_filtered else {}
+            shutil.unpack_archive(archive, folder, **options)
+            folder = top[0] if len(top := list(folder.iterdir())) == 1 else folder
+        return folder / str(inner)
+
+    def _build(self, name: str, project: Path) -> Path:
+        made = Path(tempfile.mkdtemp(dir=self._scratch))
+        words = ("build", project, "--out-dir", made, *without_ours_in_builds(self._scratch))
+        variables = {"SOURCE_DATE_EPOCH": BUILD_TIME}
+        if not project.is_relative_to(self._scratch):
+            # By way of an sdist, since setuptools keeps deleted files in the project's `build/`.
+            with suppress(Failed):
+                self._tools.uv(*words, variables=variables)
+        if not any(made.glob("*.whl")):
+            try:
+                self._tools.uv(*words, "--wheel", variables=variables)
+            except Failed as error:
+                raise Failed(f"cannot build {name}. uv says:\n{error}") from None
+        return _keep(next(made.glob("*.whl")))
+
+
+def described(file: str) -> Wheel:
+    """A wheel with the URL that its blob has in any cluster."""
+    from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker  # its package is slow to import
+
+    chunker = Chunker()
+    with open(file, "rb") as source:
+        while piece := source.read(CHUNK_BYTES):
+            list(chunker.push(piece))
+    chunker.finish()
+    return Wheel(os.path.basename(file), BLOB + chunker.chunk_list().id, chunker.size)
+
+
+def _keep(file: Path) -> Path:
+    """Move a file into the cache folder, where other programs see all of it or nothing."""
+    kept = _place(_sha256(file), file.name)
+    try:
+        kept.parent.parent.mkdir(0o700, parents=True, exist_ok=True)
+        kept.parent.mkdir(exist_ok=True)
+        part = kept.with_name(f"{os.getpid()}.part")
+        shutil.move(file, part)
+        return part.replace(kept)
+    except OSError as error:
+        raise Failed(
+            f"cannot keep {file.name} in {cache.folder()}: {error.strerror}. XDG_CACHE_HOME names "
+            "another place"
+        ) from None
+
+
+def _place(digest: str, name: str) -> Path:
+    return Path(cache.folder(), "files", os.path.basename(digest), name)
+
+
+def _name(file: Table) -> str:
+    named = file.get("name") or local_path(file) or unquote(urlsplit(file["url"]).path)
+    return os.path.basename(named)
+
+
+def _sha256(file: Path) -> str:
+    with file.open("rb") as source:
+        return hashlib.file_digest(source, "sha256").hexdigest()

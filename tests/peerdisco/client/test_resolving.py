@@ -1,0 +1,349 @@
+"""From the option `packages` to an environment, with the real uv and without nodes."""
+
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tarfile
+import traceback
+from pathlib import Path
+
+import pytest
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.packages import cache
+from peerdisco.client.packages.platforms import platforms_to_serve
+from peerdisco.client.packages.requests import request_for
+from peerdisco.client.packages.resolving import resolved
+from peerdisco.host import uv
+from peerdisco.host.own_platform import own_platform
+from peerdisco.job_options import BadOption, checked
+from peerdisco.messages import Library
+from peerdisco.option_checks import packages_flag
+from peerdisco_common.codec import encode
+from tests.package_index import PASSWORD, USER, private_index
+from tests.wheels import WORKERS_NEED, build_wheel, write_project
+
+MAC, ARM = "darwin arm64 macos 14.2", "linux aarch64 glibc 2.36"
+runs = []
+
+
+@pytest.fixture(scope="module", autouse=True)
+def index(wheels):
+    wheels.add("low", "1.0")
+    wheels.add("low", "2.0")
+    wheels.add("high", "1.0", requires=["low", "peerdisco>=0.1"])
+
+
+@pytest.fixture(autouse=True)
+def elsewhere(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    runs.clear()
+
+
+def resolve(packages, wheels=None, platforms=None, libraries=()):
+    values = checked({"packages": packages, "wheels": wheels})
+    request = request_for(values["packages"], values.get("wheels"), libraries)
+    platforms = platforms or [own_platform()]
+
+    def anew():
+        runs.append(packages)
+        return resolved(request, platforms)
+
+    return cache.remembered(request, platforms, anew).environment
+
+
+def pins(environment):
+    """The lines of a lock without hashes, and without what workers need."""
+    lines = (line.partition(" --hash")[0] for line in environment.lock.splitlines())
+    return [one for one in lines if not one.startswith((*WORKERS_NEED, "typing-extensions"))]
+
+
+def sent(environment):
+    return [wheel.name.partition("-")[0] for wheel in environment.wheels]
+
+
+def written(name, text):
+    Path(name).write_text(text)
+    return name
+
+
+def script(*lines):
+    header = "".join(f"# {line}\n" for line in ("/// script", *lines, "///"))
+    return written("job.py", f"{header}print()\n")
+
+
+def sha256(file):
+    return hashlib.sha256(file.read_bytes()).hexdigest()
+
+
+def run_uv(*words):
+    subprocess.run([uv.find_uv(), *words, "-q", "--python", sys.executable], check=True)
+
+
+def test_every_way_to_ask_for_the_same_gives_the_lock_with_the_hashes_of_the_files(wheels):
+    expected = wheels.environment("high==1.0", "low==1.0")
+    written("inner.txt", "LOW < 2  # a comment\n")
+    for asked in (
+        ["high", "low<2"],
+        ("low==1.0", "High", "peerdisco"),
+        written("requirements.txt", "high\n-r inner.txt\n"),
+        script('requires-python = ">=3.11"', 'dependencies = ["peerdisco", "high", "low<2"]'),
+    ):
+        assert expected == resolve(asked)
+
+
+def test_lock_files_keep_their_versions(wheels):
+    expected = wheels.environment("low==1.0").lock
+    write_project(Path(), "app", "", ["low<2"])
+    run_uv("lock")
+    write_project(Path(), "app", "", ["low"])
+    written("in.txt", "low<2")
+    run_uv("pip", "compile", "in.txt", "-o", "pylock.toml")
+    run_uv("pip", "compile", "in.txt", "-o", "hashed.txt", "--generate-hashes")
+    for file in ("uv.lock", "pylock.toml", "hashed.txt"):
+        assert expected == resolve(file).lock
+    assert ["low==2.0"] == pins(resolve("pyproject.toml"))
+
+
+def test_a_file_with_another_hash_than_was_locked_is_refused():
+    with pytest.raises(BadJob, match=r"no file of low 1\.0 .* hashes"):
+        resolve(written("hashed.txt", f"low==1.0 \\\n  --hash=sha256:{'0' * 64}\n"))
+
+
+def test_extras_of_peerdisco_bring_their_libraries(wheels):
+    wheels.add("fsspec", "2030.1")
+    assert ["fsspec==2030.1"] == pins(resolve(["peerdisco[fsspec,packages]"]))
+
+
+@pytest.mark.parametrize(
+    ("asked", "message"),
+    [
+        (lambda: ["high", "low>5"], r"(?s)cannot resolve .* for Python 3\.\d+ on .*low>5"),
+        (lambda: ["absent"], "absent was not found"),
+        (lambda: ["low=1"], "low=1"),
+        (lambda: ["-r gone.txt"], "cannot read .*gone.txt"),
+        (lambda: written("plain.py", "print()"), "has no header"),
+        (lambda: script("dependencies = ["), "not valid TOML"),
+        (lambda: script('requires-python = ">=4"'), "requires Python >=4, but this is 3"),
+        (lambda: written("other.toml", "a = 1"), "neither a pylock.toml"),
+    ],
+)
+def test_what_cannot_be_met_is_refused_with_the_reason(asked, message):
+    with pytest.raises(BadJob, match=message):
+        resolve(asked())
+
+
+@pytest.mark.parametrize("value", ["numpy", 3, [1], ["a\nb"], {"a": "1"}, True])
+def test_other_values_of_the_option_are_refused(value):
+    with pytest.raises(BadOption, match="must be a list of requirements"):
+        checked({"packages": value})
+
+
+def test_the_flag_splits_only_between_requirements():
+    assert ["a>=1, <3", "b[x,y]", "./c"] == packages_flag("a>=1, <3,b[x,y], ./c")
+    assert ["same", "gone.txt"] == [packages_flag("same"), packages_flag("gone.txt")]
+
+
+def test_without_uv_the_error_names_the_extra(monkeypatch):
+    monkeypatch.setattr(uv, "find_uv", lambda: None)
+    with pytest.raises(BadJob, match=r"peerdisco\[packages\]"):
+        resolve(["low"])
+
+
+def test_a_resolution_is_remembered_until_a_file_changes_or_the_cache_is_deleted():
+    written("inner.txt", "low<2")
+    file = written("requirements.txt", "-r inner.txt")
+    first = resolve(file)
+    cache._known.clear()  # as in the next program
+    os.utime(file, (1, 1))
+    assert (first, first, 1) == (resolve(file), resolve(file), len(runs))
+    written("inner.txt", "low<3")
+    assert ["low==2.0"] == pins(resolve(file))
+    shutil.rmtree(cache.folder())
+    resolve(file)
+    assert 3 == len(runs)
+
+
+def test_without_a_cache_folder_the_process_remembers(monkeypatch, tmp_path):
+    monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path / "uv"))
+    monkeypatch.setenv("XDG_CACHE_HOME", written("file", ""))
+    assert (resolve(["low"]), 1) == (resolve(["low"]), len(runs))
+
+
+def test_the_cache_keeps_to_its_limits(monkeypatch):
+    monkeypatch.setattr(cache, "ON_DISK_MAX", 1)
+    monkeypatch.setattr(cache, "WHEEL_BYTES_MAX", 1)
+    for source in ("1", "2"):
+        resolve([write_project(Path(source), "app", source)])
+    folder = Path(cache.folder())
+    assert [1, 1] == [len(list(folder.glob(one))) for one in ("resolutions/*", "files/*/*")]
+
+
+def test_a_project_is_the_same_environment_until_its_code_changes():
+    project = write_project(Path("app"), "app", "x = 1", ["low<2", "peerdisco"])
+    first = resolve(["./app"])
+    assert (["app==1.0", "low==1.0"], ["app"], False) == (
+        pins(first),
+        sent(first),
+        first.is_complete,
+    )
+    write_project(project, "app", "x = 1", ["low<2", "peerdisco"])
+    assert (first, 1) == (resolve(["./app"]), len(runs))
+    assert first == resolve([shutil.copytree(project, Path("copy"))]) == resolve(["-e ./app"])
+    (project / "src/app/__init__.py").write_text("x = 2")
+    changed = resolve(["./app"])
+    assert (pins(first), False) == (pins(changed), first.lock == changed.lock)
+
+
+@pytest.mark.needs_extra("git")
+def test_repositories_and_source_archives_travel_as_wheels():
+    expected = resolve([project := write_project(Path("app-1.0"), "app", "x = 1")])
+    with tarfile.open("app-1.0.tar.gz", "w:gz") as archive:
+        archive.add(project)
+    assert expected == resolve(["./app-1.0.tar.gz"])
+    for words in ("init", "add .", "-c user.name=a -c user.email=a@example.org commit -m x"):
+        subprocess.run(["git", "-C", project, *words.split()], check=True, capture_output=True)
+    assert expected == resolve([f"app @ git+{project.absolute().as_uri()}"])
+
+
+def test_a_local_wheel_travels_and_may_be_replaced():
+    for source in ("x = 1", "x = 2"):
+        wheel = build_wheel(Path(), "own", "1.0", source, requires=["low"])
+        environment = resolve([wheel])
+        assert ["own"] == sent(environment)
+        assert f"own==1.0 --hash=sha256:{sha256(wheel)}\n" in environment.lock
+
+
+def test_a_folder_of_wheels_is_the_only_source(wheels):
+    (folder := Path("own")).mkdir()
+    with pytest.raises(BadJob, match=r"Workers themselves need .* own/ must have them"):
+        resolve([], folder)
+    for file in wheels.folder.iterdir():
+        if not file.name.startswith("low-2"):
+            shutil.copy(file, folder)
+    environment = resolve(["low"], folder)
+    assert (["low==1.0"], True) == (pins(environment), environment.is_complete)
+    assert len(environment.lock.splitlines()) == len(environment.wheels)
+    build_wheel(folder, "low", "3.0")
+    assert ["low==3.0"] == pins(resolve(["low"], folder))
+
+
+def test_the_lock_is_for_the_platforms_of_the_nodes(wheels):
+    (folder := Path("own")).mkdir()
+    for file in wheels.folder.iterdir():
+        if file.name.startswith(WORKERS_NEED):
+            build_wheel(folder, *file.name.split("-")[:2])
+    build_wheel(folder, "cuda", "1.0")
+    needs = ["cuda; sys_platform == 'linux'"]
+    tags = ("macosx_14_0_arm64", "manylinux_2_28_aarch64", "manylinux_2_28_x86_64")
+    files = [build_wheel(folder, "fast", "1.0", requires=needs, tag=f"py3-none-{t}") for t in tags]
+    build_wheel(folder, "fast", "2.0", tag="py3-none-manylinux_2_39_aarch64")
+    both = resolve(["fast"], folder, [MAC, ARM, "linux aarch64 glibc 2.41"])
+    marker = "sys_platform == 'linux' and platform_machine == 'aarch64'"
+    assert [f"cuda==1.0 ; {marker}", "fast==1.0"] == pins(both)
+    assert [True, True, False] == [sha256(file) in both.lock for file in files]
+    assert [one.name for one in files[:2]] == [w.name for w in both.wheels if "fast" in w.name]
+    with pytest.raises(BadJob, match="on linux aarch64 musl"):
+        resolve(["fast"], folder, [ARM, "linux aarch64 musl"])
+    with pytest.raises(BadJob, match="cannot resolve packages for the nodes"):
+        platforms_to_serve(["plan9 mips"])
+
+
+def test_same_takes_this_programs_versions_without_builds_that_no_index_has(monkeypatch, tmp_path):
+    site = tmp_path / "site-packages"
+    for name, version, requires in (("high", "1.0+cpu", ["low", "peerdisco"]), ("low", "1.0", [])):
+        shutil.unpack_archive(build_wheel(Path(), name, version, requires=requires), site, "zip")
+    monkeypatch.syspath_prepend(site)
+    same = resolve("same", libraries=[Library("high", "high", "1.0+cpu")])
+    assert ["high==1.0", "low==1.0"] == pins(same)
+    shutil.unpack_archive(build_wheel(Path(), "conda_only", "1.0"), site, "zip")
+    with pytest.raises(BadJob, match=r"(?s)conda-only.*pass a list"):
+        resolve("same", libraries=[Library("conda_only", "conda-only", "1.0")])
+
+
+def test_same_sends_what_was_installed_from_a_path(monkeypatch, tmp_path):
+    """An index may have another package of that name and version."""
+    wheel, site = build_wheel(tmp_path, "low", "1.0", "ours = True"), tmp_path / "site-packages"
+    run_uv("pip", "install", "--target", site, wheel)
+    monkeypatch.syspath_prepend(site)
+    assert sha256(wheel) in resolve("same", libraries=[Library("low", "low", "1.0")]).lock
+
+
+@pytest.fixture
+def private(wheels, monkeypatch):
+    """An index with a password. No file or variable of this machine names another."""
+    for name in [name for name in os.environ if name.startswith(("PIP_", "UV_CONFIG"))]:
+        monkeypatch.delenv(name)
+    monkeypatch.setattr(uv, "pip_files", lambda: ["pip.conf"])
+    monkeypatch.setenv("XDG_CONFIG_HOME", os.getcwd())
+    monkeypatch.setenv("XDG_CACHE_HOME", os.getcwd())
+    with private_index(wheels.folder) as index:
+        for name in ("NO_PROXY", "no_proxy"):
+            monkeypatch.setenv(name, "127.0.0.1")
+        for name in ("HTTPS_PROXY", "https_proxy"):  # it is no proxy, so PyPI is out of reach
+            monkeypatch.setenv(name, index.url.removesuffix("/simple"))
+        yield index
+
+
+PLACES = ("list", "file", "variable", "script", "uv", "pip", "environment", "named", "netrc")
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_credentials_open_an_index_and_appear_nowhere(place, private, monkeypatch, wheels):
+    def asked(*names):
+        if place == "list":
+            return [f"--index-url {private.login}", *names]
+        if place in ("file", "variable"):
+            url = private.login.replace(PASSWORD, PASSWORD if place == "file" else "${SECRET}")
+            return written("requirements.txt", "\n".join([f"-i {url}", *names]))
+        if place == "script":
+            index = ("[[tool.uv.index]]", f'url = "{private.login}"', "default = true")
+            return script(f"dependencies = {list(names)}", *index)
+        return names
+
+    monkeypatch.setenv("SECRET", PASSWORD)
+    if place == "uv":
+        written("uv.toml", f'index-url = "{private.login}"')
+    elif place == "pip":
+        written("pip.conf", f"[global]\nindex-url = {private.login}\nfind-links = /gone")
+    elif place == "environment":
+        monkeypatch.setenv("UV_DEFAULT_INDEX", private.login)
+    elif place == "named":
+        written("uv.toml", f'[[index]]\nname = "our-own"\nurl = "{private.url}"\ndefault = true')
+        monkeypatch.setenv("UV_INDEX_OUR_OWN_USERNAME", USER)
+        monkeypatch.setenv("UV_INDEX_OUR_OWN_PASSWORD", PASSWORD)
+    elif place == "netrc":
+        monkeypatch.setenv("UV_DEFAULT_INDEX", private.url)
+        login = f"machine 127.0.0.1 login {USER} password {PASSWORD}"
+        monkeypatch.setenv("NETRC", os.path.abspath(written("netrc", login)))
+    is_named_by_job = place in PLACES[:4]
+    environment = resolve(asked("high", "peerdisco"), None if is_named_by_job else True)
+    assert wheels.environment("high==1.0", "low==2.0").lock == environment.lock
+    assert environment.is_complete
+    assert not any("peerdisco" in path for path in private.asked)
+    seen = [encode(environment), *map(Path.read_bytes, Path(cache.folder()).glob("resolutions/*"))]
+    bad_ones = ("absent", f"low @ {private.login}/gone-1-py3-none-any.whl", f"= {private.login}")
+    for bad in bad_ones if place == "file" else bad_ones[:1]:
+        with pytest.raises(BadJob) as refusal:
+            resolve(asked(bad))
+        seen.append("".join(traceback.format_exception(refusal.value)).encode())
+    assert not re.search(f"{USER}|{PASSWORD}".encode(), b"".join(seen))
+
+
+def test_a_configured_index_is_left_to_the_nodes(private):
+    written("pip.conf", f"[global]\nindex-url = {private.login}")
+    assert () == resolve(["low"]).wheels == resolve([f"-i {private.login}", "low"], False).wheels
+
+
+def test_no_build_asks_an_index_for_peerdisco(private):
+    written("pip.conf", f"[global]\nindex-url = {private.login}")
+    file = write_project(Path("app"), "app", "") / "pyproject.toml"
+    text = file.read_text().replace('["uv_build"]', '["peerdisco"]').replace("uv_build", "other")
+    for content in (text, text.replace('version = "1.0"', 'dynamic = ["version"]')):
+        file.write_text(content)
+        with pytest.raises(BadJob):
+            resolve(["./app"])
+    assert not any("peerdisco" in path for path in private.asked)

@@ -1,0 +1,208 @@
+"""Jobs that bring their packages, on real daemons that have neither these nor an index."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import peerdisco
+from peerdisco import Job, jobpack
+from peerdisco.client import Cluster
+from peerdisco.client.errors import BadJob
+from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
+from peerdisco.demo.nodes import daemons
+from peerdisco.host import uv
+from peerdisco.host.own_platform import own_platform
+from tests.package_index import PASSWORD, USER, private_index
+from tests.wheels import build_wheel, find_python, write_project
+
+pytestmark = pytest.mark.slow
+OTHER = "3.12" if jobpack.PYTHON == "3.13" else "3.13"
+
+
+@pytest.fixture(scope="module")
+def two(wheels, tmp_path_factory):
+    """Nodes whose uv knows the folder of wheels, and which find another Python if there is one."""
+    wheels.add("tiny", "1.0")
+    wheels.add("tiny", "2.0")
+    wheels.add("other", "1.0")
+    with pytest.MonkeyPatch.context() as patch:
+        folder = tmp_path_factory.mktemp("bin")
+        patch.setenv("PATH", f"{folder}{os.pathsep}{os.environ['PATH']}")
+        with daemons(tmp_path_factory.mktemp("two"), 2, ("--slots", "1")) as nodes:
+            yield nodes, folder
+
+
+@pytest.fixture
+def cluster(two):
+    connected = Cluster(Session(parse_target(two[0][0].http)))
+    yield connected
+    connected.session.close()
+
+
+@pytest.fixture
+def uploads(cluster, monkeypatch):
+    put, seen = cluster.put_blob, []
+    monkeypatch.setattr(cluster, "put_blob", lambda *a, **k: seen.append(1) or put(*a, **k))
+    return seen
+
+
+def version(_):
+    import tiny
+
+    return tiny.__version__
+
+
+def answer(entry, params):
+    yield entry, __import__("app").answer
+
+
+def test_nodes_announce_their_platform(cluster):
+    assert (own_platform(),) == cluster.status().facts.platforms
+    assert {(jobpack.PYTHON, own_platform())} == {(m.python, m.platform) for m in cluster.members()}
+
+
+def test_maps_and_executors_get_their_own_versions(cluster):
+    with peerdisco.Executor(peer=cluster, packages=["tiny<2"]) as executor:
+        old = executor.submit(version, 0)
+        assert ["2.0"] == list(peerdisco.map(version, [0], peer=cluster, packages=["tiny"]))
+        assert "1.0" == old.result()
+
+
+def test_what_cannot_be_met_is_refused_before_anything_is_uploaded(cluster, uploads):
+    refused = pytest.raises(BadJob, match=r"(?s)cannot resolve.*tiny>9")
+    with refused:
+        Job(peer=cluster).run(input=[__file__], map=answer, packages=["tiny>9"])
+    with pytest.raises(BadJob, match="tiny>9"):
+        peerdisco.map(len, [os.urandom(1 << 21)], peer=cluster, packages=["tiny>9"])
+    with pytest.raises(BadJob, match="wheels needs packages"):
+        Job(peer=cluster).run(input=[__file__], map=answer, wheels=True)
+    assert not uploads
+
+
+def test_a_project_travels_once_and_stays_for_a_rerun(cluster, uploads, tmp_path):
+    def run():
+        options = {"packages": [tmp_path], "cache": True}
+        return Job(peer=cluster).run(input=["raw://a"], map=answer, **options)
+
+    write_project(tmp_path, "app", "answer = 1")
+    first = run()
+    assert [("a", 1)] == list(first.result())
+    first.purge()
+    second = run()
+    second.wait()
+    again = Job(cluster.rerun(second.name), cluster)
+    second.purge()
+    assert ([("a", 1)], 1) == (list(again.result()), len(uploads))
+    (wheel,) = jobpack.parse(cluster.job_pack(again.name)).spec.environment.wheels
+    assert ((wheel.url,),) == cluster.tag(f"disco:input:{again.name}").urls
+    write_project(tmp_path, "app", "answer = 2")  # the same version, and no cached outputs
+    assert [("a", 2)] == list(run().result())
+
+
+def test_with_same_an_executor_follows_what_its_calls_import(
+    cluster, wheels, tmp_path, monkeypatch
+):
+    for name in ("tiny-1.0", "other-1.0"):
+        wheel = wheels.folder / f"{name}-py3-none-any.whl"
+        shutil.unpack_archive(wheel, tmp_path / "site-packages", "zip")
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+
+    def later():
+        import other
+
+        return other.__version__
+
+    with peerdisco.Executor(peer=cluster, packages="same") as executor:
+        assert "1.0" == executor.submit(version, 0).result()
+        assert "1.0" == executor.submit(later).result()
+
+
+def test_debuggers_say_that_they_use_the_libraries_of_the_program(cluster):
+    options = {"input": ["raw://a"], "map": lambda entry, _: [(entry, 1)], "packages": ["tiny"]}
+    with pytest.warns(UserWarning, match="runner='inline' runs tasks with the libraries of this"):
+        assert [("a", 1)] == list(Job(peer=cluster).run(**options, runner="inline").result())
+    job = Job(peer=cluster).run(**options)
+    job.wait()
+    with pytest.warns(UserWarning, match="debug runs tasks with the libraries of this"):
+        job.debug("map:0")
+
+
+def test_a_private_index_serves_nodes_that_never_learn_its_password(
+    two, cluster, wheels, tmp_path, monkeypatch, peerdisco
+):
+    (folder := tmp_path / "private").mkdir()
+    build_wheel(folder, "app", "1.0", "answer = 42")
+    monkeypatch.delenv("UV_CONFIG_FILE")
+    with private_index(wheels.folder, folder) as index:
+        (program := tmp_path / "job.py").write_text(
+            f'# /// script\n# dependencies = ["app", "peerdisco"]\n# [tool.uv]\n'
+            f'# index-url = "{index.login}"\n# ///\n'
+            "def map(entry, params):\n    import app\n    yield entry, app.answer\n"
+        )
+        for name in [name for name in os.environ if name.startswith("PIP_")]:
+            monkeypatch.delenv(name)
+        monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
+        words = ("job", "submit", str(program), "raw://a", "--packages", "script")
+        name = peerdisco.json(*words, peer=two[0][0].http)["name"]
+    assert [("a", 42)] == list(Job(name, cluster).result())
+    seen = [cluster.job_pack(name), repr((cluster.events(name), cluster.job(name))).encode()]
+    with cluster.session.stream("GET", f"/jobs/{name}") as page:
+        seen += [page.read(), *(node.log.read_bytes() for node in two[0])]
+    assert not [one for one in seen if PASSWORD.encode() in one or USER.encode() in one]
+
+
+def test_commands_find_the_programs_of_their_packages(two, wheels, peerdisco):
+    entry = {"greet-1.0.dist-info/entry_points.txt": b"[console_scripts]\ngreet = greet:main\n"}
+    wheels.add("greet", "1.0", "def main():\n    print('hello')", files=entry)
+    peer, packages = two[0][0].http, ("--packages", "greet,tiny>=1,<2")
+    assert "hello\n" == peerdisco("map", *packages, "greet", ":::", "a", peer=peer).stdout
+    streamed = peerdisco("job", "stream", *packages, "--map", "greet", "raw://a", peer=peer)
+    assert "hello" == streamed.stdout.strip()
+
+
+SCRIPT = f"""
+# /// script
+# requires-python = ">={OTHER}"
+# dependencies = ["peerdisco", "tiny<2"]
+# ///
+import sys, peerdisco, tiny
+
+def where(_):
+    return "%d.%d" % sys.version_info[:2]
+
+def with_tiny(_):
+    return where(_), tiny.__version__
+
+print(*peerdisco.map(with_tiny, [0], packages="script"))
+print(*peerdisco.Job().run(input=["raw://a"], map=lambda e, _: [(e, where(e))]).result())
+print(*peerdisco.map(where, [0]))
+try:
+    peerdisco.map(with_tiny, [0])
+except peerdisco.PeerdiscoError as error:
+    print(error)
+"""
+
+
+def test_a_script_of_another_python_runs_on_bare_nodes(two, wheels, tmp_path):
+    (two[1] / f"python{OTHER}").symlink_to(wheels.add_python(OTHER))
+    site, root = tmp_path / "site-packages", Path(peerdisco.__file__).parents[1]
+    (lock := tmp_path / "lock.txt").write_text(wheels.environment("tiny==1.0", python=OTHER).lock)
+    install = ("pip", "install", "-q", "--python", find_python(OTHER), "--target", site, "-r", lock)
+    subprocess.run([uv.find_uv(), *install], check=True)
+    (site / "packaging").symlink_to(Path(__import__("packaging").__file__).parent)
+    (tmp_path / "job.py").write_text(SCRIPT)
+    ours = [root, *(root / name for name in ("common", "dht_storage", "webui"))]
+    variables = {
+        "PYTHONPATH": os.pathsep.join(map(str, [site, *ours])),
+        "PATH": f"{os.path.dirname(uv.find_uv())}{os.pathsep}{os.environ['PATH']}",
+        "PEERDISCO": two[0][0].http,
+    }
+    command = [find_python(OTHER), tmp_path / "job.py"]
+    done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
+    *results, refusal = done.stdout.splitlines() or [""]
+    assert [f"('{OTHER}', '1.0')", f"('a', '{OTHER}')", OTHER] == results, done.stderr
+    assert 'it needs tiny: pass packages="same"' in refusal
