@@ -297,8 +297,7 @@ def _print_resumably(
     exit_code = 0
     try:
         exit_code = _print_outcomes(commands, output, keep_order=keep_order)
-    except (KeyboardInterrupt, JobError, CancelledError) as error:
-        vars(error).pop("__notes__", None)  # they are for Python programs
+    except (KeyboardInterrupt, JobError, CancelledError):
         exit_code = OWN_ERROR
         raise
     finally:
