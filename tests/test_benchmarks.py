@@ -30,6 +30,7 @@ PATIENCE_S = 280
             "--only tiny,submit,sweep --peers= --size 0.02 --rounds 1",
             ("sweep_x_local",),
         ),
+        ("reuse", "--size 0.002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",

@@ -34,7 +34,7 @@ def make(folder: Path, size: float) -> None:
     """Write all inputs, as large as `size` times those above."""
     for name, lines in {
         "words": _words(round(WORDS * size)),
-        "hits": _hits(round(HITS * size)),
+        "hits": log_lines(round(HITS * size)),
         "lines": _lines(round(LINES * size)),
         "links": _links(round(LINKS * size), round(PAGES * size)),
         "sales": _sales(round(SALES * size), round(PRODUCTS * size)),
@@ -76,7 +76,7 @@ def _words(count: int) -> Iterator[str]:
         start = end
 
 
-def _hits(count: int) -> Iterator[str]:
+def log_lines(count: int) -> Iterator[str]:
     """A web server's log."""
     rng = random.Random(2)
     addresses = [".".join(map(str, rng.choices(range(1, 255), k=4))) for _ in range(ADDRESSES)]

@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from peerdisco import DDFS, Job, Refused
+from peerdisco import DDFS, Job, JobError, Refused
 from peerdisco.client.resolve import find
 from peerdisco_dht import Quota, QuotaKind
 
@@ -104,6 +104,19 @@ def test_entries_outlive_the_purge_of_their_jobs_and_a_drop_frees_their_space(
     assert len(blobs() - others) == 4
     assert json.loads(run_there("cache", "drop", name, "--json").stdout)["entries"] == 4
     assert blobs() <= others
+
+
+def test_what_a_failed_job_keeps_is_listed_and_dropped(run_there, name):
+    job = start(name, [*INPUTS, "raw://bad"], max_cores=1)
+    with pytest.raises(JobError):
+        job.wait()
+    [stage] = listed(run_there, name)
+    assert (stage["jobs"], stage["kept_for"], stage["entries"]) == ([job.name], "resume", 3)
+    assert run_there("cache", "drop", job.name, "--input", "may").stdout.startswith(
+        "dropped 1 entry"
+    )
+    assert run_there("cache", "drop", job.name).stdout.startswith("dropped 2 entries of 1 stage")
+    assert listed(run_there) == []
 
 
 def test_over_a_quota_a_job_succeeds_and_warns_once(run_there, whole_node, name):

@@ -1,0 +1,40 @@
+"""The input: a web server's log whose last line is cut off, and 1 % more lines."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from common_parts.session import summary
+from jobs_parts.data import log_lines
+
+LOG, MORE, EXPECTED = "log.txt", "more.txt", "expected.json"
+LINES_PER_GB = 11_550_000
+CUT_LINE = "10.0.0.1 - - [10/Oct/2026:23:59"
+
+
+def make(folder: Path, gigabytes: float) -> None:
+    """Write both files, and what plain Python counts in them."""
+    folder.mkdir(parents=True)
+    count = round(LINES_PER_GB * gigabytes)
+    lines = (f"{line}\n" for line in log_lines(count + count // 100))
+    with (folder / LOG).open("w") as file:
+        file.writelines(islice(lines, count))
+        file.write(f"{CUT_LINE}\n")
+    (folder / MORE).write_text("".join(lines))
+    pages = _pages(folder / LOG)
+    counts = {"log": summary(pages), "grown": summary(pages + _pages(folder / MORE))}
+    (folder / EXPECTED).write_text(json.dumps(counts))
+
+
+def expected(folder: Path) -> Any:
+    """The summaries of the right results, before and after the log has grown."""
+    return json.loads((folder / EXPECTED).read_text())
+
+
+def _pages(path: Path) -> Counter[str]:
+    with path.open() as file:
+        return Counter(line.split(" ")[6] for line in file if '"GET ' in line)

@@ -1,0 +1,61 @@
+"""Three daemons on this machine, with the log in a tag."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from common_parts.clusters import peerdisco_cluster
+from common_parts.session import Work
+from reuse_parts.log import LOG, MORE
+from reuse_parts.program import careless, page
+
+from peerdisco import DDFS, Job
+from peerdisco.client.resolve import find
+from peerdisco.client.storage.chunks import CHUNK_BYTES
+from peerdisco.functions import sum_combiner, sum_reduce
+
+TAG = "bench:log"
+
+
+@contextmanager
+def session(data: Path) -> Iterator[Mapping[str, Work]]:
+    """The steps of a round, for `common_parts.session`."""
+    with peerdisco_cluster() as nodes:
+        peers = ",".join(node.http for node in nodes)
+        storage = DDFS(peers)
+        chunk_bytes = min(CHUNK_BYTES, round(CHUNK_BYTES * (data / LOG).stat().st_size / 1e9))
+        storage.chunk(TAG, [data / LOG], chunk_size=chunk_bytes)
+        chunks = storage.urls(TAG)
+        failed: list[Job] = []
+
+        def run(source: str = f"tag://{TAG}", **options: Any) -> Job:
+            functions = {"map": page, "combiner": sum_combiner, "reduce": sum_reduce}
+            return Job("pages", peer=peers).run(input=[source], **functions | options)
+
+        def count(**options: Any) -> dict[str, int]:
+            return dict(run(**options).result())
+
+        def reset() -> None:
+            storage.put(TAG, chunks)
+            find(peers).drop_cache(everything=True)
+
+        def grow() -> None:
+            storage.chunk(TAG, [data / MORE])
+
+        def fail() -> None:
+            failed.append(run(map=careless))
+            if not isinstance(error := failed[-1].exception(), IndexError):
+                raise TypeError(f"the job was to fail at its last line, but ended with {error!r}")
+
+        run(str(data / MORE)).wait()  # so that no measured run starts the nodes' workers
+        yield {
+            "reset": reset,
+            "grow": grow,
+            "fail": fail,
+            "plain": count,
+            **dict.fromkeys(("first", "same", "grown"), lambda: count(cache=True)),
+            "resumed": lambda: count(resume=failed.pop()),
+        }
