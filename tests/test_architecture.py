@@ -50,6 +50,7 @@ PURE = (
     "webui/peerdisco_webui/rest/tasks.py",
     "webui/peerdisco_webui/rest/upkeep.py",
     "peerdisco/library_notes.py",
+    "peerdisco/auto_labels.py",
     "peerdisco/limits.py",
     "peerdisco/reuse/names.py",
     "peerdisco/reuse/rows.py",

@@ -14,11 +14,11 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from peerdisco import jobpack
+from peerdisco.auto_labels import label_count
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.warnings import warn
-from peerdisco.coordination.state.partitions import label_count
 from peerdisco.messages import WIRE, ErrorKind, JobSpec, Reuse, Stage
 from peerdisco_common.urls import blob_id
 from peerdisco_webui.present import moment

@@ -1,4 +1,4 @@
-"""`partitions="auto"`: into how many labels the maps cut, and how labels are joined to tasks. Pure.
+"""`partitions="auto"`: how the labels of the maps (`auto_labels.py`) are joined to tasks. Pure.
 
 The maps cannot know how much all of them will write, so they cut finely. When they are done,
 adjacent labels are joined by their real bytes and records. Both count: equal pairs are stored as
@@ -9,22 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from peerdisco.messages import AUTO_LABELS_MIN, Sums
-
-LABELS_PER_INPUT = 4
-"""So a task of the target size is possible even if maps write four times as much."""
-LABELS_MAX = 32_768
+from peerdisco.messages import Sums
 
 TASK_BYTES, TASK_RECORDS = 64 << 20, 4_000_000
 """The target size of a task. A single label may exceed it."""
 SMALLEST_SHARE = 1 / 16
 """A job with little data has as many reduces as maps, to use the same slots, unless they would get
 less than this share of the target."""
-
-
-def label_count(inputs: int) -> int:
-    """How many labels each map may write."""
-    return max(AUTO_LABELS_MIN, min(LABELS_PER_INPUT * inputs, LABELS_MAX))
 
 
 def label_ranges(sums: Sums, maps: int) -> Iterator[tuple[int, int]]:

@@ -12,6 +12,7 @@ from typing import Self
 
 import msgspec
 
+from peerdisco.auto_labels import label_count
 from peerdisco.coordination.state.bundles import Bundles
 from peerdisco.coordination.state.giving_up import out_of_memory
 from peerdisco.coordination.state.history import History
@@ -26,7 +27,6 @@ from peerdisco.coordination.state.kept_outputs import (
 from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.coordination.state.messages import InputsRequest
 from peerdisco.coordination.state.output_stage import is_committing, stored_outputs
-from peerdisco.coordination.state.partitions import label_count
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
     READING_ALL,

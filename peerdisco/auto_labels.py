@@ -1,0 +1,17 @@
+"""Into how many labels the maps of a job with `partitions="auto"` cut. Pure.
+
+Clients need it too, to resume such a job. Next: `coordination/state/partitions.py`.
+"""
+
+from __future__ import annotations
+
+from peerdisco.messages import AUTO_LABELS_MIN
+
+LABELS_PER_INPUT = 4
+"""So a task of the target size is possible even if maps write four times as much."""
+LABELS_MAX = 32_768
+
+
+def label_count(inputs: int) -> int:
+    """How many labels each map may write."""
+    return max(AUTO_LABELS_MIN, min(LABELS_PER_INPUT * inputs, LABELS_MAX))
