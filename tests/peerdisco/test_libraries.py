@@ -4,6 +4,7 @@ import importlib
 import importlib.metadata
 import pickle
 import platform
+import subprocess
 import sys
 from functools import partial
 from pathlib import Path
@@ -174,3 +175,23 @@ async def test_another_python_is_refused_unless_the_job_has_an_environment():
         await jobpack.read_spec(jobpack.build(spec, {}))
     spec = jobpack.JobSpec("a", "", STAGES, (), 0, "3.9", environment=Environment("3.9", ""))
     assert 3 == (await jobpack.read_spec(jobpack.build(spec, {}))).wire
+
+
+@pytest.mark.slow
+def test_running_workers_find_what_is_installed_into_new_folders(tmp_path):
+    """The user's first library, an editable one, and one in a new folder of PYTHONPATH."""
+    program = """if True:
+        import pathlib, site
+        from peerdisco.worker.process.search_path import SearchPath
+        site.ENABLE_USER_SITE = True
+        path = SearchPath()
+        user, here = pathlib.Path(site.getusersitepackages()), pathlib.Path.cwd()
+        for file in (user / "first.py", here / "src/edited.py", here / "named/third.py"):
+            file.parent.mkdir(parents=True)
+            file.touch()
+        (user / "edited.pth").write_text(str(here / "src"))
+        path.refresh()
+        import first, edited, third
+    """
+    variables = {"PYTHONUSERBASE": str(tmp_path / "user"), "PYTHONPATH": str(tmp_path / "named")}
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=variables, check=True)

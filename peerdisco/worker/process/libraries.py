@@ -16,6 +16,7 @@ from pathlib import Path
 
 from peerdisco import jobpack
 from peerdisco.program.modules import OURS
+from peerdisco.worker.process.search_path import site_folders
 from peerdisco.worker.process.template import ENVIRONMENT_NAMES, import_all
 from peerdisco_common.codec import BadMessage, decode
 
@@ -122,7 +123,8 @@ def _is_code(path: Path) -> bool:
 
 def load(modules: Iterable[str]) -> Versions:
     """Import modules; the versions of what has been read, and of where libraries are installed."""
-    folders, known = _versions(sys.path), set(sys.modules)  # first: an installer may be at work
+    folders = _versions([*sys.path, *site_folders()])  # first: an installer may be at work
+    known = set(sys.modules)
     import_all(modules)
     loaded = [module for name, module in sys.modules.items() if name not in known]
     files = [getattr(module, "__dict__", {}).get("__file__") for module in loaded]

@@ -37,6 +37,7 @@ from peerdisco.worker.messages import (
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request
 from peerdisco.worker.process.libraries import libraries_of
+from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.template import run_alone
 from peerdisco.worker.process.templates import Templates
 from peerdisco_common.codec import encode
@@ -67,7 +68,10 @@ class Parent:
                 self._children.end()
 
     def _serve(self) -> None:
+        search_path = SearchPath()
         for request, descriptors in self._children.requests():
+            if request.pack not in self._started_jobs and request.pack not in self._templates:
+                search_path.refresh()
             if descriptors is None:
                 self._started_jobs.pop(request.pack, None)
                 self._templates.end(request.pack)

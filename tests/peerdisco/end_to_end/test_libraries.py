@@ -163,3 +163,14 @@ def test_the_layer_for_disco_and_the_command_line_are_checked_too(site):
     submit = ("peerdisco", "job", "submit", "program.py", "raw://x", "--wait")
     for arguments in (("peerdisco.disco", "program.py"), submit):
         assert "one, two cannot import zeta" in site.run(program, "-m", *arguments)[1]
+
+
+def test_joblib_runs_its_calls_where_their_library_is(site):
+    pytest.importorskip("joblib")
+    site.install("eta", client="1.0", two="1.0")
+    out, err = site.run("""
+        import eta, joblib, peerdisco.joblib
+        with joblib.parallel_config(backend="peerdisco", n_jobs=2):
+            print(set(joblib.Parallel()(joblib.delayed(eta.version)() for _ in range(20))))
+    """)
+    assert ("{'1.0'}\n", "") == (out, err)

@@ -1,0 +1,52 @@
+"""`SearchPath`: lets a long-lived process import what was installed after its start.
+
+Python looks only once for the user's site folder, for `.pth` files as of editable installations,
+and for the folders on PYTHONPATH. The node asks a new interpreter (`host/installation.py`), and its
+workers must agree with that.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import site
+import sys
+from pathlib import Path
+
+from peerdisco.program.distributions import stamp_of
+
+
+def site_folders() -> list[str]:
+    """Where installers put libraries, whether or not these folders exist."""
+    of_user = [site.getusersitepackages()] if site.ENABLE_USER_SITE else []
+    return [*of_user, *site.getsitepackages()]
+
+
+class SearchPath:
+    """Keeps `sys.path` up to date."""
+
+    def __init__(self) -> None:
+        self._sites = site_folders()
+        self._stamps = self._current_stamps()
+        self._hooks = set(self._current_hooks())
+
+    def refresh(self) -> None:
+        """Add what a new interpreter would have."""
+        if (stamps := self._current_stamps()) == self._stamps:
+            return
+        self._stamps = stamps
+        for number, folder in enumerate(self._sites):
+            if folder not in sys.path and os.path.isdir(folder):
+                later = (sys.path.index(one) for one in self._sites[number:] if one in sys.path)
+                sys.path.insert(min(later, default=len(sys.path)), folder)
+        for hook in self._current_hooks():
+            if hook not in self._hooks:
+                self._hooks.add(hook)
+                site.addpackage(str(hook.parent), hook.name, None)
+        importlib.invalidate_caches()
+
+    def _current_stamps(self) -> list[int]:
+        return [stamp_of(folder) for folder in (*self._sites, *sys.path)]
+
+    def _current_hooks(self) -> list[Path]:
+        return [file for folder in self._sites for file in sorted(Path(folder).glob("[!.]*.pth"))]
