@@ -19,6 +19,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from peerdisco.class_ids import give_id
 from peerdisco.program.modules import own_names, variables
 
 THREAD_CLASS = "threading.Thread"
@@ -149,6 +150,7 @@ def new_pickler(
         **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
     }
     class_names: dict[int, frozenset[str]] = {}
+    id_names: set[str] = set()
 
     class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
         dispatch_table: ClassVar[Any] = ChainMap(ours, known)
@@ -173,6 +175,8 @@ def new_pickler(
                 if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
                     vars(value)["_clear_cache"]()
             reduced = super().reducer_override(value)
+            if _is_skeleton(value, reduced) and give_id(value, reduced[1][-2], id_names):
+                reduced = super().reducer_override(value)
             may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
             if may_be_named and (module := _home(value)):
                 found.imports[module] = True
@@ -193,6 +197,11 @@ def shared_generators() -> Iterator[tuple[object, str, str]]:
 def is_dispatcher(value: object) -> bool:
     """Whether it is a function that `functools.singledispatch` has made."""
     return isinstance(value, FunctionType) and value.__code__ is _DISPATCHER
+
+
+def _is_skeleton(value: object, reduced: Any) -> bool:
+    """Whether a class is pickled by value."""
+    return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
 
 
 def _home(value: Any) -> str:

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
+from peerdisco import class_ids
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.constructors import CALL_ONLY, SAFE_CLASSES, known_name
 
@@ -30,7 +31,7 @@ def loads_trusted(data: bytes) -> object:
     The bytes passed their checksum, so what fails here is a class of the user's: BadRecord.
     """
     try:
-        return pickle.loads(data)  # noqa: S301 - only workers come here, which run user code anyway
+        return class_ids.loads(data)  # only workers come here, which run user code anyway
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"
         raise BadRecord(f"cannot unpickle a record ({reason})") from error

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import pickle
 import struct
-import sys
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from io import BytesIO
 from typing import Any, ClassVar
 
+from peerdisco.class_ids import known_class
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.values.constructors import Constructor, find_constructor, known_name
 from peerdisco.dataflow.values.placeholders import Named, Placeholder
@@ -216,10 +216,8 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         else:
             return None
         # This process may have sent the class itself; then it need not be found by its name.
-        sent = getattr(
-            sys.modules.get("cloudpickle.cloudpickle"), "_DYNAMIC_CLASS_TRACKER_BY_ID", {}
-        )
-        found = sent.get(tracker) or find_loaded(module, class_name)
+        sent = known_class(tracker) if type(tracker) is str else None
+        found = sent or find_loaded(module, class_name)
         constructor = self._find_in_program(found)
         if constructor is None and self._placeholders and name == "_make_skeleton_enum":
             constructor = _enum_placeholder(module, class_name, arguments[3])

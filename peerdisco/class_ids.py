@@ -1,0 +1,146 @@
+"""How a class of the program is recognised in records that another run of the program has written.
+
+cloudpickle sends such a class by value, with a random id, and makes a class for each id. So keys
+from cached or resumed tasks would never equal those from new ones. Here the id of a class that a
+client sends begins with a hash of its name and fields, and a reader takes the class that it has
+for that beginning, as plain `pickle` would by the name. Other releases see just another id.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import pickle
+import sys
+from collections.abc import Callable, Iterator, MutableMapping
+from contextlib import suppress
+from enum import Enum
+from functools import partial
+from operator import attrgetter
+from types import FunctionType
+from typing import Any
+
+MARK = "n"
+"""Begins such an id, but none of cloudpickle's, as of a class that a task has defined."""
+NAME_CHARACTERS = 16
+
+_CLOUDPICKLE = "cloudpickle.cloudpickle"
+_SKELETON = "_make_skeleton_"
+_FIELDS = ("_fields", "__match_args__", "__slots__")
+
+
+def give_id(kind: type, pickled_id: str, names: set[str]) -> bool:
+    """Replace the id that cloudpickle has chosen for a class; whether it has changed.
+
+    `names` are those given within one pickle: a further class of the same name keeps its id.
+    """
+    has_id = pickled_id.startswith(MARK)
+    name = pickled_id[:NAME_CHARACTERS] if has_id else name_of(kind)
+    is_taken = name in names
+    names.add(name)
+    if has_id or is_taken:
+        return False
+    _registry("CLASS")[kind] = new = name + pickled_id[NAME_CHARACTERS:]
+    _registry("ID")[new] = kind
+    return True
+
+
+def name_of(kind: type) -> str:
+    """The beginning of a class's id."""
+    is_global = False
+    with suppress(KeyError, AttributeError):
+        is_global = attrgetter(kind.__qualname__)(sys.modules[kind.__module__]) is kind
+    fields = [_shown(getattr(kind, name, None)) for name in _FIELDS]
+    made_with = [] if is_global else list(map(_shown, _made_with(kind)))
+    text = ascii((kind.__module__, kind.__qualname__, fields, made_with))
+    return (MARK + hashlib.sha256(text.encode()).hexdigest())[:NAME_CHARACTERS]
+
+
+def known_class(class_id: str) -> Any:
+    """The class of this process that an id stands for; None if there is none."""
+    classes = _registry("ID")
+    if (kind := classes.get(class_id)) is not None or not class_id.startswith(MARK):
+        return kind
+    name = class_id[:NAME_CHARACTERS]
+    return next((one for key, one in reversed(list(classes.items())) if key.startswith(name)), None)
+
+
+def is_sent(value: object) -> bool:
+    """Whether it is a class that has been pickled by value."""
+    with suppress(TypeError):  # its metaclass has no hash
+        return isinstance(value, type) and value in _registry("CLASS")
+    return False
+
+
+def supersede(kind: type) -> None:
+    """Let a class stand for its earlier definitions in this process, as of a notebook's cell."""
+    classes, name = _registry("ID"), name_of(kind)
+    for key, earlier in list(classes.items()):
+        if key.startswith(name) and earlier is not kind:
+            del classes[key]
+            _registry("CLASS").pop(earlier, None)
+
+
+def loads(data: bytes) -> Any:
+    """`pickle.loads`, with the classes that this process has."""
+    if _SKELETON.encode() not in data:
+        return pickle.loads(data)  # noqa: S301 - the caller trusts it
+    return _Unpickler(data).load()
+
+
+class _Unpickler(pickle.Unpickler):
+    def __init__(self, data: bytes) -> None:
+        super().__init__(io.BytesIO(data))
+        self._taken: set[int] = set()
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        found = super().find_class(module, name)
+        # The unpickler remembers what this returns: a method would make a cycle with all records.
+        if module == _CLOUDPICKLE and name.startswith(_SKELETON):
+            return partial(_class, self._taken, found)
+        if module == _CLOUDPICKLE and name == "_class_setstate":
+            return partial(_fill, self._taken, found)
+        return found
+
+
+def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
+    class_id = arguments[-2]
+    kind = None if not class_id or class_id in _registry("ID") else known_class(class_id)
+    if kind is not None and issubclass(kind, Enum):  # members are pickled by their values
+        members = {name: member.value for name, member in kind.__members__.items()}
+        kind = kind if arguments[3].items() <= members.items() else None
+    if kind is None:
+        return make(*arguments)
+    taken.add(id(kind))
+    return kind
+
+
+def _fill(taken: set[int], fill: Callable[..., type], kind: type, state: Any) -> type:
+    """The methods of the other run must not replace those that may have been mended since."""
+    return kind if id(kind) in taken else fill(kind, state)
+
+
+def _made_with(kind: type) -> Iterator[object]:
+    """What tells apart the classes that one function makes."""
+    yield from kind.__bases__
+    for name, value in sorted(vars(kind).items()):
+        if not name.startswith("_"):
+            yield value
+        for cell in value.__closure__ or () if type(value) is FunctionType else ():
+            with suppress(ValueError):  # not assigned yet
+                yield cell.cell_contents
+
+
+def _shown(value: object) -> str:
+    """Without addresses, and without running code of the program."""
+    kinds = (str, bytes, int, float, bool)
+    if type(value) in kinds or (type(value) is tuple and all(type(x) in kinds for x in value)):
+        with suppress(ValueError):  # too many digits
+            return repr(value)
+    named: Any = value if issubclass(type(value), type | FunctionType) else type(value)
+    return str(named.__qualname__)
+
+
+def _registry(by: str) -> MutableMapping[Any, Any]:
+    """One of cloudpickle's. There is no public interface; without it, ids stay random."""
+    return getattr(sys.modules.get(_CLOUDPICKLE), f"_DYNAMIC_CLASS_TRACKER_BY_{by}", {})
