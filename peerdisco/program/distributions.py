@@ -102,6 +102,23 @@ def named(name: str) -> Distribution:
     return Distribution()
 
 
+def local_build(name: str) -> str:
+    """The files of a distribution that no index has supplied, with their hashes; else empty.
+
+    What is installed from a folder or a repository often changes under the same version.
+    """
+    for folder in map(str, sys.path):
+        if entries := _entries(folder, stamp_of(folder)).get(normalised(name)):
+            path = os.path.join(folder, entries[-1])
+            record = (
+                _content(f"{path}/RECORD") if os.path.exists(f"{path}/direct_url.json") else b""
+            )
+            lines = record.decode(errors="replace").splitlines()
+            of_install = ("..", entries[-1])  # scripts and metadata have paths of this machine
+            return " ".join(sorted(x for x in lines if "=" in x and not x.startswith(of_install)))
+    return ""
+
+
 def normalised(name: str) -> str:
     """The one spelling of a distribution's name."""
     return re.sub(r"[-_.]+", "-", name).lower()

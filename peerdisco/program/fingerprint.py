@@ -20,8 +20,8 @@ import sys
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
-from importlib.util import resolve_name
-from itertools import chain
+from importlib.util import find_spec, resolve_name
+from itertools import chain, count, islice
 from pathlib import Path
 from types import CodeType, EllipsisType, FunctionType, ModuleType, NoneType
 from typing import Any, NamedTuple, TypeVar
@@ -32,7 +32,14 @@ from blake3 import blake3
 from peerdisco.program.extras import hinted_classes, own_subclasses
 from peerdisco.program.files import LOCATIONS
 from peerdisco.program.fingerprint_code import INCIDENTAL, code_parts, global_uses
-from peerdisco.program.modules import import_statements, imported_modules, own_names, variables
+from peerdisco.program.modules import (
+    import_statements,
+    imported_modules,
+    inner_imports,
+    installed_among,
+    own_names,
+    variables,
+)
 from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
 
@@ -40,17 +47,20 @@ DEPTH_MAX = 100_000
 """Pickling gives up long before. An object may reduce to new objects without end."""
 ORDER_DEPTH = 8
 """How deep the members of a set are compared to order them. A tie can only cause a miss."""
-RUN_ITEMS, RUN_DEPTH = 1024, 3
-"""So many items are encoded at once, if they are atoms in at most so many levels of tuples."""
+RUN_ITEMS, RUN_DEPTH = 1024, 5
+"""So many items are encoded at once, if they are atoms in at most so many levels of containers."""
 
 ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
-_ATOMS_AND_TUPLES = ATOMS | {tuple}
+_PLAIN = ATOMS | {tuple, list, dict}
 _IMMUTABLE = frozenset({tuple, frozenset, slice, CodeType})
 """Whether two equal ones are the same object is up to the compiler."""
 _REDUCERS_OF_SETS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
 
-_OF_CLASSES = INCIDENTAL | {"__slotnames__", "__annotations__", "__annotations_cache__"}
-"""The last three appear when a class is used."""
+_OF_CLASSES = INCIDENTAL | {
+    *("__slotnames__", "__classdictcell__"),
+    *("__annotations__", "__annotations_cache__", "__annotate__"),
+}
+"""Some appear when a class is used. Its annotations count by their values."""
 _OF_MODULES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),
@@ -97,6 +107,7 @@ class Fingerprint:
     Attributes:
         contents: The functions and classes that it reaches.
         modules: The dotted names of what it may import, its own modules among them.
+        unloaded: The program's modules that it imports, and whose import fails here.
         is_open: Whether its code looks up other code by computed names, so that it may find
             whatever else the process has loaded.
         numbers: The mutable objects in it, by their ids, numbered as they were met.
@@ -107,6 +118,7 @@ class Fingerprint:
     ) -> None:
         self.contents = Contents()
         self.modules: set[str] = set()
+        self.unloaded: list[str] = []
         self.is_open = False
         self.numbers: dict[int, int] = {}
         self._with_code = with_code
@@ -146,6 +158,8 @@ class Fingerprint:
                 for value in frame.parts:
                     if type(value) in ATOMS:
                         frame.hash.update(_encoded(value))
+                    elif id(value) in self.numbers:
+                        frame.hash.update(b"@%d;" % self.numbers[id(value)])
                     elif id(value) in known:
                         frame.hash.update(known[id(value)])
                     else:
@@ -167,7 +181,7 @@ class Fingerprint:
         numbered = len(self.numbers)
         self._alive.append(value)
         if type(value) not in _IMMUTABLE:
-            self._known[id(value)] = b"@%d;" % self.numbers.setdefault(id(value), numbered)
+            self.numbers[id(value)] = numbered
         return _Frame(value, self._parts(value), blake3(), numbered)
 
     def _parts(self, value: Any) -> Iterator[Any]:
@@ -175,13 +189,17 @@ class Fingerprint:
         kind = type(value)
         if kind is tuple or kind is list:
             yield kind.__name__
-            yield from _in_runs(value)
+            yield from self._in_runs(value)
         elif kind is dict:
             yield from ("dict", len(value))
-            yield from _in_runs([*value, *value.values()])
+            yield from self._in_runs([*value, *value.values()])
         elif kind is set or kind is frozenset:
             yield kind.__name__
-            yield from _in_runs(sorted(value, key=self._sketch))
+            yield (is_plain := _plain_containers(value) == [])
+            if is_plain:
+                yield b"".join(sorted(map(_encoded, value)))
+            else:
+                yield from sorted(value, key=self._sketch)
         elif kind is CodeType:
             self._names.update(value.co_names)
             self._names.update(
@@ -197,10 +215,22 @@ class Fingerprint:
         else:
             yield from self._object(value)
 
+    def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
+        """Plain data is encoded many items at once, unless some of it is shared."""
+        for start in range(0, len(items), RUN_ITEMS):
+            run = items[start : start + RUN_ITEMS]
+            inner = _plain_containers(run)
+            new = dict(zip(map(id, inner or ()), count(len(self.numbers))))
+            if inner is not None and len(new) == len(inner) and self.numbers.keys().isdisjoint(new):
+                self.numbers |= new
+                yield from (True, _encoded(run))
+            else:
+                yield from (False, *run)
+
     def _sketch(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
         """A key for sorting, which depends neither on addresses nor on the order of calls."""
         kind = type(value)
-        if kind in ATOMS or (kind is tuple and _is_plain(value)):
+        if kind in ATOMS:
             return _encoded(value)
         if (sketch := self._sketches.get((id(value), depth))) is not None:
             return sketch
@@ -212,7 +242,7 @@ class Fingerprint:
         elif issubclass(kind, type | ModuleType):
             parts = (str(getattr(value, "__module__", "")), value.__name__)
         elif kind in (tuple, list, dict):
-            parts = self._parts(value)
+            parts = islice(chain(value, value.values()) if kind is dict else value, RUN_ITEMS)
         else:
             with suppress(Exception):  # the walk reports it
                 parts = value if kind in (set, frozenset) else list(self._object(value))
@@ -275,7 +305,7 @@ class Fingerprint:
 
     def _globals(self, function: FunctionType) -> Iterator[Any]:
         space = function.__globals__
-        yield self.numbers.setdefault(id(space), len(self.numbers))  # who shares it
+        yield self.numbers.setdefault(-id(space), len(self.numbers))  # shared, but not walked
         uses = global_uses(function.__code__)
         for name, *attributes in uses:
             if name in space:
@@ -289,6 +319,7 @@ class Fingerprint:
         if list(imported_modules([function], ())):
             self._pickler = _pickler()  # it has to know that these are the program's
         own = own_names()
+        self.unloaded += filter(_cannot_be_loaded, inner_imports(function))
         for written, names in import_statements(function):
             with suppress(ImportError):  # the function raises it when it runs
                 written = resolve_name(written, function.__globals__.get("__package__"))
@@ -354,6 +385,14 @@ def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, 
     )
 
 
+def _cannot_be_loaded(module: str) -> bool:
+    if module in sys.modules or installed_among([module.partition(".")[0]]):
+        return False
+    with suppress(Exception):  # it is a variable, or its package is the one that fails
+        return find_spec(module) is not None
+    return "." in module and _cannot_be_loaded(module.rpartition(".")[0])
+
+
 def _pickler() -> Any:
     return new_pickler(io.BytesIO(), Contents())
 
@@ -363,19 +402,21 @@ def _encoded(plain: Any) -> bytes:
     return marshal.dumps(plain, 2)
 
 
-def _in_runs(items: Sequence[Any]) -> Iterator[Any]:
-    for start in range(0, len(items), RUN_ITEMS):
-        run = items[start : start + RUN_ITEMS]
-        yield from (True, _encoded(run)) if _is_plain(run) else (False, *run)
-
-
-def _is_plain(items: Sequence[Any]) -> bool:
+def _plain_containers(items: Collection[Any]) -> list[Any] | None:
+    """The lists and dicts in these items; None if they hold anything but atoms, or lie too deep."""
+    found: list[Any] = []
     for _ in range(RUN_DEPTH):
         kinds = set(map(type, items))
-        if kinds <= ATOMS or not kinds <= _ATOMS_AND_TUPLES:
-            return kinds <= ATOMS
-        items = list(chain.from_iterable(one for one in items if type(one) is tuple))
-    return False
+        if kinds <= ATOMS or not kinds <= _PLAIN:
+            return found if kinds <= ATOMS else None
+        inner = [one for one in items if type(one) not in ATOMS]
+        mutable = [one for one in inner if type(one) is not tuple]
+        if len(set(map(id, mutable))) < len(mutable):  # else cycles would multiply
+            return None
+        found += mutable
+        values = (one.values() for one in mutable if type(one) is dict)
+        items = list(chain.from_iterable(chain(inner, values)))
+    return None
 
 
 def _annotations(kind: type) -> object:

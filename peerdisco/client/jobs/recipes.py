@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from peerdisco import __version__
+from peerdisco.class_ids import is_sent, name_of, supersede
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.future import Future
 from peerdisco.client.jobs.planning import Plan
@@ -24,6 +25,7 @@ from peerdisco.foreign import DISCO_PACK
 from peerdisco.functions.commands import ReduceCommand
 from peerdisco.job_options import OPTIONS, Source, is_total
 from peerdisco.messages import JobSpec, Need, Recipe, Reuse
+from peerdisco.program.distributions import local_build
 from peerdisco.program.extras import STAGES
 from peerdisco.program.files import needed_packages
 from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable, shared_objects
@@ -32,9 +34,9 @@ from peerdisco.program.modules import imported_modules, own_modules_by_value, ow
 
 CACHE_S = 7 * 86_400.0
 """The default of `cache_for`."""
-AUTO_LABELS = 1024
+AUTO_LABELS = 256
 """With `partitions="auto"`, whatever the number of inputs: what a map writes must not depend on
-the others."""
+the others. A count with a combiner took 4 % more CPU than with 64, and with 1024 a fifth more."""
 
 NOT_IN_KEY = frozenset(
     {
@@ -90,6 +92,7 @@ class _Recipes:
             before = _hash((stage.name, sorted(parts.items())), size=32)
             parts.pop("sharing")
             yield Recipe(before, tuple(parts.items()))
+        _claim_classes([one for _, one in self._known.values()])
 
     def _parts(self, number: int) -> dict[str, str]:
         values = self._values(number)
@@ -98,6 +101,13 @@ class _Recipes:
             for other in range(len(self._stages)):
                 values = self._values(other) | values
             whole = [self._fingerprint(*item) for item in values.items()]
+        for name, one in zip(values, whole, strict=True):
+            if one.unloaded and not self._word:
+                raise BadJob(
+                    f"cannot make a cache key of the job's {name}: it imports your module "
+                    f"{one.unloaded[0]}, whose import fails on this machine. Mend that, or vouch "
+                    "for the code with a word, as in cache='v1'"
+                )
         counted = [self._fingerprint(*one, with_code=not self._word) for one in values.items()]
         parts = {name: one.digest.hex()[:32] for name, one in zip(values, counted, strict=True)}
         further = {
@@ -191,6 +201,19 @@ class _Recipes:
         return Spare()
 
 
+def _claim_classes(fingerprints: Sequence[Fingerprint]) -> None:
+    """Let cached records be of these classes. Raises BadJob if one could be taken for another."""
+    seen: dict[str, type] = {}
+    for kind in (kind for one in fingerprints for kind in one.contents.definitions.values()):
+        if is_sent(kind) and seen.setdefault(name_of(kind), kind) is not kind:
+            raise BadJob(
+                f"cannot cache a job with two classes named {kind.__qualname__}, which could be "
+                "confused in its records: give each a __qualname__ of its own"
+            )
+    for kind in seen.values():
+        supersede(kind)
+
+
 def _package_files(
     fingerprints: Iterable[Fingerprint], *, with_code: bool
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
@@ -221,7 +244,8 @@ def _versions(fingerprints: Sequence[Fingerprint], options: Mapping[str, Any]) -
     own = {name.partition(".")[0] for name in own_names()}
     names = {name for one in fingerprints for name in (*one.modules, *imports_of(one.contents))}
     imports = {name: Need.RUN for name in sorted(names) if name.partition(".")[0] not in own}
-    return with_requirements(libraries_of(imports, options))
+    versions = with_requirements(libraries_of(imports, options))
+    return {name: f"{version} {local_build(name)}" for name, version in versions.items()}
 
 
 def _hash(value: object, size: int = 16) -> str:

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from peerdisco.client.errors import BadJob
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.disco.error import RETRIED
-from peerdisco.disco.nodes import ProcessSetup, named_modules
+from peerdisco.disco.nodes import PATH, ProcessSetup, named_modules
 from peerdisco.disco.opening import refusal
 from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
@@ -64,6 +64,8 @@ def adapted(
             arguments[role] = getattr(Program(role, extra("ext_params")), role)
     required = list(map(_module, arguments["required_modules"] or ()))
     named = (*required, *named_modules(_functions(arguments)))
+    if arguments.get("cache"):
+        environment = _without_own_folders(environment, files)
     partitions = arguments["partitions"]
     cores = arguments["max_cores"] or (extra("scheduler") or {}).get("max_cores")
     return {
@@ -86,6 +88,14 @@ def up_to_stage(arguments: Mapping[str, Any], number: int) -> dict[str, Any]:
     if wanted["pipeline"] is not None:
         return {**wanted, "pipeline": wanted["pipeline"][: number + 1]}
     return wanted | dict.fromkeys(of_stage("reduce"))
+
+
+def _without_own_folders(environment: Mapping[str, str], files: Iterable[str]) -> dict[str, str]:
+    """Without the folders of this machine that are empty in a task, so a moved program hits."""
+    here = {path.strip("/") for path in sys.path}
+    unused = {path for path in here if not any(name.startswith(path) for name in files)}
+    paths = [path for path in environment.get(PATH, "").split(":") if path not in unused]
+    return {**environment, PATH: ":".join(paths)}
 
 
 def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
