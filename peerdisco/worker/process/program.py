@@ -10,7 +10,7 @@ from pathlib import Path
 
 from peerdisco.program.files import Package
 from peerdisco.worker.definitions import Definitions
-from peerdisco.worker.loading import FunctionCache, Functions
+from peerdisco.worker.loading import FunctionCache, Functions, MissingHere
 from peerdisco.worker.local_files import LocalFiles
 
 
@@ -24,10 +24,18 @@ class ProgramCache(FunctionCache):
     def load(self, pack_id: str, path: str) -> Functions:
         """The functions of a pack. Its packages are written beside it, and removed with it."""
         functions = super().load(pack_id, path)
+        if functions.spec and functions.spec.environment and not is_in_environment():
+            # With the node's own libraries, results might be wrong without an error.
+            raise MissingHere("this worker was not started in the job's environment")
         assert isinstance(functions.loader, Definitions)
         functions.loader.unpack = partial(_installed, (self._root / f"{path}-packages").absolute())
         functions.loader.add_packages(functions.payload.packages)
         return functions
+
+
+def is_in_environment() -> bool:
+    """Whether this process runs in the environment of a job; see `host/environments/folders.py`."""
+    return Path(sys.prefix).match("environments/built/*")
 
 
 def _installed(home: Path, package: Package) -> Path:

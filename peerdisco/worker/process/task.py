@@ -51,6 +51,7 @@ from peerdisco.worker.messages import (
 )
 from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
+from peerdisco.worker.process.program import is_in_environment
 from peerdisco.worker.process.subprocesses import given_variables, pipe
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
@@ -87,7 +88,7 @@ def run_tasks(
     for name in ready.__all__:
         vars(builtins).setdefault(name, getattr(ready, name))
     os.set_inheritable(frames, False)  # a subprocess would keep the socket open
-    if native.missing and Path(sys.prefix).is_relative_to(root):  # the job's own environment
+    if native.missing and is_in_environment():
         warnings += (f"tasks run without the compiled module, which is slower: {native.missing}",)
     with socket.socket(fileno=frames) as connection:
         _TaskProcess(root, functions, connection, warnings).run()

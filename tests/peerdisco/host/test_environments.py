@@ -11,7 +11,7 @@ import sys
 import msgspec
 import pytest
 
-from peerdisco import native
+from peerdisco import jobpack, native
 from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host import uv
 from peerdisco.host.environments import HostEnvironments
@@ -21,7 +21,7 @@ from peerdisco.host.environments.interpreters import find_python
 from peerdisco.host.environments.programs import run_program, shown
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import NoEnvironment
-from peerdisco.messages import Environment, Wheel
+from peerdisco.messages import Environment, Grouping, JobSpec, Stage, Wheel
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 pytestmark = pytest.mark.slow
@@ -157,6 +157,23 @@ async def test_workers_see_the_environment_and_peerdisco_alone(node, tiny, tmp_p
         prepared = await node.use(tiny)
     assert ("1.0", sys.version.split()[0]) == (prepared.versions["tiny"], prepared.python)
     assert [] == node.lines
+
+
+async def test_another_python_has_the_compiled_module_too(node, wheels):
+    wheels.add_python(minor := "3.12" if PYTHON == "3.13" else "3.13")
+    environment = wheels.environment(python=minor)
+    async with node.running():
+        assert (await node.use(environment)).python.startswith(f"{minor}.")
+    code = "from peerdisco import native; print(native.loops is None)"
+    command = [node.folder(environment) / "bin/python", "-P", "-c", code]
+    assert (0, (str(native.loops is None),)) == await run_program(command, node.root, {})
+
+
+async def test_a_worker_outside_the_environment_refuses_the_job(tasks, tiny):
+    spec = JobSpec("job", "", (Stage("map", Grouping.SPLIT),), (), 1, PYTHON, environment=tiny)
+    (tasks.root / "pack").write_bytes(jobpack.build(spec, {"map": parent_of_workers}))
+    completed = await tasks.complete("pack")
+    assert "not started in the job's environment" in completed.outcome.error.message
 
 
 async def test_an_environment_outlives_its_node_unless_it_is_broken(node, tiny, monkeypatch):
