@@ -6,6 +6,7 @@ garbage is collected, and the next job finds them there.
 
 from __future__ import annotations
 
+import os
 import time
 import weakref
 from collections.abc import Mapping, Sequence
@@ -23,12 +24,14 @@ from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import upload
 from peerdisco.messages import JobSpec, Library, Need
 from peerdisco.option_checks import SAME
+from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
 from peerdisco_common.urls import blob_id
 
 if TYPE_CHECKING:
     from peerdisco.client.packages.cache import Resolution
 
 ENVIRONMENT_WIRE = 3
+PACK_HEAD_BYTES = 64
 NODES_KNOWN_S = 60.0
 """For so long the platforms of a cluster's nodes are not requested again."""
 
@@ -46,7 +49,8 @@ class Packages:
     """The packages of one job, with these checked options. Methods raise BadJob.
 
     A job without the option gets what workers need, if no node has this program's Python. That
-    shows only when a node refuses it, so other jobs make no request for it.
+    shows only when a node refuses it, so other jobs make no request for it. If a task submits it,
+    it has the environment of that task, from which its functions come.
     """
 
     def __init__(self, cluster: Cluster, values: Mapping[str, Any]) -> None:
@@ -59,6 +63,8 @@ class Packages:
             raise BadJob("wheels needs packages; with packages=[] only what workers need is sent")
         if self._wanted is not None and not self.follows_imports:
             self._resolve(self._wanted)
+        elif self._wanted is None and is_in_task() and (inherited := _of_this_task()):
+            self._wanted, self._resolution = (), inherited
 
     @property
     def follows_imports(self) -> bool:
@@ -129,6 +135,8 @@ class Packages:
         with suppress(NotFound):
             self._cluster.append(tag, entries, owner=job, brief=True)
             return
+        if not resolution.files:
+            raise BadJob("this cluster lacks the wheels of the task's environment: pass packages=")
         missing = [
             pair for pair in zip(wheels, resolution.files, strict=True) if self._lacks(pair[0].url)
         ]
@@ -202,3 +210,18 @@ class Packages:
             known = _Nodes(pythons, facts.platforms, now + NODES_KNOWN_S)
             _nodes[self._cluster] = known
         return known
+
+
+def _of_this_task() -> Resolution | None:
+    """The environment of the job whose task this process runs. Its wheels are stored already."""
+    from peerdisco import jobpack
+    from peerdisco.client.packages.cache import Resolution
+    from peerdisco.worker.process.program import is_in_environment
+
+    if not is_in_environment():
+        return None
+    with open(os.environ[PACK_VARIABLE], "rb") as file:
+        head = file.read(PACK_HEAD_BYTES)
+        head += file.read(jobpack.header_end(head))
+    environment = jobpack.parse(head).spec.environment
+    return None if environment is None else Resolution(environment, (), ())
