@@ -147,7 +147,8 @@ def _repack(folder, names):
 
 
 def _fetch(folder, versions, minor):
-    pins = [f"{name}=={version}" for name, version in versions.items()]
+    pins = [f"{name}=={version}" for name, version in versions.items() if name != "lz4"]
+    pins.append(f"lz4=={versions.get('lz4', '4.*')}; python_version < '3.15'")
     pip = [find_python(minor), "-m", "pip", "download", "-q"]
     done = subprocess.run(
         [*pip, "--only-binary", ":all:", "-d", folder, *pins], capture_output=True

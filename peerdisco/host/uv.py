@@ -33,6 +33,7 @@ _FROM_PIP = {
     "index-url": ("UV_INDEX_URL", " "),
     "extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
     "find-links": ("UV_FIND_LINKS", ","),
+    "constraint": ("UV_CONSTRAINT", " "),
     "trusted-host": ("UV_INSECURE_HOST", " "),
     "cert": ("SSL_CERT_FILE", " "),
     "client-cert": ("SSL_CLIENT_CERT", " "),
@@ -66,10 +67,12 @@ def uv_settings() -> tuple[list[str], dict[str, str]]:
     pip = _pip_settings()
     for name, (variable, separator) in _FROM_PIP.items():
         values = pip.get(name, "").split()
-        if name.endswith(("index-url", "links")):
+        if name.endswith(("index-url", "links", "constraint")):
             values = [one for one in values if _exists(one)]  # pip ignores these, and uv fails
         if values:
             variables.setdefault(variable, separator.join(values))
+    if "UV_EXTRA_INDEX_URL" in variables:  # it is set up for pip, which looks at all indexes
+        variables.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")
     is_offline = pip.get("no-index", "").lower() in ("1", "true", "yes", "on")
     return ["--no-index"] if is_offline else [], variables
 

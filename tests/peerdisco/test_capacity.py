@@ -116,6 +116,7 @@ def test_the_longest_labels_and_names_that_are_accepted_fit_into_gossip():
     facts = NodeFacts(
         *(config.name, __version__, "3.14", "127.0.0.1:8989", 1024, True, config.zone),
         *(1 << 20, 1 << 60, (1, 3), True, True, 1 << 59, 128, config.labels),
+        "linux loongarch64 glibc 2.41",
     )
     assert len(encode(facts)) <= METADATA_VALUE_BYTES_MAX
     with pytest.raises(ConfigurationError, match="labels are too long: 401 bytes"):

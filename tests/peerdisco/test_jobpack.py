@@ -299,3 +299,10 @@ def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path
     finally:
         for name in ("own_late", "own_package", "own_package.deep"):
             sys.modules.pop(name, None)
+
+
+async def test_a_node_accepts_the_python_of_another_node():
+    data = build(spec("3.99"), {"map": len})
+    assert (await read_spec(data, lambda: ["3.99"])).python == "3.99"
+    with pytest.raises(PythonMismatch):
+        await read_spec(data, lambda: ["3.98"])

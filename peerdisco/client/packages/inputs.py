@@ -106,7 +106,8 @@ def local_path(source: Mapping[str, Any], folder: str = "") -> str:
 def _of_workers(extras: Sequence[str] = ()) -> Iterator[str]:
     """What workers need of peerdisco's own requirements, and those of these extras of it."""
     yield f"cloudpickle=={'.'.join(cloudpickle.__version__.split('.')[:2])}.*"
-    yield from (name for name in WORKERS_NEED if name != "lz4")  # that is not for every Python
+    yield from (name for name in WORKERS_NEED if name != "lz4")
+    yield "lz4; python_version < '3.15'"
     with suppress(metadata.PackageNotFoundError):  # as in the environment of another job
         for line in metadata.requires(OURS) or ():
             if extra := re.search(r"; extra == .(\w+).$", line):

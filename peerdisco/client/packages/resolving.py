@@ -64,6 +64,8 @@ def _compiled(
     words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
     words += ["--python-version", PYTHON, *(platform.options or ())]
     words += ["--excludes", f"{scratch}/excluded.txt", *without_ours_in_builds(scratch)]
+    if inputs.hashes:  # they say which files are meant, whichever index has them
+        words += ["--index-strategy", "unsafe-best-match"]
     tries = [(lines, [*versions, *preferred]) for lines, versions in inputs.tries if preferred]
     for lines, versions in (*tries, *inputs.tries):
         (scratch / "versions.txt").write_text("".join(f"{one}\n" for one in versions))

@@ -52,6 +52,7 @@ class Tools:
             raise BadJob(uv.MISSING)
         self._uv = program
         self._options, self._variables = uv.uv_settings()
+        self._variables["UV_NO_WRAP"] = "1"  # a URL must stay on one line, to lose its credentials
         if isinstance(request.wheels, str):
             self._options = ["--no-config", "--no-index", "--find-links", request.wheels]
             for name in [*filter(_INDEX_VARIABLE.fullmatch, self._variables), "UV_CONFIG_FILE"]:

@@ -201,7 +201,7 @@ class Build:
         elif is_offline:
             where = f"from the job's wheels on {sys.platform} {platform.machine()}"
         else:
-            where = "from the node's package index"
+            where = "from the node's package index; with wheels=True the job brings them"
         raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{ended.last_words}")
 
     async def _check(self) -> Contents:

@@ -338,6 +338,15 @@ def test_a_configured_index_is_left_to_the_nodes(private):
     assert () == resolve(["low"]).wheels == resolve([f"-i {private.login}", "low"], False).wheels
 
 
+def test_pips_settings_mean_what_they_mean_to_pip(private):
+    (folder := Path("extra")).mkdir()
+    build_wheel(folder, "low", "0.1")
+    with private_index(folder.absolute()) as extra:
+        indexes = f"index-url = {private.login}\nextra-index-url = {extra.login}"
+        written("pip.conf", f"[global]\n{indexes}\nconstraint = {written('caps.txt', 'low<2')}")
+        assert ["low==1.0"] == pins(resolve(["low"]))
+
+
 def test_no_build_asks_an_index_for_peerdisco(private):
     written("pip.conf", f"[global]\nindex-url = {private.login}")
     file = write_project(Path("app"), "app", "") / "pyproject.toml"
