@@ -99,6 +99,7 @@ class JobChecker:
         then."""
         self._kept = KeptSegments()
         arena.observe(self._observe)
+        arena.observe(self._observe_storing)
         arena.observe(self._observe_ends)
 
     # -- listening ---------------------------------------------------------------------------
@@ -135,6 +136,15 @@ class JobChecker:
                 if job.status is JobPhase.READY:
                     self.rules.called_ready(job.name, "a list", me)
 
+        taps.before(node.groups, "_admit", admitted)
+        taps.around_async(node.runner, "run", lambda assignment, *_: self._runs(node, assignment))
+        taps.around_async(node.runner, "more_inputs", self._waits)
+        taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
+        taps.around_async(directory, "submit", submitted)
+        taps.around_async(directory, "wait", waited)
+        taps.around_async(directory, "list", lambda *_, **__: listed)
+
+    def _observe_storing(self, _: str, node: Node) -> None:
         def storing(options: PutOptions, _: object) -> taps.Observer:
             def stored(blob: BlobInfo) -> None:
                 self.rules.stored(options.owner, blob.id)
@@ -166,13 +176,6 @@ class JobChecker:
         taps.around_async(node.storage.blobs, "put_bytes", put)
         taps.around_async(node.storage.blobs, "pin", pin)
         taps.around_async(node.storage.blobs, "_tracked", storing)
-        taps.before(node.groups, "_admit", admitted)
-        taps.around_async(node.runner, "run", lambda assignment, *_: self._runs(node, assignment))
-        taps.around_async(node.runner, "more_inputs", self._waits)
-        taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
-        taps.around_async(directory, "submit", submitted)
-        taps.around_async(directory, "wait", waited)
-        taps.around_async(directory, "list", lambda *_, **__: listed)
 
     def _observe_ends(self, _: str, node: Node) -> None:
         me, directory = node.identity.node_id, node.coordination.jobs
