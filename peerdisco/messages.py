@@ -519,6 +519,7 @@ class Assignment(Message, frozen=True, array_like=True):
         stored: What an earlier task has made of the same inputs. The node restores it if it can.
         cache: Where the node stores what it makes.
         writes_output: Whether its stage writes or commits the job's `output`.
+        partitioned_into: Unless 0, what the resumed tasks of its stage gave `partitioned_output`.
     """
 
     job: str
@@ -547,6 +548,7 @@ class Assignment(Message, frozen=True, array_like=True):
     stored: Stored | None = None
     cache: CachePlace | None = None
     writes_output: bool = False
+    partitioned_into: int = 0
 
 
 class MoreInputs(Message, frozen=True, array_like=True):

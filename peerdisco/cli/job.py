@@ -447,7 +447,7 @@ def jobdict(name: str, cluster: Cluster, output: Output) -> None:
 @click.argument("names", nargs=-1, required=True)
 @client_command
 def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
-    """Stop jobs."""
+    """Stop jobs. Their finished tasks stay on the disks for --resume; `purge` deletes them."""
     for name in names:
         found = resolve_job(cluster, name, only_reads=False)
         cluster.kill(found)

@@ -400,7 +400,7 @@ class Job(Future):
         return Records.at(urls, self.cluster)
 
     def kill(self) -> None:
-        """Stop the job."""
+        """Stop the job. Its finished tasks stay for `resume`; `purge` deletes them at once."""
         self._job_host.kill(self.name)
 
     def purge(self) -> None:

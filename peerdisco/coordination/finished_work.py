@@ -36,7 +36,8 @@ class FinishedWork:
         keepers: dict[str, dict[Keeper, None]] = {}
         for stage in range(len(spec.stages)):
             entries = await self._inherited(spec, stage)
-            entries |= {one.key: one for one in (finished[stage] if stage < len(finished) else ())}
+            async for one in in_steps(finished[stage] if stage < len(finished) else ()):
+                entries[one.key] = one
             if entries:
                 await self._ports.entries.keep(spec, stage, list(entries.values()))
             keeper = Keeper(resume_tag(spec.name, stage), state.resumable_until)

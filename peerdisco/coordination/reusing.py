@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
@@ -17,9 +17,12 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.core import CoordinatorCore
 from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.execution.stamps import Stamp
 from peerdisco.messages import ErrorKind, JobSpec, Reuse, Stored, TaskError
 from peerdisco.reuse.names import cache_tag, resume_tag
 from peerdisco_common.background import each
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.pacing import in_steps
 
 logger = logging.getLogger(__name__)
 
@@ -47,6 +50,8 @@ class Reusing:
             )
             core.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message), self._ports.wall_time())
             return
+        for stage, entries in enumerate(resumed):
+            core.reusable.partitioned_into[stage] = await _partitioned_into(entries.values())
         cached: list[dict[bytes, Stored]] = []
         changes: list[str] = []
         try:
@@ -84,3 +89,13 @@ class Reusing:
                     raise
                 logger.info("event=entries_unavailable error=%s", error)
             await asyncio.sleep(backoff.next())
+
+
+async def _partitioned_into(entries: Iterable[Stored]) -> int:
+    """The one number that these tasks have passed to `partitioned_output`; else 0."""
+    found = 0
+    async for one in in_steps(entries):
+        with suppress(BadMessage):  # its node misses it
+            if number := Stamp.decoded(one.outcome.stamp).partitioned_into:
+                found = number if found in (0, number) else -1
+    return max(0, found)

@@ -41,7 +41,7 @@ class Restorer:
     def __init__(
         self, me: str, disk: Disk, blobs: Blobs, shuffle: ShuffleClient, config: ExecutionConfig
     ) -> None:
-        self._me = me
+        self.me = me
         self._disk = disk
         self._blobs = blobs
         self._shuffle = shuffle
@@ -61,7 +61,7 @@ class Restorer:
         if assignment.final or not outcome.outputs:
             return outcome
         index = await self._restore_kept(stored, target)
-        outputs = outputs_of(index, segment_url(self._me, target), assignment.outputs_listed_max)
+        outputs = outputs_of(index, segment_url(self.me, target), assignment.outputs_listed_max)
         return replace(outcome, outputs=outputs)
 
     async def store(self, outcome: Finished, target: str, owner: str) -> str:
@@ -86,7 +86,7 @@ class Restorer:
             return await self._copy(self._blob(blob_id(stored.blob)), outcome, target)
         node, path = split_segment_url(outcome.outputs[0].url)
         directory = path.rpartition("/")[0]
-        if node == self._me:
+        if node == self.me:
             is_linked = False
             with suppress(OSError):  # not all file systems have links
                 await self._disk.link(f"{directory}/{DATA}", f"{target}/{DATA}")

@@ -116,7 +116,7 @@ class Reuser:
         outcome = await attempt.run(assignment, notes, None)
         if not isinstance(outcome, Finished):
             return outcome
-        if stamp := notes.stamp(assignment, self._name).encoded():
+        if stamp := notes.stamp(assignment, self._name, outcome.warnings).encoded():
             outcome = replace(outcome, stamp=stamp)
         try:
             await self._cache(attempt, outcome, installed)
@@ -145,6 +145,7 @@ class Reuser:
             outcome,
             cpu_s=0.0,
             log=(),
+            warnings=outcome.warnings or stamp.warnings,
             stamp=replace(stamp, installed=()).encoded(),
             made_by=outcome.made_by or "an earlier job",
         )
@@ -153,6 +154,11 @@ class Reuser:
         """Raises _Miss for a difference that takes no time to find."""
         if reason := stamp.never_holds:
             raise _Miss(reason)
+        if assignment.partitioned_into and stamp.partitioned_into not in (
+            0,
+            assignment.partitioned_into,
+        ):
+            raise _Miss("they have other partitions than the tasks that are resumed")
         known = facts_of(assignment, self._name) if stamp.asked else {}
         for name, answer in stamp.asked:
             if known.get(name) != answer:
@@ -223,7 +229,8 @@ class Reuser:
             stamp=replace(stamp, installed=installed).encoded(),
             made_by=assignment.job,
         )
-        await self.add_entries(place.tag, [Stored(place.key, entry, self.wall_time(), blob)])
+        stored = Stored(place.key, entry, self.wall_time(), blob, self._restorer.me)
+        await self.add_entries(place.tag, [stored])
 
     async def _installed(self, assignment: Assignment) -> Installed:
         """Nothing if the task is not cached, or if that is unknown."""

@@ -22,6 +22,8 @@ FIXED = (BLOB, RAW)
 UNKNOWN = "?"
 SIDE_RESULTS_MAX = 16
 """Keys that a task may `get` and still be restored: each is read again for that."""
+WARNINGS_MAX = 3
+"""Of one task; the state of its job holds them."""
 
 NO_VERSION = "an input has no validator, such as an ETag, or has changed just now"
 MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
@@ -37,6 +39,8 @@ class Stamp(Message, frozen=True, array_like=True):
         side_results: The keys that it has got from other tasks, with hashes of what it got.
         output: As in `Observed`.
         installed: The versions of Python and the job's libraries; only in the cache, and always.
+        partitioned_into: As in `Observed`.
+        warnings: The first ones of the task, which a job that resumes it repeats.
     """
 
     inputs: str = ""
@@ -45,6 +49,8 @@ class Stamp(Message, frozen=True, array_like=True):
     side_results: tuple[tuple[str, str], ...] = ()
     output: str = ""
     installed: tuple[tuple[str, str], ...] = ()
+    partitioned_into: int = 0
+    warnings: tuple[str, ...] = ()
 
     @classmethod
     def decoded(cls, data: bytes) -> Stamp:
@@ -81,7 +87,7 @@ class Notes:
         for url, version in observed.versions.items():
             self.versions.note(url, version)
 
-    def stamp(self, assignment: Assignment, node: str) -> Stamp:
+    def stamp(self, assignment: Assignment, node: str, warnings: tuple[str, ...]) -> Stamp:
         """That of an attempt that has finished."""
         known = facts_of(assignment, node) if self.observed.asked else {}
         return Stamp(
@@ -90,6 +96,8 @@ class Notes:
             assignment.task if self.observed.ran_program else None,
             tuple(self.side_results.by_url.items()),
             self.observed.output,
+            partitioned_into=self.observed.partitioned_into,
+            warnings=warnings[:WARNINGS_MAX],
         )
 
 

@@ -126,6 +126,7 @@ class TaskContext:
             tuple(name for name in VARYING if name in asked),
             bool(facts.programs),
             task.parts.settings if task.parts is not None else "",
+            task.partitioned_into,
         )
 
     def _write_side_results(self) -> SideResults | None:

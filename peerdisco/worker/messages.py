@@ -110,12 +110,14 @@ class Observed(Message, frozen=True, array_like=True):
         asked: The attributes of `Task` that its functions have used, as far as they vary.
         ran_program: Whether another program was told about the task.
         output: How it writes the job's output, if it does; for a folder it begins with IN_FOLDER.
+        partitioned_into: What it has passed to `partitioned_output`: 0 if nothing, -1 if it varied.
     """
 
     versions: Mapping[str, str] = {}
     asked: tuple[str, ...] = ()
     ran_program: bool = False
     output: str = ""
+    partitioned_into: int = 0
 
 
 class RunTask(Message, frozen=True, array_like=True, tag="run"):

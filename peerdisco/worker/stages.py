@@ -89,7 +89,7 @@ class StageTask(Task):
 
     def run(self) -> Generator[None, None, list[Segment]]:
         """Pauses between inputs."""
-        interface = Interface(self._add, self._add_by_key)
+        interface = Interface(self._add, self._by_key)
         state = self._call("init", interface, self._params)
         if self._stage.combine or self._stage.input_hook:
             yield from self._wait_for_all()
@@ -163,6 +163,18 @@ class StageTask(Task):
         if self._added_count >= self.chunk_records:
             self._flush()
 
+    def _by_key(self, partitions: int) -> Callable[..., None]:
+        """The `add` of a `partitioned_output`, whose number must fit the resumed tasks."""
+        if partitions != self.partitioned_into:
+            if (before := self._assignment.partitioned_into) not in (0, partitions):
+                raise BadFunctions(
+                    f"the resumed job has called partitioned_output({before}), and this one got "
+                    f"{partitions}, so equal keys would not meet. Make them the same, or pass "
+                    f"recompute_from={self._assignment.stage_name!r}"
+                )
+            self.partitioned_into = -1 if self.partitioned_into else partitions
+        return partial(self._add_by_key, partitions)
+
     def _add_by_key(self, partitions: int, key: Any, value: Any = _NoValue) -> None:
         if value is _NoValue:
             self._add_table(key, partitions=partitions)
@@ -230,9 +242,11 @@ class RepeatedInput:
 class Interface:
     """The outputs of a task, for the functions of its stage."""
 
-    def __init__(self, add: Callable[..., None], add_by_key: Callable[..., None]) -> None:
+    def __init__(
+        self, add: Callable[..., None], by_key: Callable[[int], Callable[..., None]]
+    ) -> None:
         self._add = add
-        self._add_by_key = add_by_key
+        self._by_key = by_key
         self._outputs: dict[int, LabelOutput] = {}
 
     def output(self, label: int) -> LabelOutput:
@@ -249,7 +263,7 @@ class Interface:
         """The labels from 0 to below `partitions`, among which keys choose as they do in a map."""
         if not isinstance(partitions, Integral) or partitions < 1:
             raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
-        return LabelOutput(partial(self._add_by_key, int(partitions)))
+        return LabelOutput(self._by_key(int(partitions)))
 
 
 class LabelOutput:

@@ -72,6 +72,7 @@ class Task:
         work_s, failed_items: As in `Finished`.
         versions: Of the inputs that it has opened by itself.
         has_reader: Whether a function is given the names of its inputs.
+        partitioned_into: As in `Observed`.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -91,6 +92,7 @@ class Task:
         self.is_waiting = False
         self.versions = InputVersions(request.began_at)
         self.has_reader = False
+        self.partitioned_into = 0
         self._ticks = EntryCounter()
         self._key_kinds = self._new_key_kinds()
         self.named = self._named_inputs()

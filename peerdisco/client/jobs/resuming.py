@@ -92,6 +92,11 @@ def _check_kept(view: JobView, spec: JobSpec) -> None:
     elif view.wire != WIRE:
         theirs = f"wire version {view.wire}" if view.wire else "an earlier wire version"
         why = f"it ran with {theirs}, and this job needs version {WIRE}. {AFRESH}"
+        if view.wire < WIRE:
+            why += (
+                ". While a cluster has nodes of an earlier release, only jobs that set "
+                "resumable_for are sure to keep their tasks; they run on the upgraded nodes alone"
+            )
     elif not spec.resumable_s:
         why = f"it has kept no tasks: it had resumable_for=0, or is not from Job.run. {AFRESH}"
     elif 0 < view.resumable_until <= time.time_ns() / 1e9:

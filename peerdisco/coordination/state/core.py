@@ -750,6 +750,7 @@ class CoordinatorCore:
             queued_s_max=self._queued_s_max(stage),
             stored=stored,
             cache=cache,
+            partitioned_into=self.reusable.partitioned_into.get(stage, 0),
             writes_output=bool(draft.spec.output) and draft.is_final(stage),
         )
 

@@ -25,6 +25,7 @@ class Reusable:
 
     Attributes:
         used: For each tag of the cache, the keys that tasks were given.
+        partitioned_into: By stage, as in an Assignment.
     """
 
     def __init__(self, draft: JobState, locate: Callable[[Input], Sequence[str]]) -> None:
@@ -33,6 +34,7 @@ class Reusable:
         self._cached: ByStage | None = None
         self._resumed: ByStage = ()
         self.used: dict[str, dict[bytes, None]] = {}
+        self.partitioned_into: dict[int, int] = {}
 
     @property
     def is_awaited(self) -> bool:

@@ -99,7 +99,7 @@ class JobState:
         items: Those of a job over items, whose `inputs` are its batches.
         lacks: As in the latest `NodesLacking`.
         recipe_changes: As in `CacheOpened`; None before that.
-        common_inputs: Cached for `task_keys.py`, by stage.
+        common_inputs, equal_tasks: Cached for `task_keys.py`, by stage.
     """
 
     def __init__(self) -> None:
@@ -140,6 +140,7 @@ class JobState:
         self.with_side_results: dict[TaskKey, None] = {}
         self.blocks = TaskBlocks()
         self.common_inputs: dict[int, bytes] = {}
+        self.equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = {}
         self._totals: dict[int, Totals] = {}
         """Cached for the stages whose totals were requested."""
         self._grouped: dict[int, dict[tuple[int, str], int]] = {}
@@ -568,6 +569,8 @@ class JobState:
     def change_task(self, stage: int, number: int, **changes: object) -> Task:
         """Replace a task by a changed copy, since drafts share the tasks."""
         tasks = self.stages[stage].tasks
+        if self.equal_tasks and changes.get("digest", tasks[number].digest) != tasks[number].digest:
+            self.equal_tasks.pop(stage + 1, None)
         task = tasks[number] = msgspec.structs.replace(tasks[number], **changes)
         self.blocks.changed(stage, number)
         if self.common_inputs and "digest" in changes:
@@ -589,6 +592,7 @@ class JobState:
         self.idle.clear()
         self.with_side_results.clear()
         self.common_inputs.clear()
+        self.equal_tasks.clear()
         self._totals.clear()
         self._grouped.clear()
         self._bundles.clear()
@@ -613,6 +617,7 @@ class JobState:
     def invalidate(self, stage: int) -> None:
         """Drop what is cached of a stage, since its tasks were regrouped."""
         self._forget_common_inputs(stage)
+        self.equal_tasks.pop(stage, None)
         self._totals.pop(stage, None)
         self._grouped.pop(stage, None)
         self._bundles.pop(stage, None)

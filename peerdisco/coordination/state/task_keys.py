@@ -1,12 +1,14 @@
 """The *key* of a task: a hash of its inputs, by which its outputs are stored and found again. Pure.
 
 Inputs count by their content and names, and never by the numbers of tasks, which shift when an
-input is added. What a job does with them is not in the key: the tag that holds an entry stands for
-that (`peerdisco/reuse/`). Next: `reuse.py`.
+input is added. Tasks with equal inputs are counted, so that each has outputs of its own: they may
+draw random samples. What a job does with its inputs is not in the key: the tag that holds an entry
+stands for that (`peerdisco/reuse/`). Next: `reuse.py`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 
 from blake3 import blake3
@@ -27,13 +29,7 @@ KEY_BYTES = 16
 def key_of(state: JobState, task: TaskKey) -> bytes:
     """The key of a task, by the versions of the outputs that it reads or has read."""
     stage, known = task[0], state.task(task)
-    reads: list[object] = []
-    if stage == 0:
-        assert state.inputs is not None
-        reads += (_identity(state.inputs[number]) for number, _ in known.sources)
-    elif state.grouping(stage) not in READING_ALL:
-        producers = state.stages[stage - 1].tasks
-        reads += ((producers[number].digest, label) for number, label in known.sources)
+    reads = (_reads(state, task), _equal_before(state, task)) if _has_own(state, stage) else None
     layout = state.wire, state.partitions, state.ranges, state.sample_keys, state.is_final(stage)
     parts = layout, state.grouping(stage), known.label_range, _common_inputs(state, stage), reads
     return blake3(encode(parts)).digest(KEY_BYTES)
@@ -46,20 +42,49 @@ def has_keys(state: JobState, stage: int) -> bool:
     return not is_commit(state.spec, stage)
 
 
-def finished_tasks(state: JobState) -> list[list[Stored]]:
+def finished_tasks(state: JobState) -> list[Iterator[Stored]]:
     """For each stage of a job that has ended, the tasks that another job may take over."""
-    stages: list[list[Stored]] = []
+    stages: list[Iterator[Stored]] = []
     for number, stage in enumerate(state.stages):
         if stage.is_outdated or not has_keys(state, number):
             break
-        stages.append(
-            [
-                Stored(key_of(state, (number, n)), _outcome(task), state.ended_at, node=task.holder)
-                for n, task in enumerate(stage.tasks)
-                if task.done and task.available and task.holder  # one that was given up has none
-            ]
-        )
+        stages.append(_finished(state, number))
     return stages
+
+
+def _finished(state: JobState, stage: int) -> Iterator[Stored]:
+    for number, task in enumerate(state.stages[stage].tasks):
+        if task.done and task.available and task.holder:  # one that was given up has none
+            key = key_of(state, (stage, number))
+            yield Stored(key, _outcome(task), state.ended_at, node=task.holder)
+
+
+def _has_own(state: JobState, stage: int) -> bool:
+    """Whether each task of a stage has its own inputs, and not some labels of all outputs."""
+    return stage == 0 or state.grouping(stage) not in READING_ALL
+
+
+def _reads(state: JobState, task: TaskKey) -> bytes:
+    """A hash of a task's own inputs."""
+    sources = state.task(task).sources
+    if task[0] == 0:
+        assert state.inputs is not None
+        reads = [_identity(state.inputs[number]) for number, _ in sources]
+    else:
+        producers = state.stages[task[0] - 1].tasks
+        reads = [(producers[number].digest, label) for number, label in sources]
+    return blake3(encode(reads)).digest(KEY_BYTES)
+
+
+def _equal_before(state: JobState, task: TaskKey) -> int:
+    """How many earlier tasks of its stage read the same. Each task is looked at once."""
+    stage, number = task
+    counts, ranks = state.equal_tasks.setdefault(stage, ({}, []))
+    while len(ranks) <= number:
+        reads = _reads(state, (stage, len(ranks)))
+        ranks.append(counts.get(reads, 0))
+        counts[reads] = ranks[-1] + 1
+    return ranks[number]
 
 
 def _identity(one: Input) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import os
 import pickle
 import random
 import time
@@ -23,7 +24,7 @@ from peerdisco.coordination import leftovers
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
-from peerdisco.reuse.names import resume_tag
+from peerdisco.reuse.names import cache_tag, resume_tag
 
 pytestmark = pytest.mark.slow
 
@@ -421,3 +422,83 @@ def test_a_tag_that_grows_keeps_the_names_and_ids_of_its_chunks(ddfs, run, tmp_p
     ddfs.delete("logs")
     ddfs.chunk("logs", [tuesday, monday], reader="lines", chunk_size=30_000)
     assert cached() == (2 * count, 2 * count)
+
+
+# Tasks that look alike, and what a client cannot compare.
+
+
+def sample(line, params):
+    if line == "bad":
+        raise ValueError(line)
+    yield os.urandom(8).hex(), 1
+
+
+def test_equal_inputs_never_share_one_random_output(run):
+    first = run.failed(input=["raw://n", "raw://n", "raw://bad", "raw://n"], map=sample)
+    job = run(resume=first, input=["raw://n"] * 4, map=sample)
+    assert (len(dict(job.result())), reused(job)[0]) == (4, 2)
+    fresh, cached = (
+        dict(run(input=["raw://n"] * 4, map=sample, cache=True).result()) for _ in "12"
+    )
+    assert (len(fresh), cached) == (4, fresh)
+
+
+def test_equal_outputs_of_a_stage_never_share_one_in_the_next(cluster):
+    def seed(interface, state, label, records):
+        interface.output(0).add("n", 1)
+
+    def draw(interface, state, label, records):
+        interface.output(0).add(os.urandom(8).hex(), 1)
+
+    stages = [("split", Stage("seed", process=seed)), ("split", Stage("draw", process=draw))]
+    options = {"input": INPUTS, "pipeline": stages, "cache": True}
+    fresh, cached = (dict(Job("draws", cluster).run(**options).result()) for _ in "12")
+    assert (len(fresh), cached) == (6, fresh)
+
+
+def test_another_number_for_partitioned_output_fails_instead_of_parting_keys(cluster):
+    def start(partitions, bad=None, **options):
+        def words(interface, state, label, lines):
+            for line in lines:
+                if line == bad:
+                    raise ValueError(line)
+                for word in line.split():
+                    interface.partitioned_output(partitions).add(word, 1)
+
+        def total(interface, state, label, records):
+            for pair in sum_reduce(records, None):
+                interface.output(0).add(*pair)
+
+        last = ("group_label", Stage("total", process=total, combine=True))
+        stages = [("split", Stage("words", process=words)), last]
+        return Job("count", cluster).run(input=INPUTS, pipeline=stages, max_cores=1, **options)
+
+    with pytest.raises(JobError):
+        (first := start(2, LINES[4])).wait()
+    with pytest.raises(JobError, match=r"partitioned_output\(2\).* got 3.*recompute_from='words'"):
+        start(3, resume=first).wait()
+    for job in (start(2, resume=first), start(3, resume=first, recompute_from="words")):
+        assert sorted(job.result()) == sorted(COUNTS.items())
+
+
+def test_a_resumed_task_repeats_its_warnings(run, tmp_path):
+    (file := tmp_path / "latin").write_bytes(b"caf\xe9\n")
+    inputs = [file.as_uri(), "raw://bad"]
+    time.sleep(0.1)  # a file that has changed just now is read again
+    (job := run(resume=run.failed(input=inputs, map=sample), input=inputs[:1], map=sample)).wait()
+    assert reused(job)[0] == 1
+    assert any("is not valid UTF-8" in text for _, (_, _, text) in job.events())
+
+
+def test_a_kill_deletes_temporary_results_at_once(run, nodes):
+    (job := run(temporary=True)).wait()
+    assert has_segments(nodes, job)
+    job.kill()
+    until(lambda: not has_segments(nodes, job))
+
+
+def test_a_cached_output_names_the_node_that_has_its_file(run, nodes):
+    (job := run(cache=True)).wait()
+    spec = parse(run.cluster.job_pack(job.name)).spec
+    entries = nodes[0].do(nodes[0].node.entries.read, cache_tag(spec, 0))
+    assert [bool(one.node) for one in entries.values()] == [True] * len(INPUTS)
