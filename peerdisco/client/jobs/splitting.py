@@ -17,7 +17,6 @@ from peerdisco import splits
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.tagging.walking import expand
-from peerdisco.client.transport.web import open_web
 from peerdisco.messages import Split
 from peerdisco.splits import ReadAt
 from peerdisco.worker.remote_inputs import current_info, open_exact
@@ -134,6 +133,7 @@ def _blob(cluster: Cluster, blob: str) -> _File:
 
 def _document(url: str) -> _File:
     """Of size 0 unless its server has ranges and a validator: each task would fetch all of it."""
+    from peerdisco.client.transport.web import open_web  # a job's environment may lack yarl
 
     def read_at(offset: int, size: int) -> bytes:
         with open_web(url, TIMEOUT_S, {"Range": f"bytes={offset}-{offset + size - 1}"}) as response:
