@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import partial
+from itertools import pairwise
 from types import CodeType, FunctionType, MethodType
 from typing import Any
 
@@ -60,10 +61,12 @@ def _of_map(spec: JobSpec, plan: Plan) -> dict[str, Any]:
     if spec.partitions < 2:
         return traits
     if (partition := functions.get("partition")) is not None:
-        code = getattr(partition, "__func__", partition)  # a method has its whole job
-        traits["a partition function"] = _hash(code)
+        code = _with_attributes(partition) if isinstance(partition, MethodType) else partition
+        traits["a partition function"] = _hash(code) or spec.name
         if _reads_params(partition):
-            traits["params for its partition function"] = _hash(functions.get("params"))
+            traits["params for its partition function"] = (
+                _hash(functions.get("params")) or spec.name
+            )
     maps = (one.functions.get("map") for one in plan.by_input.values() or [plan])
     return traits | {
         "a Command as its reduce": isinstance(functions.get("reduce"), ReduceCommand),
@@ -93,13 +96,44 @@ def _names(streams: Any) -> str:
 
 
 def _hash(value: object) -> str:
+    """Empty if it has none. The job's name stands in then, which no other job has."""
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
         with own_modules_by_value():
             return Fingerprint(value).digest[:HASH_BYTES].hex()
     except Exception:  # the job may still be picklable, and must not fail for this
-        return "unknown"
+        return ""
+
+
+def _with_attributes(method: MethodType) -> dict[str, object]:
+    """A method, and what it reads of its object: that is a whole job, with the mended functions."""
+    from inspect import getattr_static
+
+    found: dict[str, object] = {"": method.__func__}
+    waiting = [*found.values()]
+    for value in waiting:  # it grows meanwhile
+        if isinstance(value, FunctionType) and value.__code__.co_argcount:
+            for name in _attributes(value.__code__, value.__code__.co_varnames[0]):
+                if name not in found:
+                    one = getattr_static(method.__self__, name, None)
+                    found[name] = getattr(one, "__func__", None) or getattr(one, "fget", one)
+                    waiting.append(found[name])
+    return found
+
+
+def _attributes(code: CodeType, variable: str) -> Iterator[str]:
+    """The names that follow `variable.` in some code."""
+    from dis import get_instructions
+
+    steps = (one for one in get_instructions(code) if one.opname != "EXTENDED_ARG")
+    for load, then in pairwise(steps):
+        loaded = load.argval[-1:] if isinstance(load.argval, tuple) else (load.argval,)
+        if then.opname in ("LOAD_ATTR", "LOAD_METHOD") and loaded == (variable,):
+            yield then.argval
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _attributes(constant, variable)
 
 
 def _reads_params(partition: Any) -> bool:

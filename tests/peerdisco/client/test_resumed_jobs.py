@@ -502,3 +502,28 @@ def test_a_cached_output_names_the_node_that_has_its_file(run, nodes):
     spec = parse(run.cluster.job_pack(job.name)).spec
     entries = nodes[0].do(nodes[0].node.entries.read, cache_tag(spec, 0))
     assert [bool(one.node) for one in entries.values()] == [True] * len(INPUTS)
+
+
+def test_what_a_partition_method_reads_of_its_job_must_be_the_same(cluster, tmp_path):
+    class Shifted(Job):
+        shift, unrelated = 0, 0
+
+        def shifted(self, key):
+            return sum(ord(letter) + self.shift for letter in key)
+
+        def partition(self, key, partitions, params):
+            return self.shifted(key) % partitions
+
+    def start(bad=None, **options):
+        words = counting(tmp_path / "calls", bad)
+        return Shifted("count", cluster).run(
+            input=INPUTS, map=words, reduce=sum_reduce, partitions=2, max_cores=1, **options
+        )
+
+    with pytest.raises(JobError):
+        (first := start(LINES[4])).wait()
+    Shifted.unrelated = 1
+    assert sorted(start(resume=first).result()) == sorted(COUNTS.items())
+    Shifted.shift = 1
+    with pytest.raises(BadJob, match="a partition function, but not the same"):
+        start(resume=first)
