@@ -2,12 +2,15 @@
 
 cloudpickle sends such a class by value, with a random id, and makes a class for each id. So keys
 from cached or resumed tasks would never equal those from new ones. Here the id of a class that a
-client sends begins with a hash of its name and fields, and a reader takes the class that it has
-for that beginning, as plain `pickle` would by the name. Other releases see just another id.
+client sends begins with a hash of its name and fields, and a job with `cache` or `resume` *claims*
+that name. If either id has a claim, a reader takes the class that it has for that beginning, as
+plain `pickle` would by the name. Without one, and in other releases, it is just another id: a
+record keeps the methods that it was written with.
 """
 
 from __future__ import annotations
 
+import dis
 import hashlib
 import io
 import pickle
@@ -23,26 +26,29 @@ from typing import Any
 MARK = "n"
 """Begins such an id, but none of cloudpickle's, as of a class that a task has defined."""
 NAME_CHARACTERS = 16
+CLAIM = "+"
+"""Ends the id of a class that a job with `cache` or `resume` has sent."""
 
 _CLOUDPICKLE = "cloudpickle.cloudpickle"
 _SKELETON = "_make_skeleton_"
 _FIELDS = ("_fields", "__match_args__", "__slots__")
 
 
-def give_id(kind: type, pickled_id: str, names: set[str]) -> bool:
+def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool) -> bool:
     """Replace the id that cloudpickle has chosen for a class; whether it has changed.
 
-    `names` are those given within one pickle: a further class of the same name keeps its id.
+    `named` has the classes of one job so far: a further one of the same name keeps its id.
     """
-    has_id = pickled_id.startswith(MARK)
-    name = pickled_id[:NAME_CHARACTERS] if has_id else name_of(kind)
-    is_taken = name in names
-    names.add(name)
-    if has_id or is_taken:
+    name = pickled_id[:NAME_CHARACTERS] if pickled_id.startswith(MARK) else name_of(kind)
+    if named.setdefault(name, kind) is not kind:
         return False
-    _registry("CLASS")[kind] = new = name + pickled_id[NAME_CHARACTERS:]
+    new = name + pickled_id[NAME_CHARACTERS:]
+    if claims:
+        new = new.removesuffix(CLAIM) + CLAIM
+        _supersede(name, kind)
+    _registry("CLASS")[kind] = new
     _registry("ID")[new] = kind
-    return True
+    return new != pickled_id
 
 
 def name_of(kind: type) -> str:
@@ -51,6 +57,7 @@ def name_of(kind: type) -> str:
     with suppress(KeyError, AttributeError):
         is_global = attrgetter(kind.__qualname__)(sys.modules[kind.__module__]) is kind
     fields = [_shown(getattr(kind, name, None)) for name in _FIELDS]
+    fields += _assigned(kind)
     made_with = [] if is_global else list(map(_shown, _made_with(kind)))
     text = ascii((kind.__module__, kind.__qualname__, fields, made_with))
     return (MARK + hashlib.sha256(text.encode()).hexdigest())[:NAME_CHARACTERS]
@@ -58,11 +65,15 @@ def name_of(kind: type) -> str:
 
 def known_class(class_id: str) -> Any:
     """The class of this process that an id stands for; None if there is none."""
-    classes = _registry("ID")
-    if (kind := classes.get(class_id)) is not None or not class_id.startswith(MARK):
-        return kind
-    name = class_id[:NAME_CHARACTERS]
-    return next((one for key, one in reversed(list(classes.items())) if key.startswith(name)), None)
+    classes, plain = _registry("ID"), class_id.removesuffix(CLAIM)
+    for key in (class_id, plain, plain + CLAIM):
+        if (kind := classes.get(key)) is not None:
+            return kind
+    if class_id.startswith(MARK):
+        for key, kind in reversed(list(classes.items())):
+            if key.startswith(class_id[:NAME_CHARACTERS]) and CLAIM in key + class_id:
+                return kind
+    return None
 
 
 def is_sent(value: object) -> bool:
@@ -72,9 +83,9 @@ def is_sent(value: object) -> bool:
     return False
 
 
-def supersede(kind: type) -> None:
+def _supersede(name: str, kind: type) -> None:
     """Let a class stand for its earlier definitions in this process, as of a notebook's cell."""
-    classes, name = _registry("ID"), name_of(kind)
+    classes = _registry("ID")
     for key, earlier in list(classes.items()):
         if key.startswith(name) and earlier is not kind:
             del classes[key]
@@ -118,6 +129,14 @@ def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
 def _fill(taken: set[int], fill: Callable[..., type], kind: type, state: Any) -> type:
     """The methods of the other run must not replace those that may have been mended since."""
     return kind if id(kind) in taken else fill(kind, state)
+
+
+def _assigned(kind: type) -> list[str]:
+    """The fields of a plain class: the attributes that its constructors set."""
+    constructors = (vars(base).get("__init__") for base in kind.__mro__)
+    codes = [one.__code__ for one in constructors if type(one) is FunctionType]
+    steps = (step for code in codes for step in dis.get_instructions(code))
+    return sorted({step.argval for step in steps if step.opname == "STORE_ATTR"})
 
 
 def _made_with(kind: type) -> Iterator[object]:

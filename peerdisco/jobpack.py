@@ -197,7 +197,7 @@ def build(
     with own_modules_by_value():
         apart = ("params", DISCO_PACK)
         code = {name: value for name, value in functions.items() if name not in apart}
-        contents = Contents()
+        contents = Contents(claims_classes=spec.reuse is not None)
         params = pickled("params", functions.get("params"), contents)
         pickles = pickled_with_extras(code, contents, warn), params
         own = sorted(cloudpickle.list_registry_pickle_by_value())

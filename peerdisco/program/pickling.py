@@ -69,11 +69,15 @@ class Contents:
         definitions: Functions and classes, by their ids.
         generators: Generators of random numbers that were pickled with their state.
         imports: The modules of their objects, and whether unpickling is sure to import each.
+        named: The classes that are sent, by the names in their ids (`class_ids.py`).
+        claims_classes: Whether the job may read records of an earlier run as its own.
     """
 
     definitions: dict[int, Any] = field(default_factory=dict)
     generators: list[object] = field(default_factory=list)
     imports: dict[str, bool] = field(default_factory=dict)
+    named: dict[str, type] = field(default_factory=dict)
+    claims_classes: bool = False
 
     def own_functions(self) -> list[FunctionType]:
         """The functions that the program's own modules define."""
@@ -150,7 +154,6 @@ def new_pickler(
         **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
     }
     class_names: dict[int, frozenset[str]] = {}
-    id_names: set[str] = set()
 
     class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
         dispatch_table: ClassVar[Any] = ChainMap(ours, known)
@@ -175,7 +178,9 @@ def new_pickler(
                 if is_dispatcher(value):  # its cache may hold classes that cannot be pickled
                     vars(value)["_clear_cache"]()
             reduced = super().reducer_override(value)
-            if _is_skeleton(value, reduced) and give_id(value, reduced[1][-2], id_names):
+            if _is_skeleton(value, reduced) and give_id(
+                value, reduced[1][-2], found.named, claims=found.claims_classes
+            ):
                 reduced = super().reducer_override(value)
             may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
             if may_be_named and (module := _home(value)):

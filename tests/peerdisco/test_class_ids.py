@@ -6,21 +6,22 @@ import sys
 
 from cloudpickle import cloudpickle
 
-from peerdisco.class_ids import loads, supersede
-from peerdisco.program.pickling import dumps
+from peerdisco.class_ids import loads
+from peerdisco.program.pickling import Contents, dumps
 
 
-def of_another_run(value):
+def of_another_run(value, *, claims=False):
     """The pickle of a value whose class this process then does not know."""
-    data = dumps(value)
-    del cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[
-        cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS.pop(type(value))
-    ]
+    data = dumps(value, Contents(claims_classes=claims))
+    del cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[type(value)]
+    classes = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID
+    for key in [key for key, kind in classes.items() if kind is type(value)]:
+        del classes[key]
     return data
 
 
-def sent(kind):
-    dumps(kind)
+def sent(kind, *, claims=True):
+    dumps(kind, Contents(claims_classes=claims))
     return kind
 
 
@@ -35,8 +36,31 @@ def test_a_record_gets_the_class_and_the_methods_of_this_run():
 
 
 def test_the_records_of_two_runs_are_equal_in_a_job_without_their_class():
-    first, second = (of_another_run(point("Unknown", "x")(3)) for _ in range(2))
+    first, second = (of_another_run(point("Unknown", "x")(3), claims=one) for one in (False, True))
     assert loads(first) == loads(second)
+
+
+def test_without_cache_or_resume_a_record_keeps_its_own_methods():
+    stored = [of_another_run(point("Kept", "x", size=lambda _, n=n: n)(3)) for n in (1, 2)]
+    kind = sent(point("Kept", "x", size=lambda _: 0), claims=False)
+    assert [1, 2, 0] == [one.size() for one in (*map(loads, stored), kind(3))]
+
+
+def test_an_ordinary_job_takes_cached_records_as_its_own():
+    data = of_another_run(point("Cached", "x")(3), claims=True)
+    assert sent(point("Cached", "x"), claims=False)(3) == loads(data)
+
+
+def test_a_plain_class_that_sets_other_attributes_is_another():
+    def old(self):
+        self.x = 1
+
+    def new(self):
+        self.x = self.y = 1
+
+    data = of_another_run(type("Plain", (), {"__init__": old})())
+    other = sent(type("Plain", (), {"__init__": new}))
+    assert type(loads(data)) is not other
 
 
 def test_a_class_with_other_fields_or_constants_is_another():
@@ -58,13 +82,13 @@ def test_an_enum_may_gain_members_but_not_renumber_them(monkeypatch):
         monkeypatch.setitem(globals(), "Color", kind := enum.Enum("Color", members))
         cloudpickle.register_pickle_by_value(module := sys.modules[__name__])
         try:
-            return kind, dumps(kind.RED)
+            return kind, dumps(kind.RED, Contents(claims_classes=True))
         finally:
             cloudpickle.unregister_pickle_by_value(module)
 
     _, data = defined("RED GREEN")
-    supersede(grown := defined("RED GREEN BLUE")[0])
+    grown, _ = defined("RED GREEN BLUE")
     assert loads(data) is grown.RED
-    supersede(renumbered := defined("BLUE RED GREEN")[0])
+    renumbered, _ = defined("BLUE RED GREEN")
     assert ("RED", 1) == (loads(data).name, loads(data).value)
     assert type(loads(data)) is not renumbered

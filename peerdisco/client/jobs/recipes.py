@@ -11,13 +11,14 @@ import io
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from itertools import chain
 from pathlib import PurePosixPath
 from typing import Any
 
 import msgspec
 
 from peerdisco import __version__
-from peerdisco.class_ids import is_sent, name_of, supersede
+from peerdisco.class_ids import is_sent, name_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.future import Future
 from peerdisco.client.jobs.planning import Plan
@@ -92,10 +93,12 @@ class _Recipes:
             before = _hash((stage.name, sorted(parts.items())), size=32)
             parts.pop("sharing")
             yield Recipe(before, tuple(parts.items()))
-        _claim_classes([one for _, one in self._known.values()])
+        _check_names(_sent_classes(one for _, one in self._known.values()))
 
     def _parts(self, number: int) -> dict[str, str]:
         values = self._values(number)
+        if number == 0 and not self._word and (classes := self._later_classes()):
+            values["the classes of later stages"] = classes
         whole = [self._fingerprint(*item) for item in values.items()]
         if any(one.is_open for one in whole):  # its process has the functions of all stages
             for other in range(len(self._stages)):
@@ -137,6 +140,15 @@ class _Recipes:
         if modules := list(imported_modules((), required)):
             values["the code of required_modules"] = modules
         return values
+
+    def _later_classes(self) -> tuple[type, ...]:
+        """Those that the first stage does not name. Records in its input may be of these."""
+        first, *later = (
+            _sent_classes(self._fingerprint(*item) for item in self._values(number).items())
+            for number in range(len(self._stages))
+        )
+        known = set(map(id, first))
+        return tuple(kind for kinds in later for kind in kinds if id(kind) not in known)
 
     def _options(self, plan: Plan, number: int) -> Iterator[tuple[str, Any]]:
         stage, is_last = self._stages[number].name, number == len(self._stages) - 1
@@ -201,25 +213,30 @@ class _Recipes:
         return Spare()
 
 
-def _claim_classes(fingerprints: Sequence[Fingerprint]) -> None:
-    """Let cached records be of these classes. Raises BadJob if one could be taken for another."""
+def _sent_classes(fingerprints: Iterable[Fingerprint]) -> list[type]:
+    found = (one.contents.definitions.values() for one in fingerprints)
+    return list(filter(is_sent, chain.from_iterable(found)))
+
+
+def _check_names(classes: Iterable[type]) -> None:
+    """Raises BadJob if a cached record of one class could be taken for one of another."""
     seen: dict[str, type] = {}
-    for kind in (kind for one in fingerprints for kind in one.contents.definitions.values()):
-        if is_sent(kind) and seen.setdefault(name_of(kind), kind) is not kind:
+    for kind in classes:
+        if seen.setdefault(name_of(kind), kind) is not kind:
             raise BadJob(
                 f"cannot cache a job with two classes named {kind.__qualname__}, which could be "
-                "confused in its records: give each a __qualname__ of its own"
+                "confused in its records. If you have defined it again, as in a notebook, make its "
+                "objects and subclasses again too; else give each a __qualname__ of its own"
             )
-    for kind in seen.values():
-        supersede(kind)
 
 
 def _package_files(
-    fingerprints: Iterable[Fingerprint], *, with_code: bool
+    fingerprints: Sequence[Fingerprint], *, with_code: bool
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
     """The files of the program's packages that are sent for these values to read."""
     functions = [function for one in fingerprints for function in one.contents.own_functions()]
-    walked = {function.__globals__.get("__file__") for function in functions}
+    is_open = any(one.is_open for one in fingerprints)  # it may import them whole, from these files
+    walked = {function.__globals__.get("__file__") for function in functions if not is_open}
     for package in needed_packages(functions, lambda _: None):
         files: dict[str, object] = {}
         for path, content in package.files().items() if package.compressed else ():

@@ -35,9 +35,9 @@ BOTH, LAST, NONE = [True, True], [False, True], [False, False]
 def reuse_of(arguments, name="count@1", owner="ada@home"):
     plan = planned({"cache": True, **arguments})
     spec = jobpack.new_spec(name, plan.stages, {"owner": owner, **plan.values})
-    reuse = recipes.with_recipes(spec, plan).reuse
+    spec = recipes.with_recipes(spec, plan)
     jobpack.build(spec, plan.functions)  # as a client does, with its effects on classes
-    return reuse
+    return spec.reuse
 
 
 def reuse_in(space, **more):
@@ -162,6 +162,11 @@ MAP_CHANGES = {
         B = [0, A, []][$]
         def map(line, params): yield line, A.append(1)
         options = dict(partition=lambda key, count, params: len(B))""",
+    "class of the input's records, which only the reduce names": """
+        class Row:
+            def size(self): return $
+        def map(row, params): yield row.size(), 1
+        def reduce(records, params): yield Row(), 1""",
     "computed global": """
         def f(): return $
         def reduce(records, params): yield f(), 1
@@ -189,6 +194,11 @@ MAP_CHANGES = {
     + "pkgutil.get_data('shop', 'n.txt')"
     + PACKAGE
     + "\n--- shop/n.txt\n$",
+    "module that is imported by its name": "import importlib, pkgutil\nfrom shop.tax import f\n"
+    + USES
+    + "(f(), pkgutil.get_data('shop', line), importlib.import_module('shop.tax').g())"
+    + PACKAGE
+    + "\n--- shop/tax.py\ndef f(): pass\ndef g(): return $",
     "library": "import tiny\n" + USES + "tiny.f()" + LIBRARY + "Version: $",
     "inner library": "def map(line, params):\n import tiny\n yield 1, 1" + LIBRARY + "Version: $",
     "library in params": "import tiny\noptions = dict(params=tiny.f)" + LIBRARY + "Version: $",
