@@ -98,7 +98,7 @@ def needed_packages(
     """
     known = {} if known is None else known
     if any(map(_reads_resources, functions)):
-        names = [name for one in functions for name in (*_modules(one), *_texts(one))]
+        names = [name for one in functions for name in (*_modules(one), *texts_of(one))]
     else:
         names = [name for one in functions if LOCATIONS & code_names(one) for name in _modules(one)]
     tops = dict.fromkeys(name.partition(".")[0] for name in names)
@@ -132,7 +132,7 @@ def _modules(function: FunctionType) -> Iterator[str]:
             yield value.__module__ or ""
 
 
-def _texts(function: FunctionType) -> Iterator[str]:
+def texts_of(function: FunctionType) -> Iterator[str]:
     """The strings in a function and in its variables, which may be names of packages."""
     constants = [one for code in codes(function.__code__) for one in code.co_consts]
     values = (*constants, *(function.__defaults__ or ()), *(one for _, one in variables(function)))

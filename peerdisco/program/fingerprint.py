@@ -30,9 +30,10 @@ from weakref import WeakSet
 from blake3 import blake3
 
 from peerdisco.program.extras import hinted_classes, own_subclasses
-from peerdisco.program.files import LOCATIONS
+from peerdisco.program.files import LOCATIONS, texts_of
 from peerdisco.program.fingerprint_code import INCIDENTAL, code_parts, global_uses
 from peerdisco.program.modules import (
+    code_names,
     import_statements,
     imported_modules,
     inner_imports,
@@ -65,8 +66,12 @@ _OF_MODULES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),
 }
+_DISPATCH = frozenset({"register", "dispatch", "registry", "_clear_cache"})
+"""The attributes that `singledispatch` gives to a function."""
 _FINDS_GLOBALS = frozenset({"globals", "eval", "exec", "__import__"})
 _FINDS_CODE = frozenset({"__globals__", "f_globals", "import_module", "__subclasses__"})
+_IMPORTERS = frozenset({"import_module", "__import__"})
+_DOTTED = re.compile(r"\w+(\.\w+)*")
 _FINDS_ATTRIBUTES = frozenset(
     {"getattr", "hasattr", "vars", "dir", "attrgetter", "methodcaller", "getmembers"}
     | {"__dict__", "__getattribute__", "__getstate__"}
@@ -102,7 +107,8 @@ class Fingerprint:
 
     Args:
         with_code: If false, the program's functions, classes and modules count by their names.
-            What a function was made with, its defaults and its closure, still counts.
+            What a function was made with, its defaults and its closure, still counts, and so does
+            the code of a lambda, which has no name.
 
     Attributes:
         contents: The functions and classes that it reaches.
@@ -138,14 +144,19 @@ class Fingerprint:
             digests.append(self._digest(tuple(extras)))
         self.digest: bytes = blake3(b"".join(digests)).digest()
 
+    def unread(self) -> Spare:
+        """The spare attributes that none of its code may read."""
+        reads_any = self.is_open or not self._names.isdisjoint(_FINDS_ATTRIBUTES)
+        return Spare(self._spare.holder, () if reads_any else set(self._spare.names) - self._names)
+
     def _extras(self) -> list[object]:
         """What the code so far finds without referring to it; see `extras.py`."""
-        reads_any = self.is_open or not self._names.isdisjoint(_FINDS_ATTRIBUTES)
+        unread = self.unread().names
         is_located = not self._names.isdisjoint(LOCATIONS)
         return [
             *hinted_classes(list(self.contents.definitions.values())),
             *filter(is_picklable, own_subclasses(self.contents)),
-            *(one for one in self._put_off if reads_any or one[0] in self._names),
+            *(one for one in self._put_off if one[0] not in unread),
             *(vars(one).get("__file__") for one in self._whole_modules if is_located),
         ]
 
@@ -293,6 +304,8 @@ class Fingerprint:
         if is_dispatcher(function):  # its closure has caches
             registry = vars(function)["registry"].items()
             yield {kind: one for kind, one in registry if not is_named or one.__module__ in own}
+            if not is_named:
+                yield {name: one for name, one in vars(function).items() if name not in _DISPATCH}
         elif not is_named:
             yield from ("function", module, function.__qualname__)
             yield from (function.__defaults__, function.__kwdefaults__, function.__closure__)
@@ -302,6 +315,8 @@ class Fingerprint:
                 yield from (vars(function), function.__code__)
                 yield from self._globals(function)
                 yield from self._imports(function)
+            elif function.__name__ == "<lambda>":
+                yield function.__code__
 
     def _globals(self, function: FunctionType) -> Iterator[Any]:
         space = function.__globals__
@@ -311,6 +326,8 @@ class Fingerprint:
             if name in space:
                 yield name
                 yield from self._reached(space[name], attributes)
+        if code_names(function) & _IMPORTERS:
+            self.modules.update(one for one in texts_of(function) if _DOTTED.fullmatch(one))
         self.is_open |= any(name in _FINDS_GLOBALS for name, *_ in uses)
         self.is_open |= bool(self._names & _FINDS_CODE) or {"sys", "modules"} <= self._names
 

@@ -31,7 +31,7 @@ from peerdisco.program.extras import STAGES
 from peerdisco.program.files import needed_packages
 from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable, shared_objects
 from peerdisco.program.libraries import imports_of, libraries_of, with_requirements
-from peerdisco.program.modules import imported_modules, own_modules_by_value, own_names
+from peerdisco.program.modules import find_own_modules, imported_modules, own_modules_by_value, own_names
 
 CACHE_S = 7 * 86_400.0
 """The default of `cache_for`."""
@@ -64,8 +64,14 @@ _SPARE_ATTRIBUTES = frozenset(
 
 def with_recipes(spec: JobSpec, plan: Plan) -> JobSpec:
     """The spec of a job with `cache`. Call it with `PICKLING` held. Raises BadJob."""
-    with own_modules_by_value():
-        recipes = tuple(_Recipes(spec, plan))
+    modules = find_own_modules()
+    while True:
+        with own_modules_by_value(modules):
+            recipes = tuple(_Recipes(spec, plan))
+        # What the functions import is loaded by now, with what that imports: all of it is sent.
+        before, modules = modules, find_own_modules()
+        if modules == before:
+            break
     reuse = msgspec.structs.replace(
         spec.reuse or Reuse(),
         recipes=recipes,
@@ -194,8 +200,9 @@ class _Recipes:
 
     def _fingerprint(self, name: str, value: object, *, with_code: bool = True) -> Fingerprint:
         if (key := (id(value), with_code)) not in self._known:
+            spare = self._spare if with_code else self._fingerprint(name, value).unread()
             try:
-                self._known[key] = value, Fingerprint(value, with_code=with_code, spare=self._spare)
+                self._known[key] = value, Fingerprint(value, with_code=with_code, spare=spare)
             except Unkeyable as error:
                 raise BadJob(
                     f"cannot make a cache key of the job's {name}: {error}. Only what can be "

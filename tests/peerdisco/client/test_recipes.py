@@ -154,6 +154,7 @@ MAP_CHANGES = {
     "singledispatch": "f = functools.singledispatch(lambda x: 0)\nf.register(str, lambda x: $)\n"
     + USES
     + "f(line)",
+    "attribute of a dispatcher": "f = functools.singledispatch(len)\nf.n = $\n" + USES + "f.n",
     "per_process class": "class A:\n def __call__(self, line, params): yield line, $"
     "\nmap = per_process(A)",
     "per_process argument": "map = per_process(lambda n, f=map: f, $)",
@@ -183,6 +184,11 @@ MAP_CHANGES = {
     "submodule": "import shop.tax\n" + USES + "shop.tax.N" + PACKAGE + "\n--- shop/tax.py\nN = $",
     "inner import": "def map(line, params):\n import helpers\n yield 1, helpers.N"
     "\n--- helpers.py\nN = $",
+    "import of an inner import": "def map(line, params):\n import helpers\n yield 1, helpers.f()"
+    "\n--- helpers.py\nfrom tools import f\n--- tools.py\ndef f(): return $",
+    "package of an inner import": "def map(line, params):\n import shop.tax\n yield 1, shop.N"
+    + PACKAGE
+    + "N = $\n--- shop/tax.py\n",
     "inner import of a cache": "def map(line, params):\n from helpers import f\n yield 1, f()"
     "\n--- helpers.py\nimport functools\nf = functools.cache(lambda: $)",
     "inner relative import": "from shop import map"
@@ -201,6 +207,7 @@ MAP_CHANGES = {
     + "\n--- shop/tax.py\ndef f(): pass\ndef g(): return $",
     "library": "import tiny\n" + USES + "tiny.f()" + LIBRARY + "Version: $",
     "inner library": "def map(line, params):\n import tiny\n yield 1, 1" + LIBRARY + "Version: $",
+    "library by its name": USES + "__import__('tiny').f()" + LIBRARY + "Version: $",
     "library in params": "import tiny\noptions = dict(params=tiny.f)" + LIBRARY + "Version: $",
     "library from a folder": "import tiny\n"
     + USES
@@ -233,10 +240,10 @@ MAP_CHANGES = {
         job = Count()""",
     "job's input, if its map reads it": """
         class Count(Job):
-            input = ["$"]
             def map(self, line, params): yield line, getattr(self, line)
             reduce = staticmethod(reduce)
-        job = Count()""",
+        job = Count()
+        job.input = ["$"]""",
 }
 PIPELINE = """
 def first(interface, state, label, records): pass
@@ -319,7 +326,7 @@ def test_the_parts_name_what_has_changed(run):
 
 def test_a_word_stands_for_the_code_and_for_nothing_else(run):
     def with_word(case):
-        main, dashes, files = MAP_CHANGES[case].partition("\n--- ")
+        main, dashes, files = dedent(MAP_CHANGES[case]).partition("\n--- ")
         return changed(*both(run, f"{main}\noptions['cache'] = 'v3'{dashes}{files}"))
 
     for case in ("constant", "global", "helper", "method", "module", "inner import", "lru_cache"):
@@ -327,6 +334,8 @@ def test_a_word_stands_for_the_code_and_for_nothing_else(run):
     for case in ("params", "required file", "reader's option", "partitions", "data file"):
         assert BOTH == with_word(case), case
     for case in ("partial", "closure", "instance", "per_process argument", "command", "library"):
+        assert BOTH == with_word(case), case
+    for case in ("function in params", "job's input, if its map reads it"):
         assert BOTH == with_word(case), case
 
 
