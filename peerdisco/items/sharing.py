@@ -16,6 +16,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from types import FunctionType, ModuleType, NoneType
 from typing import Any, TypeVar
@@ -139,6 +140,7 @@ class Sharer:
     Args:
         warn: Is told what will differ in the tasks.
         lock: Held while the program's modules are registered with cloudpickle.
+        resumes: Whether the job has values of an earlier run, which are to be of today's classes.
 
     Attributes:
         repeated: Objects of recent large items, which may be shared by the next ones.
@@ -150,7 +152,12 @@ class Sharer:
         self,
         warn: Callable[[str], None] = lambda _: None,
         lock: AbstractContextManager[object] | None = None,
+        *,
+        resumes: bool = False,
     ) -> None:
+        self.new_contents = (
+            partial(Contents, named={}, claims_classes=True) if resumes else Contents
+        )
         self._warn = warn
         self._lock = lock or nullcontext()
         self._known: OrderedDict[int, _Shared] = OrderedDict()
@@ -290,7 +297,7 @@ class Sharer:
             dumped, trailer = _Splitter(self, splits, has_buffers=True).dump(named), Trailer()
         else:
             with self._by_value():
-                contents = Contents()
+                contents = self.new_contents()
                 splitter = _Splitter(self, splits & ~Role.DEFINITION, contents, has_buffers=True)
                 dumped = dumped_with_extras(named, contents, self._warn, splitter.dump)
                 trailer = self._trailer(contents, dumped.parts)
@@ -447,7 +454,7 @@ class _Splitter:
         self._holders: list[tuple[_Shared, _Way, _Shared]] = []
         self._pickler = new_pickler(
             self,
-            contents or Contents(imports=sharer.named),
+            contents or sharer.new_contents(imports=sharer.named),
             self._reference,
             self._is_in_band if has_buffers else None,
         )

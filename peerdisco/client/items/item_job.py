@@ -136,7 +136,7 @@ class ItemJob:
         Raises TypeError, BadJob, the errors of `Job.run`, and what `items` raises.
         """
         _check_function("function", function)
-        self, maker = cls._new(name or "map", peer, options)
+        self, maker = cls._new(name or "map", peer, options, resumes=resume is not None)
         ignored = getattr(type(function), "uncompared_arguments", 0)
         old = None if resume is None else resumption_of(self.job.cluster, resume, ignored)
         with self._submitting():
@@ -174,10 +174,13 @@ class ItemJob:
         return cls(name, peer, trusted=trusted)
 
     @classmethod
-    def _new(cls, name: str, peer: Peer, options: Mapping[str, Any]) -> tuple[ItemJob, BlockMaker]:
+    def _new(
+        cls, name: str, peer: Peer, options: Mapping[str, Any], *, resumes: bool = False
+    ) -> tuple[ItemJob, BlockMaker]:
         values = checked_options(options)
         self = cls(unique_job_name(name), peer, trusted=True)
-        maker = BlockMaker(self._store, values, Sharer(self._warnings.setdefault, PICKLING))
+        sharer = Sharer(self._warnings.setdefault, PICKLING, resumes=resumes)
+        maker = BlockMaker(self._store, values, sharer)
         self._packages = Packages(self.job.cluster, values)
         known = weakref.proxy(maker)  # a map keeps this object, and not what it has pickled
         self._libraries = lambda: libraries_of(known.imports(), values)

@@ -31,7 +31,12 @@ from peerdisco.program.extras import STAGES
 from peerdisco.program.files import needed_packages
 from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable, shared_objects
 from peerdisco.program.libraries import imports_of, libraries_of, with_requirements
-from peerdisco.program.modules import find_own_modules, imported_modules, own_modules_by_value, own_names
+from peerdisco.program.modules import (
+    find_own_modules,
+    imported_modules,
+    own_modules_by_value,
+    own_names,
+)
 
 CACHE_S = 7 * 86_400.0
 """The default of `cache_for`."""

@@ -52,6 +52,19 @@ def test_values_are_taken_over_wherever_their_items_stand_and_the_others_run(clu
     assert any("3 of 8 items taken over" in event.text for event in cluster.events(new.name))
 
 
+def test_values_that_are_taken_over_are_of_the_class_as_it_is_defined_now(cluster):
+    def cell(items, **options):
+        @dataclass
+        class Row:
+            n: int
+
+        return Row, peerdisco.map(Row, items, peer=cluster, **options)
+
+    _, old = cell([1])
+    kind, new = cell([1, 2], resume=ended(old))
+    assert (1, [kind(1), kind(2)]) == (new.resumed.taken, list(new))
+
+
 def test_equal_items_keep_their_own_values(cluster):
     old = peerdisco.map(lambda _: os.urandom(8), [None] * 20, peer=cluster, name="draws")
     drawn = list(old)
