@@ -96,15 +96,18 @@ def loads(data: bytes) -> Any:
     """`pickle.loads`, with the classes that this process has."""
     if _SKELETON.encode() not in data:
         return pickle.loads(data)  # noqa: S301 - the caller trusts it
-    return _Unpickler(data).load()
+    return Unpickler(data).load()
 
 
-class _Unpickler(pickle.Unpickler):
+class Unpickler(pickle.Unpickler):
+    """That of `loads`."""
+
     def __init__(self, data: bytes) -> None:
         super().__init__(io.BytesIO(data))
         self._taken: set[int] = set()
 
     def find_class(self, module: str, name: str, /) -> Any:
+        """What the pickle names; in place of cloudpickle's makers of classes, ours."""
         found = super().find_class(module, name)
         # The unpickler remembers what this returns: a method would make a cycle with all records.
         if module == _CLOUDPICKLE and name.startswith(_SKELETON):

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from peerdisco import class_ids
 from peerdisco.dataflow.errors import TRUST_HINT, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.exceptions import exception_in
 from peerdisco.dataflow.values.trust import loads_untrusted
@@ -72,7 +73,7 @@ def load_results(
         raise CorruptRecords("the results of items are damaged: one is out of place")
     loads: Callable[[bytes], Any] = partial(loads_untrusted, placeholders=placeholders)
     if trusted:
-        loads = _Classes(classes).loads if classes else pickle.loads
+        loads = _Classes(classes).loads if classes else class_ids.loads
     for position, pickled in pickles.items():
         try:
             values[position] = loads(pickled)
@@ -124,7 +125,7 @@ class _Classes:
         self._found: dict[str, Any] = {}
 
     def loads(self, data: bytes) -> Any:
-        loader = _ResultUnpickler(io.BytesIO(data))
+        loader = _ResultUnpickler(data)
         loader.classes = self
         return loader.load()
 
@@ -133,7 +134,7 @@ class _Classes:
         if key not in self._found:
             from peerdisco.dataflow.values.program_values import find_loaded
 
-            found = self.known.get(key) or find_loaded(names["__module__"], name)
+            found = class_ids.known_class(key) or find_loaded(names["__module__"], name)
             if not isinstance(found, type):
                 if not self._whole.get(key):
                     raise pickle.UnpicklingError(
@@ -145,7 +146,7 @@ class _Classes:
         return self._found[key]
 
 
-class _ResultUnpickler(pickle.Unpickler):
+class _ResultUnpickler(class_ids.Unpickler):
     classes: _Classes
 
     def find_class(self, module: str, name: str, /) -> Any:

@@ -5,6 +5,7 @@ import random
 import time
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
+from enum import Enum
 from pathlib import Path
 
 import pytest
@@ -58,11 +59,16 @@ def test_values_that_are_taken_over_are_of_the_class_as_it_is_defined_now(cluste
         class Row:
             n: int
 
-        return Row, peerdisco.map(Row, items, peer=cluster, **options)
+        color = Enum("Color", "RED")
+
+        def row(n):
+            return Row(n), color.RED
+
+        return row, peerdisco.map(row, items, peer=cluster, **options)
 
     _, old = cell([1])
-    kind, new = cell([1, 2], resume=ended(old))
-    assert (1, [kind(1), kind(2)]) == (new.resumed.taken, list(new))
+    row, new = cell([1, 2], resume=ended(old))
+    assert (1, [row(1), row(2)]) == (new.resumed.taken, list(new))
 
 
 def test_equal_items_keep_their_own_values(cluster):
