@@ -14,7 +14,8 @@ from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.joining.identity import KEY_PATH
 from peerdisco.machine import Disk, Machine
-from peerdisco.security.certificates import authority_certificate, fingerprint
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, Token, check_grant, make_grant
 from peerdisco.status.facts import FACTS_KEY, facts_of, name_of

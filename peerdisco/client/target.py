@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from peerdisco.addresses import Address, dns_name, is_loopback
 from peerdisco.errors import PeerdiscoError
+from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, parse_token
 from peerdisco_common.urls import DISCO, HTTP, HTTPS
 
 DEFAULT_PORT = 8989
@@ -57,9 +58,6 @@ def parse_target(text: str) -> Target:
 
 
 def _parse_client_string(text: str) -> Target:
-    # Loads cryptography, which plain HTTP on loopback does not need.
-    from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, parse_token
-
     try:
         token = parse_token(text, CLIENT_PREFIX)
     except BadToken as error:

@@ -12,13 +12,13 @@ from pathlib import Path
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.security.certificates import (
-    ANY_NODE,
     authority_certificate,
     browser_chain,
     certificate_node_id,
     node_certificate,
     private_key_pem,
 )
+from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco_common.bounded import BoundedDict
 

@@ -20,7 +20,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from peerdisco.addresses import Address, format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.errors import JoinFailed, JoinRefused
-from peerdisco.security.certificates import ANY_NODE, authority_certificate, fingerprint
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.security.names import ANY_NODE, fingerprint
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import JOIN_PREFIX, Token, check_grant, make_grant
 from peerdisco_common.codec import BadMessage, Message, decode, encode

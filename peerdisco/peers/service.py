@@ -24,7 +24,8 @@ from peerdisco.peers.server import (
     OnFrame,
     peer_app,
 )
-from peerdisco.security.certificates import ANY_NODE, host_name
+from peerdisco.security.certificates import host_name
+from peerdisco.security.names import ANY_NODE
 from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
 from peerdisco_webui.http.wire import slices
 

@@ -27,16 +27,13 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from peerdisco.security.secrets import ClusterSecret, base32, browser_key, node_id
-
-ANY_NODE = "node.peerdisco"
-"""A host name in every node's certificate."""
+from peerdisco.security.names import ANY_NODE
+from peerdisco.security.secrets import ClusterSecret, browser_key, node_id
 
 _EPOCH = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
 _EPOCH_OF_BROWSERS = dt.datetime(2019, 1, 1, tzinfo=dt.UTC)
 """Apple's browsers reject certificates issued after June 2019 and valid for over 825 days."""
 _FOR_EVER = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)
-_FINGERPRINT_BYTES = 15
 
 
 def host_name(node: str) -> str:
@@ -104,11 +101,6 @@ def browser_chain(private_key: bytes, hosts: Sequence[str]) -> bytes:
         .sign(key, hashes.SHA256(), ecdsa_deterministic=repeats)
     )
     return _pem(key) + certificate.public_bytes(Encoding.PEM)
-
-
-def fingerprint(certificate: bytes) -> str:
-    """120 bits of the SHA-256 of a DER certificate in base32: what tokens carry."""
-    return base32(hashlib.sha256(certificate).digest()[:_FINGERPRINT_BYTES])
 
 
 def certificate_node_id(certificate: bytes) -> str | None:

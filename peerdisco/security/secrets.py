@@ -6,7 +6,6 @@ key for each purpose, so that no key is used for two things and none reveals ano
 
 from __future__ import annotations
 
-import base64
 import hashlib
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,6 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from peerdisco.security.names import base32
 
 SECRET_BYTES = 32
 NODE_ID_BYTES = 20
@@ -95,8 +96,3 @@ def browser_key(private_key: bytes) -> ec.EllipticCurvePrivateKey:
 
 def _derive(key: bytes, purpose: bytes, size: int) -> bytes:
     return HKDF(hashes.SHA256(), size, salt=None, info=b"peerdisco 1 " + purpose).derive(key)
-
-
-def base32(data: bytes) -> str:
-    """Lower-case base32 without padding: safe in host names, paths and speech."""
-    return base64.b32encode(data).decode().rstrip("=").lower()

@@ -13,9 +13,12 @@ import hashlib
 import hmac
 import re
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from peerdisco.addresses import Address, dns_name, format_address
-from peerdisco.security.secrets import ClusterSecret
+
+if TYPE_CHECKING:  # clients parse tokens, also in environments without cryptography
+    from peerdisco.security.secrets import ClusterSecret
 
 JOIN_PREFIX = "pd1"
 CLIENT_PREFIX = "pdc1"

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from peerdisco.security.certificates import ANY_NODE, host_name
+from peerdisco.security.certificates import host_name
+from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import node_id_of_private
 from peerdisco_sim.network.transport_security import PlaintextSecurity
 from peerdisco_sim.world.cluster import Cluster

@@ -19,6 +19,8 @@ from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.transport.liveness import Check, WatchedSocket, WatchedTlsSocket
 from peerdisco.host.local_tokens import token_for
+from peerdisco.security.names import ANY_NODE
+from peerdisco.security.names import fingerprint as fingerprint_of
 
 CONNECT_TIMEOUT_S = 3.0
 SEND_BLOCK_BYTES = 1 << 20
@@ -57,11 +59,7 @@ class Connection(http.client.HTTPConnection):
             self._local_token = token_for(node) if self._is_local else ""
             self.sock = WatchedSocket(sock.family, sock.type, sock.proto, sock.detach())
         else:
-            name = None
-            if self._context.check_hostname:
-                from peerdisco.security.certificates import ANY_NODE
-
-                name = ANY_NODE
+            name = ANY_NODE if self._context.check_hostname else None
             self._context.sslsocket_class = WatchedTlsSocket
             self.sock = self._context.wrap_socket(self.sock, server_hostname=name)
 
@@ -169,8 +167,6 @@ def unchecked_context() -> ssl.SSLContext:
 
 def pinned_context(address: Address, fingerprint: str) -> ssl.SSLContext:
     """A context that accepts the nodes of that cluster only. Raises WrongCluster or OSError."""
-    from peerdisco.security.certificates import fingerprint as fingerprint_of
-
     connection = Connection(address, unchecked_context())
     try:
         response = connection.exchange("GET", "/ca.pem", b"", {}, CONNECT_TIMEOUT_S)

@@ -14,7 +14,8 @@ import hmac
 import ssl
 from collections.abc import Mapping, Sequence
 
-from peerdisco.security.certificates import ANY_NODE, host_name
+from peerdisco.security.certificates import host_name
+from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 
 NODE_HEADER = "X-Peerdisco-Node"

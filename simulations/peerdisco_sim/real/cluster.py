@@ -26,7 +26,8 @@ from peerdisco.client.transport.session import Session
 from peerdisco.client_access import PURPOSE
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.joining.joining import join_token
-from peerdisco.security.certificates import authority_certificate, fingerprint
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import SECRET_BYTES, ClusterSecret
 from peerdisco.security.tokens import make_grant
 from peerdisco_sim.real.abilities import Abilities

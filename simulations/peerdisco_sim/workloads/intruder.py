@@ -16,7 +16,7 @@ from peerdisco.config import NodeConfig
 from peerdisco.errors import PeerdiscoError
 from peerdisco.joining.identity import save_secret
 from peerdisco.node import run_node
-from peerdisco.security.certificates import ANY_NODE
+from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service
 from peerdisco_sim.network.addresses import Address

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -13,7 +15,8 @@ from peerdisco.client.resolve import is_node
 from peerdisco.client.target import Target, parse_target
 from peerdisco.client.transport.connection import Connection, unchecked_context
 from peerdisco.client.transport.session import Session
-from peerdisco.security.certificates import authority_certificate, fingerprint
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.security.names import fingerprint
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 
@@ -47,6 +50,14 @@ def test_the_right_cluster_is_trusted(address, pin):
     with Cluster(session).open_blob(blob.id) as file:
         assert file.read() == b"secret"
     session.close()
+
+
+def test_a_client_string_needs_no_cryptography(address, pin):
+    """Tasks use one, also in the environment of a job."""
+    code = "import sys; sys.modules['cryptography'] = None; import peerdisco; "
+    code += "print(peerdisco.connect(sys.argv[1]).status().facts.name)"
+    command = [sys.executable, "-c", code, f"pdc1.{pin}.good@{address[0]}:{address[1]}"]
+    assert "node-a\n" == subprocess.check_output(command, text=True)
 
 
 def test_an_upload_resumes_although_its_old_connection_seems_open(address, pin):

@@ -9,7 +9,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.host.tls import MutualTls
-from peerdisco.security.certificates import ANY_NODE, authority_certificate
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.security.names import ANY_NODE
 from peerdisco.security.secrets import ClusterSecret
 
 SECRET, KEY = bytes(range(32)), bytes(32)
