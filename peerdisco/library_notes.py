@@ -17,6 +17,8 @@ UNLOADABLE = (
     "the job's packages=[...]"
 )
 
+WHERE_NEEDED = "on the nodes, or among the job's packages=[...]"
+
 NAMES_SHOWN_MAX = 5
 ROWS_MAX = 20
 

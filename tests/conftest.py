@@ -21,6 +21,7 @@ hypothesis.settings.register_profile("peerdisco", deadline=None, max_examples=30
 hypothesis.settings.load_profile("peerdisco")
 
 os.environ["PEERDISCO_CONFIG"] = ""  # else the settings of whoever runs the tests would count
+os.environ["UV_PYTHON_DOWNLOADS"] = "never"  # also for nodes, which any job may ask for a Python
 
 MEMORY = Path("/dev/shm")
 if MEMORY.is_dir() and shutil.disk_usage(MEMORY).free > 4 << 30:

@@ -46,6 +46,10 @@ class Wheels:
         """Build a wheel here; see `build_wheel`."""
         return build_wheel(self.folder, name, version, source, **more)
 
+    def add_installed(self, name):
+        """Add a distribution of this Python, and what it requires."""
+        _repack(self.folder, [name])
+
     def add_python(self, minor):
         """Add what the workers of a Python need; its interpreter. Skips the test without one."""
         interpreter = find_python(minor)

@@ -1,9 +1,9 @@
 """A job's replicated state, its scheduler, and the coordinator that drives both."""
 
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoNodeFits, NoSuchJob
-from peerdisco.coordination.job_records import owner_of
-from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.service import Coordination
 from peerdisco.coordination.state.config import CoordinationConfig, Policy
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
@@ -16,6 +16,11 @@ from peerdisco.coordination.state.messages import (
     StageStatus,
 )
 from peerdisco.coordination.state.scheduler import SchedulerConfig
+
+if TYPE_CHECKING:
+    from peerdisco.coordination.job_records import owner_of
+    from peerdisco.coordination.ports import Ports
+    from peerdisco.coordination.service import Coordination
 
 __all__ = [
     "Coordination",
@@ -37,3 +42,13 @@ __all__ = [
     "JobUnreachable",
     "owner_of",
 ]
+
+_OF_NODES = {"Coordination": "service", "Ports": "ports", "owner_of": "job_records"}
+"""Imported on first use: inline jobs use `state/`, also where a node's libraries are missing."""
+
+if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
+
+    def __getattr__(name: str) -> object:
+        if name not in _OF_NODES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{_OF_NODES[name]}"), name)

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from peerdisco.messages import LIBRARIES_MAX, Library, Need
@@ -77,6 +78,17 @@ def libraries_of(
                 libraries[found.module] = Library(found.module, *found.distribution[:2], need)
     most_needed = sorted(libraries.values(), key=lambda one: -one.need)[:LIBRARIES_MAX]
     return tuple(sorted(most_needed, key=lambda one: one.module))
+
+
+def libraries_of_schemes(schemes: Collection[str]) -> tuple[Library, ...]:
+    """Those by which workers open URLs with these schemes of fsspec."""
+    imports = {"fsspec": Need.RUN} if schemes else {}
+    for scheme in schemes:
+        with suppress(ImportError, ValueError):  # a task says what is missing
+            from fsspec import get_filesystem_class
+
+            imports[get_filesystem_class(scheme).__module__] = Need.RUN
+    return libraries_of(imports)
 
 
 def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, tee
@@ -45,6 +45,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Cut, Grouping, JobSpec, Split
 from peerdisco.table_folders import name_in_table
 from peerdisco.worker.process.main_shim import is_in_task
+from peerdisco.written_output import is_tag
 from peerdisco_common.urls import JOB, is_foreign
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ def packed(
     sources = [_find(cluster, key, one, protected.append) for key, one in plans.items()]
     spec = msgspec.structs.replace(spec, wire=max(spec.wire, *(one.wire for one in sources)))
     if packages is not None and "packages" in plan.values:
+        packages.note_urls(_opened_by_fsspec(spec, sources))
         _with_lock(spec, plan, packages)
     if "cache" in plan.values:
         from peerdisco.client.jobs.recipes import with_recipes  # other jobs need not load it
@@ -252,6 +254,15 @@ def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
             with suppress(ValueError):  # the task that reads it reports the bad URL
                 labels[number] = int(urls[0].rpartition("/")[2])
     return tuple(labels) if any(labels) else ()
+
+
+def _opened_by_fsspec(spec: JobSpec, sources: list[_Source]) -> Iterator[str]:
+    if spec.output and not is_tag(spec.output):
+        yield spec.output
+    for source in sources:
+        own = source.plan.values.get("schemes", ())
+        urls = (url for entry in source.found if isinstance(entry, tuple) for url in entry)
+        yield from (url for url in urls if is_foreign(url) and url.partition(":")[0] not in own)
 
 
 def _with_lock(spec: JobSpec, plan: Plan, packages: Packages) -> None:

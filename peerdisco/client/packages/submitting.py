@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
@@ -59,6 +59,7 @@ class Packages:
         self._wheels = values.get("wheels")
         self._resolution: Resolution | None = None
         self._libraries: Sequence[Library] = ()
+        self._of_urls: Sequence[Library] = ()
         if self._wanted is None and self._wheels is not None:
             raise BadJob("wheels needs packages; with packages=[] only what workers need is sent")
         if self._wanted is not None and not self.follows_imports:
@@ -76,6 +77,14 @@ class Packages:
         """That of the environment, once it is resolved."""
         return self._resolution.environment.lock if self._resolution else ""
 
+    def note_urls(self, urls: Iterable[str]) -> None:
+        """Workers open these by fsspec, so "same" includes the libraries for that."""
+        if self.follows_imports:
+            from peerdisco.program.libraries import libraries_of_schemes  # slow to import
+
+            parts = (part for url in urls for part in url.split("::"))
+            self._of_urls = libraries_of_schemes({part.partition(":")[0] for part in parts})
+
     def check(self, spec: JobSpec) -> None:
         """Before uploads, raise what would keep the job from its nodes; also PythonMismatch."""
         from peerdisco.jobpack import check_python
@@ -87,6 +96,7 @@ class Packages:
 
     def prepare(self, libraries: Sequence[Library]) -> None:
         """Resolve for a job with these libraries, if it depends on them."""
+        libraries = (*libraries, *self._of_urls)
         if self.follows_imports and (self._resolution is None or libraries != self._libraries):
             self._resolve(SAME, libraries)
         elif self._wanted is None and self._lacks_python(asks=False):

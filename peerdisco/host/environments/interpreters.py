@@ -6,6 +6,7 @@ a shim that fails.
 
 from __future__ import annotations
 
+import asyncio
 import glob
 import os
 import sys
@@ -45,7 +46,8 @@ async def find_python(minor: str, downloads: Path) -> str | None:
     """The path of an interpreter; one that uv has put into `downloads` is the last choice."""
     if minor == PYTHON:
         return sys.executable
-    for candidate in dict.fromkeys(map(os.path.realpath, _candidates(minor, downloads))):
+    paths = map(os.path.realpath, _candidates(minor, downloads))
+    for candidate in await asyncio.to_thread(dict.fromkeys, paths):  # a home may be remote
         ended = await run_program([candidate, "-I", "-S", "-c", _DESCRIBE], Path("/"), os.environ)
         version, _, path = "".join(ended.lines[-1:]).partition(" ")
         if not ended.status and version == minor:

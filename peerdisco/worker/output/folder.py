@@ -18,6 +18,7 @@ from glob import has_magic
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
+from peerdisco.library_notes import WHERE_NEEDED
 from peerdisco.table_folders import is_marker
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.written_output import (
@@ -212,7 +213,7 @@ class Folder:
             reason = without_credentials(f"{type(error).__name__}: {error}", self._url)
             message = f"cannot write the output {shown(self._url)}: {reason}"
             if isinstance(error, ImportError):
-                remedy = "install 'peerdisco[fsspec]' and the library of the URL on the nodes"
+                remedy = f"install 'peerdisco[fsspec]' and the library of the URL {WHERE_NEEDED}"
                 raise MissingHere(f"{message}; {remedy}") from None
             raise WorkerFailed(message) from None
 

@@ -23,6 +23,7 @@ from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.dataflow.writing.cells import COLUMNS, chunks_of, selects, with_columns
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.library_notes import WHERE_NEEDED
 from peerdisco.worker.loading import MissingHere, WorkerOptions
 from peerdisco.worker.messages import IN_FOLDER, RunTask
 from peerdisco.worker.output.folder import Folder
@@ -93,7 +94,7 @@ class Parts:
         try:
             from peerdisco.dataflow.writing.parquet import ParquetWriter
         except ImportError as error:
-            raise MissingHere(f"Parquet needs 'peerdisco[arrow]' on the nodes: {error}") from None
+            raise MissingHere(f"Parquet needs 'peerdisco[arrow]' {WHERE_NEEDED}: {error}") from None
         return ParquetWriter(self._next_file, PART_BYTES)
 
     def add(self, pairs: Sequence[Any]) -> int:

@@ -45,6 +45,12 @@ def nesting(line, params):
     yield from result_iterator(inner.wait())
 
 
+def inline(line, params):
+    yield from (
+        Job().run(input=["raw://x"], map=version_of_tiny, params="", runner="inline").result()
+    )
+
+
 def start(cluster, version, *, tasks=1, function=version_of_tiny, params="", **options):
     inputs = [f"raw://{number}" for number in range(tasks)]
     packages = [f"tiny=={version}"] if version else None
@@ -82,7 +88,25 @@ def test_two_versions_at_once_each_built_once_for_32_slots(nodes, connect_to, tm
     items = peerdisco.map(of_item, range(3), packages=["tiny==2.0"], peer=cluster)
     assert ["2.0"] * 3 == list(items)
     assert ["2.0"] == keys(start(cluster, "2.0", function=nesting))
+    assert ["2.0"] == keys(start(cluster, "2.0", function=inline))
     assert 2 == builds(node)
+
+
+def test_same_includes_fsspec_for_inputs_and_outputs(nodes, connect_to, wheels, tmp_path):
+    pytest.importorskip("fsspec")
+    wheels.add_installed("fsspec")
+    job = functools.partial(Job, peer=connect_to(nodes("writing")))
+    options = {"map": lambda line, _: [(line.strip(), 1)], "retries": 0}
+    (tmp_path / "words").write_text("ada\n")
+    assert ["ada"] == keys(
+        job().run(input=[f"local://{tmp_path}/words"], packages="same", **options)
+    )
+
+    options |= {"output": f"file://{tmp_path}/out", "output_format": "csv"}
+    job().run(input=["raw://ben"], packages="same", **options).wait()
+    assert ["ben,1"] == next(tmp_path.glob("out/part-*")).read_text().split()[-1:]
+    with pytest.raises(JobError, match=r"peerdisco\[fsspec\].* the job's packages="):
+        job().run(input=["raw://ben"], packages=[], **options).wait()
 
 
 def test_lost_temporary_results_are_made_again_in_the_environment(nodes, connect_to):
