@@ -16,6 +16,7 @@ from peerdisco.dataflow.formats import PARQUET, detect
 from peerdisco.dataflow.texts.streams import HEAD_BYTES, buffered
 from peerdisco.disk_space import NO_SPACE
 from peerdisco.file_versions import Checksums, FileChanged
+from peerdisco.library_notes import WHERE_NEEDED
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -81,7 +82,10 @@ def failures_naming(url: str) -> Iterator[None]:
     except Exception as error:
         if isinstance(error, InputError) or getattr(error, "errno", None) in NO_SPACE:
             raise  # without space, it is the copy that fails
-        raise InputError(f"cannot read {url}: {type(error).__name__}: {error}") from error
+        reason = f"{type(error).__name__}: {error}"
+        if isinstance(error, ImportError):
+            reason += f"; install that library {WHERE_NEEDED}"
+        raise InputError(f"cannot read {url}: {reason}") from error
 
 
 class _RangedFile(io.RawIOBase):

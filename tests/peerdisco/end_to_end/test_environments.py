@@ -98,9 +98,10 @@ def test_same_includes_fsspec_for_inputs_and_outputs(nodes, connect_to, wheels, 
     job = functools.partial(Job, peer=connect_to(nodes("writing")))
     options = {"map": lambda line, _: [(line.strip(), 1)], "retries": 0}
     (tmp_path / "words").write_text("ada\n")
-    assert ["ada"] == keys(
-        job().run(input=[f"local://{tmp_path}/words"], packages="same", **options)
-    )
+    remote = [f"local://{tmp_path}/words"]
+    assert ["ada"] == keys(job().run(input=remote, packages="same", **options))
+    with pytest.raises(JobError, match=r"named 'fsspec'; install .* the job's packages="):
+        job().run(input=remote, packages=[], **options).wait()
 
     options |= {"output": f"file://{tmp_path}/out", "output_format": "csv"}
     job().run(input=["raw://ben"], packages="same", **options).wait()
