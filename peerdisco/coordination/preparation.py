@@ -66,7 +66,7 @@ class Preparation:
         libraries = self._requirements.libraries
         try:
             found = await self._runner.installation.find(libraries)
-        except OSError as error:  # the job's tasks will find out
+        except Exception as error:  # the job's tasks will find out
             logger.warning("event=libraries_unknown job=%s error=%r", self._job, error)
             self._become(Readiness(ReadyState.READY))
             return

@@ -411,7 +411,7 @@ class CoordinatorCore:
         for pull in pulls:
             if pull.node in fitness.unfit:  # it is offered work as soon as it is fit
                 self._peers[pull.node].unserved = pull.request.slots
-        error, waits = self.readiness.verdict(fitness.candidates)
+        error, waits = self.readiness.verdict(fitness.candidates, now)
         if error is not None and not fitness.may_restart:
             self.end(JobPhase.DEAD, error, self._wall)
         return waits

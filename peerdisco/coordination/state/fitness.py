@@ -86,7 +86,7 @@ def judge_fitness(
     return Fitness(
         unfit=held_back.union(living.difference(able)),
         has_paused=any(node in paused for node in (*same, *newer)),
-        has_absent=bool(absent or held_back),
+        has_absent=bool(absent) or any(map(readiness.is_preparing, held_back)),
         may_restart=any(node not in paused for node in newer),
         stages=stages,
         candidates=candidates if readiness.applies else (),

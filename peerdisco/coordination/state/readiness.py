@@ -29,6 +29,9 @@ from peerdisco.messages import ErrorKind, Finished, Library, TaskError
 NOTES_MAX = 100
 """Events about single nodes that a coordinator records; more would displace all others."""
 REASONS_SHOWN_MAX = 3
+GONE_WAIT_S = 600.0
+"""How long a job that has begun waits for a ready node, while none is known to be down. After a
+restart, nodes do not know of those that have yet to return."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +75,7 @@ class NodeReadiness:
         self._differences: dict[Difference, list[str]] = {}
         """Those that no event has named yet, with the names of their nodes."""
         self._differs_since = 0.0
+        self._gone_since: float | None = None
         warnings = draft.history.warnings
         self._named = dict.fromkeys(row for one in warnings for row in differences_in(one.message))
         self.is_changed = False
@@ -122,6 +126,10 @@ class NodeReadiness:
         """Whether a node has said that it cannot run the job."""
         return self._state(node) is ReadyState.UNABLE
 
+    def is_preparing(self, node: str) -> bool:
+        """Whether a node has said that it will soon be ready or unable."""
+        return self._state(node) is ReadyState.PREPARING
+
     def held_back(self, able: Sequence[str]) -> list[str]:
         """Those of the nodes that prepare, or that lack what items need while others may have it.
 
@@ -129,7 +137,7 @@ class NodeReadiness:
         """
         if not self._hindered:
             return []
-        preparing = [node for node in able if self._state(node) is ReadyState.PREPARING]
+        preparing = list(filter(self.is_preparing, able))
         lacks = {
             node: self._hindered[node].missing if node in self._hindered else ()
             for node in able
@@ -190,11 +198,14 @@ class NodeReadiness:
             return []
         return [one for n, one in enumerate(stages) if n >= len(opened) or not opened[n].is_done]
 
-    def verdict(self, stages: Sequence[Candidates]) -> tuple[TaskError | None, tuple[str, ...]]:
+    def verdict(
+        self, stages: Sequence[Candidates], now: float
+    ) -> tuple[TaskError | None, tuple[str, ...]]:
         """The job's error if all nodes of a stage are unable; or else why it waits.
 
         A job that has begun waits instead, if the nodes that were ready may be those that are away.
         """
+        since, self._gone_since = self._gone_since, None
         for stage in self._ahead(stages) if self._hindered else ():
             unable = [node for node in stage.living if self.is_unable(node)]
             silent = [node for node in stage.living if self._is_silent(node)]
@@ -202,7 +213,9 @@ class NodeReadiness:
                 continue
             away = [node for node in (*stage.absent, *silent) if not self.is_unable(node)]
             why = self._reasons(unable)
-            if self._draft.attempts_given and (away or not stage.is_narrowed):
+            self._gone_since = now if away or since is None else since
+            may_return = not stage.is_narrowed and now < self._gone_since + GONE_WAIT_S
+            if self._draft.attempts_given and (away or may_return):
                 return None, (f"the job waits for a node that is down or gone, since {why}",)
             if away:
                 why += f"\n(Not asked, since down or unreachable: {self._names(away)})"

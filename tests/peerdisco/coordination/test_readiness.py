@@ -180,6 +180,18 @@ async def test_a_job_that_loses_its_only_node_and_coordinator_waits(site, help_c
     assert 10 == site.world.counts(await site.after(20))["all"]
 
 
+async def test_a_job_that_has_begun_fails_if_no_ready_node_can_return(site, monkeypatch):
+    monkeypatch.setattr("peerdisco.coordination.state.readiness.GONE_WAIT_S", 3.0)
+    await site.start(n0="1.5", n1="", n2="")
+    await site.submit(tasks=100)
+    await asyncio.sleep(0.5)
+    await site.world.crash("n0")
+    assert JobPhase.ACTIVE is (await site.after(6)).status
+    site.world.are_strangers = True  # the others have forgotten it
+    assert JobPhase.ACTIVE is (await site.after(1)).status
+    assert "no node: n1, n2 cannot import" in (await site.after(10)).error.message
+
+
 async def test_other_versions_give_one_warning_although_the_coordinator_changes(site):
     await site.start(n0="1.4", n1="1.4", n2="1.6", n3="1.5")
     await site.submit(tasks=60)
