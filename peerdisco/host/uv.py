@@ -44,6 +44,8 @@ _URL = re.compile(
     r"(\b[a-z][a-z0-9+]*://)(?:[^/\s]*@|[^/\s:]*:\S*@)?([^\s?`'\"]*)(?:\?[^\s`'\")]*)?",
     re.IGNORECASE,
 )
+_CUT_LOGIN = re.compile(r"://[^/\s:\[]+:(?!\d+(?![\w-]))[^\s`'\"]+")
+"""What uv shows of a URL whose password has a `#` or `?`: all before that, so without the `@`."""
 
 
 def find_uv() -> str | None:
@@ -79,7 +81,7 @@ def uv_settings() -> tuple[list[str], dict[str, str]]:
 
 def without_credentials(text: str) -> str:
     """A text whose URLs have no user, password or query."""
-    return _URL.sub(r"\1\2", text)
+    return _CUT_LOGIN.sub("://****", _URL.sub(r"\1\2", text))
 
 
 def uv_files() -> Iterator[Path]:

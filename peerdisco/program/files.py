@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import linecache
 import os
+import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -27,6 +28,8 @@ RESOURCE_READERS = ("importlib.resources", "importlib_resources", "pkgutil", "pk
 """Modules that read the files of a package, given its name."""
 
 LOCATIONS = frozenset({"__file__", "__path__"})
+
+_LOGIN = re.compile(r"""(?<=://)[^/\s'"]+(?=@)""")
 
 _Sources = dict[str, dict[int, bytes]]
 """Lines by their numbers, by the name of their file."""
@@ -63,9 +66,14 @@ def source_lines(functions: Iterable[FunctionType]) -> bytes:
         if left < 0:
             break
         if lines and name.isprintable():  # else it may not be valid UTF-8
-            encoded = (line.encode(errors="replace") for line in lines)
+            encoded = (_without_logins(line).encode(errors="replace") for line in lines)
             sources.setdefault(name, {}).update(enumerate(encoded, first))
     return zlib.compress(encode(sources), 1) if sources else b""
+
+
+def _without_logins(line: str) -> str:
+    """A lambda shares its lines with other arguments, such as an index. Columns stay in place."""
+    return _LOGIN.sub(lambda found: "*" * len(found[0]), line) if "://" in line else line
 
 
 @contextmanager

@@ -37,6 +37,8 @@ STAMPS_REMEMBERED_MAX = 20_000
 
 _BUILT = ("build", "dist", "target")
 """What building leaves at the top of a project."""
+_OF_TOOLS = ("__pycache__", "node_modules", "site-packages", ".egg-info", ".git")
+"""How the names of folders end that are no part of it, at any depth."""
 
 
 class Resolution(Message, frozen=True, array_like=True):
@@ -102,17 +104,23 @@ def _of_file(path: str, size: int, *times: int) -> str:
 
 
 def _sources(project: str) -> Iterator[str]:
-    """The files of a project, without hidden ones, environments, and what tools leave there."""
+    """The files of a project, without environments and what tools leave there."""
     seen = set()
     for parent, folders, files in os.walk(project, followlinks=True):
-        if "pyvenv.cfg" in files or (real := os.path.realpath(parent)) in seen:
+        is_top, real = parent == project, os.path.realpath(parent)
+        if real in seen or ("pyvenv.cfg" in files and not is_top):
             folders.clear()
             continue
         seen.add(real)
-        left = ("__pycache__", "node_modules", *(_BUILT if parent == project else ()))
-        kept = (one for one in folders if one not in left and not one.endswith(".egg-info"))
-        folders[:] = sorted(one for one in kept if not one.startswith("."))
-        yield from (os.path.join(parent, one) for one in sorted(files) if not one.startswith("."))
+        kept = (one for one in folders if not one.endswith(_OF_TOOLS))
+        folders[:] = sorted(one for one in kept if not (is_top and _is_left_at_top(parent, one)))
+        yield from (os.path.join(parent, one) for one in sorted(files))
+
+
+def _is_left_at_top(project: str, name: str) -> bool:
+    """Whether a folder is hidden or made by building, and not a package that is called so."""
+    is_built = name in _BUILT and not any(Path(project, name).glob("*.py"))
+    return is_built or name.startswith(".")
 
 
 def _holds(resolution: Resolution) -> bool:

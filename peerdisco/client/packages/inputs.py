@@ -52,12 +52,14 @@ class Inputs:
         files: Further files with requirements.
         hashes: For the packages that were asked for with hashes, the SHA-256 of their files.
         indexes: The URLs and folders that the request itself names, other than PyPI.
+        sources: Files and folders that uv reads, whose content is not in the request.
     """
 
     tries: list[tuple[list[str], list[str]]]
     files: list[str] = field(default_factory=list)
     hashes: dict[str, set[str]] = field(default_factory=dict)
     indexes: list[str] = field(default_factory=list)
+    sources: list[str] = field(default_factory=list)
 
 
 def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
@@ -84,6 +86,10 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
         digests = re.findall(r"sha256:([0-9a-f]{64})", rest.lower())
         inputs.hashes.setdefault(normalised(package), set()).update(digests)
     inputs.indexes = [one for one in _INDEX.findall(text) if not _PYPI.fullmatch(one)]
+    if name.endswith(".py"):
+        inputs.sources.append(f"{request.file}.lock")
+    elif name == "pyproject.toml" and _has_dynamic_dependencies(_toml(name, request.text)):
+        inputs.sources.append(os.path.dirname(request.file))
     return inputs
 
 
@@ -128,6 +134,12 @@ def _toml(file: str, text: str) -> dict[str, Any]:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise BadJob(f"the packages in {file} are not valid TOML: {error}") from None
+
+
+def _has_dynamic_dependencies(table: Mapping[str, Any]) -> bool:
+    """Whether any file of a project may name them."""
+    project = table.get("project")
+    return not isinstance(project, dict) or "dependencies" in str(project.get("dynamic"))
 
 
 def _check_python(file: str, table: Mapping[str, Any]) -> None:

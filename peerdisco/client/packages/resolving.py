@@ -64,6 +64,9 @@ def _compiled(
     words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
     words += ["--python-version", PYTHON, *(platform.options or ())]
     words += ["--excludes", f"{scratch}/excluded.txt", *without_ours_in_builds(scratch)]
+    # Else uv keeps what a project requires until its pyproject.toml changes, wherever that is
+    # written. `--refresh` says the same, but is refused if uv is set to be offline.
+    words.append("--upgrade")
     if inputs.hashes:  # they say which files are meant, whichever index has them
         words += ["--index-strategy", "unsafe-best-match"]
     tries = [(lines, [*versions, *preferred]) for lines, versions in inputs.tries if preferred]

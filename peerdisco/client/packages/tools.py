@@ -44,7 +44,7 @@ class Tools:
     """Raises BadJob without uv.
 
     Attributes:
-        settings: The files in which uv or pip may have been configured.
+        settings: The files in which uv or pip may have been configured, and their constraints.
     """
 
     def __init__(self, request: Request) -> None:
@@ -60,6 +60,8 @@ class Tools:
         elif _DEFAULT_INDEX.search(request.text) and "UV_INDEX_URL" not in os.environ:
             self._variables.pop("UV_INDEX_URL", None)  # as with pip, the file overrides pip.conf
         self.settings = [*map(str, _project_files()), *map(str, uv.uv_files()), *uv.pip_files()]
+        for name in ("UV_CONSTRAINT", "UV_OVERRIDE"):
+            self.settings += filter(os.path.isfile, self._variables.get(name, "").split())
         self._texts = [expanded(request.text), *map(_text_of, self.settings)]
         self._texts += [one for name, one in self._variables.items() if name.startswith("UV_")]
         self._logins = dict(self._all_logins())

@@ -66,9 +66,8 @@ class Wheels:
         for one in inputs.indexes:  # uv looks beside the file, and here
             path = local_path({"url": one}) or one
             folders += [os.path.join(base, path) for base in (os.path.dirname(request.file), "")]
-        files = [f"{request.file}.lock"] if request.file.endswith(".py") else []
         self.stamps: dict[str, str] = {}
-        for path in (*tools.settings, *files, *filter(os.path.isdir, folders)):
+        for path in (*tools.settings, *inputs.sources, *filter(os.path.isdir, folders)):
             self._watch(path)
         self._built: dict[str, Path] = {}
 

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tarfile
 import traceback
+import zlib
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from peerdisco.host.own_platform import own_platform
 from peerdisco.job_options import BadOption, checked
 from peerdisco.messages import Library
 from peerdisco.option_checks import packages_flag
+from peerdisco.program.files import source_lines
 from peerdisco_common.codec import encode
 from tests.package_index import PASSWORD, USER, private_index
 from tests.wheels import WORKERS_NEED, build_wheel, write_project
@@ -198,6 +200,65 @@ def test_a_project_is_the_same_environment_until_its_code_changes():
     assert (pins(first), False) == (pins(changed), first.lock == changed.lock)
 
 
+BACKEND = """
+import os, zipfile
+
+def build_wheel(folder, *_, **__):
+    name, info = "app-1.0-py3-none-any.whl", "app-1.0.dist-info"
+    head = "Metadata-Version: 2.1\\nName: app\\nVersion: 1.0\\nRequires-Dist: "
+    with zipfile.ZipFile(os.path.join(folder, name), "w") as wheel:
+        wheel.writestr(f"{info}/METADATA", head + open("needs.txt").read())
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\\nTag: py3-none-any\\n")
+    return name
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("asked", [["./app"], "app/pyproject.toml"])
+def test_dependencies_in_another_file_of_a_project_are_read_again(asked, monkeypatch):
+    monkeypatch.setenv("UV_OFFLINE", "1")
+    os.mkdir("app")
+    written("app/backend.py", BACKEND)
+    written(
+        "app/pyproject.toml",
+        '[project]\nname = "app"\nversion = "1.0"\ndynamic = ["dependencies"]\n'
+        '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n',
+    )
+    for needed in ("low==1.0", "low==2.0"):
+        written("app/needs.txt", needed)
+        assert needed in pins(resolve(asked))
+
+
+def test_a_project_changes_with_all_that_may_be_its_code_or_data():
+    def changes_with(name):
+        before, file = cache.stamp("app"), Path("app", name)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("1")
+        return before != cache.stamp("app")
+
+    its_own = ("pyvenv.cfg", "a.py", "target/__init__.py", "a/.settings", "a/.data/b", "a/dist/b")
+    others = (".git/HEAD", "build/lib/a.py", "env/pyvenv.cfg", "a/__pycache__/b", "a.egg-info/b")
+    assert its_own == tuple(filter(changes_with, (*its_own, *others)))
+
+
+def test_the_source_of_a_lambda_lacks_the_credentials_on_its_line():
+    function, _ = lambda: 1, "-i https://me:secret@example.org/simple"
+    assert b"https://*********@example.org" in zlib.decompress(source_lines([function]))
+
+
+def test_urls_lose_their_credentials_and_nothing_else():
+    for url in (
+        "me:secret@host/a",
+        "secret@host",
+        "host/a?key=secret",
+        "me:secret/2",
+        "me:s/ecret@a",
+    ):
+        assert "ecret" not in uv.without_credentials(f"error: `https://{url}` is bad")
+    plain = "`http://host:80/a`, (http://host:80), http://[::1]:80/a and http://host: refused"
+    assert plain == uv.without_credentials(plain)
+
+
 @pytest.mark.needs_extra("git")
 def test_repositories_and_source_archives_travel_as_wheels():
     expected = resolve([project := write_project(Path("app-1.0"), "app", "x = 1")])
@@ -345,6 +406,8 @@ def test_pips_settings_mean_what_they_mean_to_pip(private):
         indexes = f"index-url = {private.login}\nextra-index-url = {extra.login}"
         written("pip.conf", f"[global]\n{indexes}\nconstraint = {written('caps.txt', 'low<2')}")
         assert ["low==1.0"] == pins(resolve(["low"]))
+        written("caps.txt", "low<3")
+        assert ["low==2.0"] == pins(resolve(["low"]))
 
 
 def test_no_build_asks_an_index_for_peerdisco(private):
