@@ -56,6 +56,12 @@ class ProcessSetup:
         self._modules = tuple(modules)
         self._environment = dict(environment)
 
+    @property
+    def adds_folders(self) -> bool:
+        """Whether the job has a PYTHONPATH of its own, on which nodes may have its libraries."""
+        default = {"", *(path.strip("/") for path in sys.path)}
+        return not default.issuperset(self._environment.get(PATH, "").split(":"))
+
     def __reduce__(self) -> tuple[Callable[..., None], tuple[Any, ...]]:
         """Unpickling calls `prepare`, and yields None."""
         return prepare, (self._modules, self._environment)

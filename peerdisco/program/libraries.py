@@ -2,7 +2,7 @@
 
 Pickling notes the modules that it names (`Contents.imports`). `imports_of` adds those that are
 imported when tasks run, and `libraries_of` looks up their distributions, for the job's spec. Nodes
-compare these with their own: see `coordination/readiness.py`.
+compare these with their own: see `coordination/preparation.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from peerdisco.messages import LIBRARIES_MAX, Library, Need
-from peerdisco.program.distributions import Found, find, versions_with_requirements
+from peerdisco.program.distributions import Found, find, named, versions_with_requirements
 from peerdisco.program.modules import OURS, inner_imports, installed_among, own_names
 from peerdisco.program.pickling import Contents
 
@@ -44,9 +44,9 @@ def imports_of(contents: Contents) -> Imports:
     return {name: need for name, need in imports.items() if _top(name) not in own}
 
 
-def named_imports(named: Mapping[str, bool]) -> Imports:
+def named_imports(found: Mapping[str, bool]) -> Imports:
     """Those of `Contents.imports`."""
-    return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in named.items()}
+    return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in found.items()}
 
 
 def merged(*parts: Imports) -> Imports:
@@ -99,6 +99,19 @@ def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:
     return versions_with_requirements(one.module for one in libraries)
 
 
+def lacking_in(lock: str, libraries: Iterable[Library]) -> list[Library]:
+    """Those needed to load the functions that an environment with this lock is sure to lack.
+
+    Several packages may have one module, as `psycopg2` and `psycopg2-binary` do. So nothing is sure
+    if the lock has a package of a similar name, or one whose modules are unknown here.
+    """
+    needed = [one for one in libraries if one.need is Need.LOAD and one.name]
+    locked = [line.partition("==")[0] for line in lock.splitlines()] if needed else []
+    words = {word for name in locked for word in name.split("-")}
+    lacking = [one for one in needed if words.isdisjoint(one.name.split("-"))]
+    return lacking if lacking and all(named(name).name for name in locked) else []
+
+
 def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
     yield from options.get("required_modules") or ()
     if options.get("output_format") == "parquet":
@@ -108,14 +121,16 @@ def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
 def _is_plain(found: Found, options: Mapping[str, Any]) -> bool:
     """Whether workers can only get it from their node's `sys.path`.
 
-    They might also from a file of the job, or from a folder that another library adds.
+    They might also from a file of the job, or from a folder that it or another library adds.
     """
+    if getattr(options.get("surroundings"), "adds_folders", False):
+        return False
     if any(_top(found.module) in path for path in options.get("required_files") or ()):
         return False
     if os.path.basename(found.folder) in ("site-packages", "dist-packages"):
         return True
-    named = os.environ.get("PYTHONPATH", "").split(os.pathsep)
-    return found.folder in map(os.path.normpath, named)
+    folders = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    return found.folder in map(os.path.normpath, folders)
 
 
 def _top(module: str) -> str:

@@ -13,12 +13,14 @@ import cloudpickle
 import pytest
 
 from peerdisco import jobpack
+from peerdisco.disco.nodes import ProcessSetup
+from peerdisco.disco.worker import Worker
 from peerdisco.functions import parquet_reader
 from peerdisco.host.installation import HostInstallation
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Environment, Library, Need
 from peerdisco.program.distributions import find, normalised
-from peerdisco.program.libraries import with_requirements
+from peerdisco.program.libraries import lacking_in, with_requirements
 
 STAGES = jobpack.classic_stages(maps=True, reduces=False, partitions=0)
 SOURCE = """
@@ -130,6 +132,22 @@ def test_imports_inside_functions_are_found_without_importing_them(site):
 def test_a_library_that_may_come_another_way_is_not_needed(site):
     thing = importlib.import_module("imaging").Thing
     assert (IMAGING(),) == libraries(params=thing, required_files={"lib/imaging.py": b""})
+
+
+def test_a_disco_job_may_find_its_libraries_on_its_own_pythonpath(site):
+    thing, default = importlib.import_module("imaging").Thing, Worker().jobenvs(None)
+    assert (IMAGING(Need.LOAD),) == libraries(surroundings=ProcessSetup((), default), params=thing)
+    setup = ProcessSetup((), {"PYTHONPATH": f"{default['PYTHONPATH']}:/opt/shared"})
+    assert (IMAGING(),) == libraries(surroundings=setup, params=thing)
+
+
+def test_an_environment_lacks_a_library_only_if_no_package_may_have_it(site):
+    def lacks(*names, need=Need.LOAD):
+        return bool(lacking_in("".join(f"{one}==1\n" for one in names), [IMAGING(need)]))
+
+    assert lacks("old", "debian")
+    assert not lacks("old", need=Need.ITEMS)
+    assert not any(lacks("old", one) for one in ("pillow-like", "pillow-simd", "unknown"))
 
 
 def test_our_own_readers_and_formats_name_arrow():

@@ -339,7 +339,7 @@ class ItemJob:
         self._warnings.clear()
 
     def _store(self, parts: Sequence[Part]) -> str:
-        if self._packages.follows_imports and not self.bytes_sent and not self._exists:
+        if self._packages.are_asked_for and not self.bytes_sent and not self._exists:
             self._packages.prepare(self._libraries())  # it may refuse the job
         name, first = self.job.name, parts[0]
         body: Any = first if len(parts) == 1 else partial(_PartsFile, parts)

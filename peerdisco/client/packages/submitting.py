@@ -22,6 +22,7 @@ from peerdisco.client.errors import BadJob, NotFound, PeerdiscoError, Refused
 from peerdisco.client.names import input_tag
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import upload
+from peerdisco.library_notes import described
 from peerdisco.messages import JobSpec, Library, Need
 from peerdisco.option_checks import SAME
 from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
@@ -68,6 +69,11 @@ class Packages:
             self._wanted, self._resolution = (), inherited
 
     @property
+    def are_asked_for(self) -> bool:
+        """Whether the job has an environment whatever the nodes' Python is."""
+        return self._wanted is not None
+
+    @property
     def follows_imports(self) -> bool:
         """Whether the environment depends on what the job imports."""
         return self._wanted == SAME
@@ -95,12 +101,14 @@ class Packages:
             check_python(spec, nodes.pythons[0] if nodes.pythons else "")
 
     def prepare(self, libraries: Sequence[Library]) -> None:
-        """Resolve for a job with these libraries, if it depends on them."""
+        """Resolve for a job with these libraries if it depends on them, and refuse what lacks."""
         libraries = (*libraries, *self._of_urls)
         if self.follows_imports and (self._resolution is None or libraries != self._libraries):
             self._resolve(SAME, libraries)
         elif self._wanted is None and self._lacks_python(asks=False):
             self._resolve_bare(libraries)
+        elif self._resolution is not None and libraries:
+            self._check_complete(libraries)
 
     def submit(self, pack: bytes) -> None:
         """Submit a job pack. A retry never creates a second job."""
@@ -137,6 +145,15 @@ class Packages:
                 with suppress(PeerdiscoError):
                     self._cluster.delete_tag(input_tag(name), now=True)
             raise
+
+    def _check_complete(self, libraries: Sequence[Library]) -> None:
+        from peerdisco.program.libraries import lacking_in
+
+        if lacking := lacking_in(self.lock, libraries):
+            raise BadJob(
+                f"the job's functions need {described(lacking)}, which its packages do not "
+                'include, and the libraries of the nodes are not used: add that, or pass "same"'
+            )
 
     def _store(self, job: str, resolution: Resolution) -> None:
         """List the wheels in the job's tag, after uploading those that the cluster lacks."""

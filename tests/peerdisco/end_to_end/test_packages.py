@@ -83,6 +83,18 @@ def test_what_cannot_be_met_is_refused_before_anything_is_uploaded(cluster, uplo
     assert not uploads
 
 
+def test_functions_whose_library_the_packages_lack_are_refused_before_uploads(cluster, uploads):
+    def with_library(*_):
+        return pytest.__version__
+
+    refused = pytest.raises(BadJob, match="need pytest, which its packages do not include")
+    with refused:
+        Job(peer=cluster).run(input=[__file__], map=with_library, packages=[])
+    with refused:
+        peerdisco.map(with_library, [os.urandom(1 << 21)], peer=cluster, packages=[])
+    assert not uploads
+
+
 def test_a_project_travels_once_and_stays_for_a_rerun(cluster, uploads, tmp_path):
     def run():
         options = {"packages": [tmp_path], "cache": True}
