@@ -104,6 +104,7 @@ def imported_modules(
         one for one in definitions if isinstance(one, FunctionType) and one.__module__ in own
     ]
     for name in dict.fromkeys(chain(required, *map(inner_imports, functions))):
+        is_new = name not in sys.modules
         try:
             if not _is_own_package(name.partition(".")[0], libraries):
                 continue  # it may take long to import, and is not needed here
@@ -111,7 +112,8 @@ def imported_modules(
         except Exception:  # noqa: S112 - no module, or one that can be imported on the nodes only
             continue
         if _is_own(name, module, libraries):
-            cloudpickle.register_pickle_by_value(module)
+            for loaded in find_own_modules() if is_new else (module,):  # it may import others
+                cloudpickle.register_pickle_by_value(loaded)
             yield module
 
 

@@ -103,6 +103,26 @@ def test_a_program_is_warned_of_another_version_once(site):
     assert ("  library  client  nodes", "  py-beta  2.0     1.0 on ") == (columns, row[:26])
 
 
+def test_what_an_own_module_imports_is_sent_also_if_a_function_imports_it_first(site):
+    out, _ = site.run("""
+        import pathlib, sys, tempfile
+        import peerdisco
+
+        def count(*_):
+            import helpers
+            yield helpers.answer(), 1
+
+        with tempfile.TemporaryDirectory() as folder:
+            pathlib.Path(folder, "tools.py").write_text("ANSWER = 42")
+            source = "import tools\\ndef answer(): return tools.ANSWER"
+            pathlib.Path(folder, "helpers.py").write_text(source)
+            sys.path.append(folder)
+            job = peerdisco.Job("own").run(input=["raw://x"], map=count)
+        print(list(job.result()))
+    """)
+    assert "[(42, 1)]" == out.strip()
+
+
 def test_an_import_inside_a_function_may_be_optional_and_else_gets_advice(site):
     site.install("gamma", client="1.0")
     out, err = site.run("""
