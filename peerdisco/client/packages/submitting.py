@@ -156,11 +156,14 @@ class Packages:
             )
 
     def _store(self, job: str, resolution: Resolution) -> None:
-        """List the wheels in the job's tag, after uploading those that the cluster lacks."""
+        """List the wheels in the job's tag, after uploading those that the cluster lacks.
+
+        The job is not their owner: that would write a new pin to each copy of each wheel.
+        """
         tag, wheels = input_tag(job), resolution.environment.wheels
         entries = [(wheel.url,) for wheel in wheels]
         with suppress(NotFound):
-            self._cluster.append(tag, entries, owner=job, brief=True)
+            self._cluster.append(tag, entries, brief=True)
             return
         if not resolution.files:
             raise BadJob("this cluster lacks the wheels of the task's environment: pass packages=")
@@ -174,7 +177,7 @@ class Packages:
         for (wheel, file), blob in zip(missing, blobs, strict=True):
             if blob.url != wheel.url:
                 raise BadJob(f"{file} has changed meanwhile: submit the job again")
-        self._cluster.append(tag, entries, owner=job, brief=True)
+        self._cluster.append(tag, entries, brief=True)
 
     def _lacks(self, url: str) -> bool:
         with suppress(NotFound):

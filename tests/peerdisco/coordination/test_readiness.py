@@ -192,6 +192,13 @@ async def test_a_job_that_has_begun_fails_if_no_ready_node_can_return(site, monk
     assert "no node: n1, n2 cannot import" in (await site.after(10)).error.message
 
 
+async def test_a_failing_job_does_not_wait_for_nodes_that_lack_what_its_items_need(site):
+    await site.start(n0="1.5", n1="", n2="")
+    site.world.misbehave = lambda *_: Failed(TaskError(ErrorKind.NODE, "disk full", node="n0"))
+    await site.submit(libraries=(Library("sklearn", "scikit-learn", "1.5", Need.ITEMS),))
+    assert "disk full" in (await site.after(10)).error.message
+
+
 async def test_other_versions_give_one_warning_although_the_coordinator_changes(site):
     await site.start(n0="1.4", n1="1.4", n2="1.6", n3="1.5")
     await site.submit(tasks=60)
