@@ -133,6 +133,9 @@ class RunOptions(Message, frozen=True, array_like=True):
 
 KEYS_APART = "rows that a join should match may never meet"
 """Begins a task's warning that clients always show; see `worker/key_kinds.py`."""
+NOT_REUSED = "some tasks ran again although their outputs were stored, since "
+NOT_CACHED = "the outputs of some tasks are not cached, since "
+"""So do these; see `execution/reusing.py`."""
 FILES_LEFT = "items have left files in their working directory"
 """Begins another; see `worker/item_files.py`."""
 SLOT_KEPT = (

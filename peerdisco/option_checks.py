@@ -157,7 +157,8 @@ def cache(name: str, value: Any) -> bool | str | None:
     """True, or a word that stands in for the code."""
     if not isinstance(value, bool) and not (isinstance(value, str) and value.strip()):
         raise BadOption(f"{name} must be True, False or a word such as 'v3'; got {value!r:.100}")
-    if isinstance(value, str) and value.lower() in ("true", "false", "yes", "no", "on", "off"):
+    switches = ("true", "false", "yes", "no", "on", "off", "1", "0", "none")
+    if isinstance(value, str) and value.strip().lower() in switches:
         raise BadOption(
             f"{name}={value!r} would be a word that stands in for the code, so that changes to it "
             "go unnoticed: pass True, False or a word such as 'v3'"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -59,6 +59,8 @@ class CacheApi:
         if "task" in request.query or "input" in request.query:
             stage, keys = await self._keys(request)
             headings = [one for one in headings if one.stage == stage]
+        else:
+            _check_not_shared(request.query.get("job", ""), headings)
         dropped: list[list[Entry]] = []
         with translated():
             for one in headings:
@@ -160,6 +162,16 @@ def _check_drop(request: web.Request) -> None:
         raise errors.BadRequest("select either a task or an input")
     if ("task" in query or "input" in query) and "job" not in query:
         raise errors.BadRequest("a task or an input needs job=NAME, with the job's full name")
+
+
+def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:
+    """Refuse to drop the caches of all jobs of a name, if the request names only one of them."""
+    if job != plain_name(job) and not all(one.tag.startswith(RESUME_TAG) for one in headings):
+        raise errors.BadRequest(
+            f"the cache belongs to all jobs named {plain_name(job)!r}, not to {job} alone. Drop it "
+            "by that name, or select a task or an input of this job. Purging the job deletes what "
+            "it keeps for resuming"
+        )
 
 
 def _is_selected(heading: Heading, query: Mapping[str, str]) -> bool:

@@ -165,8 +165,7 @@ class JobsApi:
 
     async def _resumable(self, request: web.Request) -> web.Response:
         """The stages of which a job that resumes this one can take over tasks."""
-        with translated_jobs():
-            stages = await self._directory.resumable_stages(request.match_info["name"])
+        stages = await self.resumable_stages(request.match_info["name"])
         return json_response(ResumableStages(stages=tuple(stages)))
 
     async def _kill(self, request: web.Request) -> web.Response:
@@ -218,6 +217,11 @@ class JobsApi:
         """The status once its version exceeds `since`, the job ends, or the timeout expires."""
         with translated_jobs():
             return self._view(await self._directory.wait(name, since=since, timeout_s=timeout_s))
+
+    async def resumable_stages(self, name: str) -> Sequence[str]:
+        """Those of which another job can take over tasks."""
+        with translated_jobs():
+            return await self._directory.resumable_stages(name)
 
     async def pack(self, name: str) -> bytes:
         """The job pack of a job."""
@@ -298,6 +302,8 @@ class JobsApi:
             ranges=job.ranges,
             wire=job.wire,
             resumable_until=job.resumable_until,
+            resumes=job.resumes,
+            cache_changes=job.cache_changes,
             items=summary.items,
             items_done=summary.items_done,
             items_failed=summary.items_failed,

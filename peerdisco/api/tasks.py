@@ -134,6 +134,7 @@ class TasksApi:
             outputs=task.outputs,
             bytes_out=task.bytes_out,
             labels=task.labels,
+            made_by=task.made_by,
         )
 
     def _attempt(self, attempt: TaskAttempt) -> AttemptRecord:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -13,6 +15,7 @@ from peerdisco_common.plural import plural
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
+    from peerdisco_webui.rest.cache import CachedStage
 
 _owner = click.option("--owner", metavar="USER@HOST", help="Only the outputs of this owner's jobs.")
 
@@ -29,32 +32,44 @@ def cache() -> None:
 def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: Output) -> None:
     """List the stages with stored outputs, of all jobs or of those with a NAME.
 
-    A stage has one entry for each task. Times are UTC.
+    A stage has one entry for each task. An "old cache" is of other code or options than the one
+    that its jobs have used last. Outside a terminal, times are dates in UTC.
     """
     from peerdisco.client.errors import Unavailable
-    from peerdisco_webui.present import moment, size
+    from peerdisco_webui.present import moment, size, span
 
+    now = time.time_ns() / 1e9
+    when = (lambda at: span(abs(at - now)) if at else "?") if output.fancy else moment
     found = cluster.cache(name and _job(cluster, name), owner=owner)
     rows = [
         (
             " ".join(one.jobs),
             one.stage,
-            one.kept_for.value,
+            purpose,
             "?" if one.error else one.entries,
             size(-1 if one.error else one.bytes),
-            moment(one.used_at),
-            moment(one.expires_at),
+            when(one.used_at),
+            when(one.expires_at),
             one.owner,
         )
-        for one in found.stages
+        for one, purpose in zip(found.stages, _purposes(found.stages), strict=True)
     ]
-    headers = ("Name", "Stage", "For", "Entries", "Size", "Last use", "Expires", "Owner")
+    headers = ("Name", "Stage", "For", "Entries", "Size", "Unused for", "Expires in", "Owner")
     output.table(headers, rows, found)
     for one in found.stages:
         if one.error:
             click.echo(f"cannot read {one.tag}: {one.error}", err=True)
     if found.incomplete:
         raise Unavailable("not all nodes respond, so stages may be missing; try again")
+
+
+def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
+    """What each is kept for. They are listed by their last use, the latest first."""
+    seen: set[tuple[str, str, str]] = set()
+    for one in stages:
+        users = {(one.owner, job, one.stage) for job in one.jobs}
+        yield "old " * (bool(users) and users <= seen and not one.error) + one.kept_for.value
+        seen |= users
 
 
 @cache.command()
@@ -85,7 +100,8 @@ def drop(
     """Drop the stored outputs of the jobs with a NAME, so that they are computed again.
 
     --task and --input mean what `peerdisco job tasks` shows for the job with this full name, or
-    for the newest one with this plain name. The results of jobs stay.
+    for the newest one with this plain name. Without them, only a plain name drops a cache,
+    since all jobs of that name share it. The results of jobs stay.
     """
     from peerdisco.client.errors import NotFound
     from peerdisco_webui.present import many, size

@@ -18,6 +18,7 @@ from peerdisco.cli.stream import stream
 from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco.option_checks import SCRIPT
 from peerdisco.sampling import STAGE_NAMES
+from peerdisco.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -131,7 +132,7 @@ def submit(
     arguments |= {key: _value(key, text) for key, text in settings}
     arguments |= given
     if isinstance(resumed := arguments.get("resume"), str) and resumed:
-        arguments["resume"] = resolve_job(cluster, resumed)
+        arguments["resume"] = _resumed(cluster, resumed, new.name, arguments.get("owner"))
     if arguments.get("packages") == SCRIPT:  # the running program is peerdisco
         arguments["packages"] = file_of(program)
     has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
@@ -152,6 +153,28 @@ def submit(
         _print_urls(new.wait(show=not output.json), output)
     else:
         output.value({"name": new.name}, new.name)
+
+
+def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
+    """The full name for `--resume`. Functions are not compared, so `@` must not be a stranger."""
+    from peerdisco.client.errors import BadJob
+    from peerdisco.client.names import default_owner
+    from peerdisco.reuse.names import plain_name
+    from peerdisco_webui.present import span
+
+    if (found := resolve_job(cluster, given)) == given:
+        return found
+    old = cluster.job(found)
+    age = span(time.time_ns() / 1e9 - old.submitted_at)
+    which = escape_line(f"{found}, submitted {age} ago by {old.owner}")
+    ours = plain_name(name), owner or default_owner()
+    if given == "@" and (plain_name(found), old.owner) != ours:
+        raise BadJob(
+            f"the newest job is {which}, and this one has another name or owner. Give --resume "
+            "the full name of the job that you mean"
+        )
+    click.echo(f"peerdisco: resuming {which}", err=True)
+    return found
 
 
 @job.command("list")
@@ -203,8 +226,8 @@ def _done(job: JobSummary) -> str:
 @client_command
 def show(name: str, cluster: Cluster, output: Output) -> None:
     """Show the stages of a job, and its error if it failed."""
-    from peerdisco.client.errors import JobError
-    from peerdisco.client.jobs.progress import reuse_tally
+    from peerdisco.client.errors import JobError, Unavailable
+    from peerdisco.client.jobs.progress import may_reuse, reuse_tally
     from peerdisco_webui.present import item_tally, moment, resume_hint
 
     view = cluster.job(resolve_job(cluster, name))
@@ -222,11 +245,16 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     ]
     headers = ("Stage", "Pending", "Waiting", "Running", "Done", "Failed attempts")
     output.table(headers, rows, None)
-    if any(stage.reused for stage in view.stages):
-        click.echo(reuse_tally(view))
+    if view.resumes:
+        click.echo(f"resumes {view.resumes}")
+    if may_reuse(view):
+        click.echo("\n".join([reuse_tally(view), *map(escape_line, view.cache_changes or ())]))
     if view.error is not None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
-    if hint := resume_hint(view, time.time_ns() / 1e9):
+    if hint := resume_hint(view, time.time_ns() / 1e9, in_shell=True):
+        with suppress(Unavailable):
+            hint = hint if cluster.resumable_stages(view.name) else ""  # else they were dropped
+    if hint:
         click.echo(hint)
 
 
@@ -276,7 +304,7 @@ def tasks(
     rows = [
         (
             task.task,
-            task.state.value,
+            "reused" if task.made_by else task.state.value,
             task.input,
             size(task.bytes_in or -1),
             task.node,

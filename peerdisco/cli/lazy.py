@@ -24,7 +24,8 @@ class Failure(click.ClickException):
     """A PeerdiscoError as an exception that click prints."""
 
     def __init__(self, error: PeerdiscoError) -> None:
-        super().__init__(str(error) or type(error).__name__)
+        text = getattr(error, "_for_shell", error.__str__)()  # with flags in place of arguments
+        super().__init__(text or type(error).__name__)
         self.__dict__["exit_code"] = error.exit_code  # click declares it as a class variable
 
     @classmethod

@@ -116,6 +116,16 @@ def _size(text: str) -> int:
     return size
 
 
+def _full_name(_context: click.Context, _option: click.Parameter, name: str | None) -> str | None:
+    """A map that succeeds purges itself, so `@` or a plain name could be that of other commands."""
+    if name is not None and name.find("@") < 1:
+        raise click.BadParameter(
+            f"{name!r} could be a map of other commands: give the full name, which the map has "
+            "printed when it failed. `peerdisco job list` shows it too"
+        )
+    return name
+
+
 @click.command("map", cls=_Command, context_settings={"allow_interspersed_args": False})
 @click.argument("words", nargs=-1, metavar="COMMAND [::: ARGUMENT...]... [:::: FILE...]")
 @click.option(
@@ -175,7 +185,8 @@ def _size(text: str) -> int:
 @click.option(
     "--resume",
     metavar="JOB",
-    help="An earlier map. Arguments whose command has succeeded there do not run again.",
+    callback=_full_name,
+    help="The full name of an earlier map. Commands that have succeeded there do not run again.",
 )
 @click.option("-j", "--jobs", type=int, help="Another name for --max-cores; 0 is no limit.")
 @job_flags({*ITEM_OPTIONS} - {"timeout"})
@@ -229,7 +240,7 @@ def map_command(
         options["max_cores"] = settings["jobs"]
     options |= {"name": settings["name"], "required_files": contents(settings["files"])}
     if settings["resume"] is not None:
-        options["resume"] = resolve_job(cluster, settings["resume"])
+        options["resume"] = settings["resume"]
         with suppress(NotFound):  # the map explains that
             _check_commands(cluster, options["resume"])
     both = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]

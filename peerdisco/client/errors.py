@@ -23,10 +23,11 @@ class JobError(PeerdiscoError):
         job: The name of the job.
         error: Details of the cause; None if the cluster has none.
         hint: The last line of the message, which says how to resume the job; empty if it cannot be.
+        shell_hint: The same, as commands say it.
     """
 
     exit_code = 3
-    hint = ""
+    hint = shell_hint = ""
 
     def __init__(self, job: str, message: str, error: ErrorView | None = None) -> None:
         super().__init__(job, message, error)
@@ -37,6 +38,9 @@ class JobError(PeerdiscoError):
     def __str__(self) -> str:
         """The message, with the user's traceback from the node, escaped for a terminal."""
         return escape_text("\n".join(filter(None, [self._text(), self.hint])))
+
+    def _for_shell(self) -> str:
+        return escape_text("\n".join(filter(None, [self._text(), self.shell_hint])))
 
     def _text(self) -> str:
         heading = f"Job {self.job} failed: {self.message}"

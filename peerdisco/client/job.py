@@ -38,6 +38,7 @@ from peerdisco.client.jobs.progress import (
     display,
     reuse_tally,
     show_forecasts,
+    show_new,
     show_printed,
     show_warnings,
 )
@@ -429,6 +430,8 @@ class Job(Future):
             raise
 
     def _finish(self, job: JobView, *, is_shown: bool) -> ResultUrls:
+        if is_shown:
+            show_new(job.name, job.cache_changes or (), ())
         if job.state is JobState.DEAD:
             message = job.error.message if job.error else "it was killed"
             raise self._with_hint(JobError(job.name, message, job.error), job)
@@ -443,9 +446,11 @@ class Job(Future):
     def _with_hint(self, error: JobError, job: JobView) -> JobError:
         from peerdisco_webui.present import resume_hint
 
-        error.hint = resume_hint(job, time.time_ns() / 1e9)
+        now = time.time_ns() / 1e9
+        error.hint, error.shell_hint = resume_hint(job, now), resume_hint(job, now, in_shell=True)
         if error.hint and self._job_host.ends_with_us:
             error.hint += " The embedded node keeps them only until this program exits."
+            error.shell_hint = ""  # no later command finds that node
         return error
 
     def _check_no_item_lost(self) -> None:

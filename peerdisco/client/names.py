@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import getpass
+import os
 import re
 import secrets
 import socket
@@ -23,6 +24,11 @@ def unique_job_name(prefix: str) -> str:
     if _PREFIX.fullmatch(prefix) is None:
         raise BadJob(f"invalid job name {prefix!r}: use 1-100 characters from A-Z a-z 0-9 _ -")
     return job_name(prefix, time.time_ns() / 1e9, secrets.token_bytes)
+
+
+def default_owner() -> str:
+    """That of a job without the option `owner`."""
+    return os.environ.get("DISCO_JOB_OWNER") or owner()
 
 
 def owner() -> str:

@@ -31,7 +31,16 @@ from peerdisco.execution.stamps import (
     hash_of_versions,
 )
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Finished, Input, Library, Outcome, Stored
+from peerdisco.messages import (
+    NOT_CACHED,
+    NOT_REUSED,
+    Assignment,
+    Finished,
+    Input,
+    Library,
+    Outcome,
+    Stored,
+)
 from peerdisco.worker.messages import IN_FOLDER, Check
 from peerdisco.written_output import COMMIT
 from peerdisco_common.background import each
@@ -44,8 +53,6 @@ logger = logging.getLogger(__name__)
 STAMPED_WIRE = 3
 JOBS_MAX = 1000
 
-NOT_REUSED = "some tasks ran again although their outputs were stored, since "
-NOT_CACHED = "the outputs of some tasks are not cached, since "
 NO_LIBRARIES = "a node cannot find out the versions of its libraries"
 LOST = "these are lost or damaged, or cannot be reached"
 

@@ -73,6 +73,12 @@ class Job:
         del name
         return self.view
 
+    kept = ("map",)
+
+    async def resumable_stages(self, name):
+        del name
+        return self.kept
+
     async def events(self, name, **_):
         del name
         return self.history
@@ -91,7 +97,10 @@ class Job:
 @pytest.fixture
 def job(monkeypatch):
     known = Job()
-    for api, names in ((JobsApi, ("status", "events")), (TasksApi, ("timeline", "tasks"))):
+    for api, names in (
+        (JobsApi, ("status", "events", "resumable_stages")),
+        (TasksApi, ("timeline", "tasks")),
+    ):
         for name in names:
             monkeypatch.setattr(api, name, staticmethod(getattr(known, name)))
     return known
@@ -152,11 +161,14 @@ async def test_the_page_of_a_job_shows_the_newest_events_and_all_on_demand(job, 
 async def test_the_page_says_what_was_reused_and_how_to_resume(job, web, until, is_shown):
     stages = (StageView(name="map", done=9, reused=7),)
     job.view = msgspec.structs.replace(
-        JOB, state=JobState.DEAD, stages=stages, resumable_until=until
+        JOB, state=JobState.DEAD, stages=stages, resumable_until=until, resumes="earlier@1"
     )
     html = await read(web, "/jobs/j")
     assert "7 reused" in html
+    assert "earlier@1" in html
     assert is_shown == ("--resume" in html)
+    job.kept = ()
+    assert "--resume" not in await read(web, "/jobs/j")
 
 
 async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(job, web):

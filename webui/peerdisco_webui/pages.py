@@ -18,6 +18,7 @@ from peerdisco_webui.http.wire import BROWSER_CHALLENGE, query_int, tag_name
 from peerdisco_webui.job_lists import NewestJobs, StageLoader
 from peerdisco_webui.ports import Views
 from peerdisco_webui.rest.errors import ApiError, NotFound
+from peerdisco_webui.rest.jobs import JobView
 from peerdisco_webui.rest.messages import TagPage
 from peerdisco_webui.rest.tasks import JobTimeline
 from peerdisco_webui.sizes import Sizes
@@ -90,11 +91,19 @@ class Pages:
             request,
             "job.html",
             job=job,
+            is_kept=await self._is_kept(job),
             events=events[::-1][:shown],
             more_events=len(events) > shown,
             times=times,
             timeline=timeline_of(times, job) if times else None,
         )
+
+    async def _is_kept(self, job: JobView) -> bool:
+        """Whether it has left finished tasks, and they are not known to be dropped."""
+        try:
+            return bool(job.resumable_until and await self._views.jobs.resumable_stages(job.name))
+        except ApiError:
+            return True
 
     async def _times(self, job: str) -> JobTimeline | None:
         """The job's timeline; None if it is not available in time."""

@@ -43,6 +43,9 @@ class Jobs(Protocol):
     async def status(self, name: str) -> JobView:
         """The current status of the job."""
 
+    async def resumable_stages(self, name: str) -> Sequence[str]:
+        """Those of which another job can take over tasks."""
+
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
         """Events with a number above `after`, oldest first."""
 

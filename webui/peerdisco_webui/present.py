@@ -93,14 +93,15 @@ def moment(at: float) -> str:
     return dt.datetime.fromtimestamp(at, dt.UTC).strftime("%Y-%m-%d %H:%M:%S")
 
 
-def resume_hint(job: JobView, now: float) -> str:
+def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
     """The line that says how to resume a job; empty if it has left nothing to take over."""
     if job.resumable_until <= now:
         return ""
-    return (
-        f'To keep its finished tasks, run it again with resume="{job.name}" (--resume in a '
-        f"shell) before {moment(job.resumable_until)} UTC."
-    )
+    how = f'resume="{job.name}" (--resume in a shell)'
+    if in_shell:
+        how = f"--resume {job.name} (resume= in Python)"
+    until = moment(job.resumable_until)
+    return f"To keep its finished tasks, run it again with {how} before {until} UTC."
 
 
 def clock(at: float, now: float) -> str:

@@ -73,8 +73,8 @@ def map(  # noqa: A001 - it stands for the builtin
         peer: `host:port` of any node, or a client string; see `connect`.
         return_exceptions: As of `Map`.
         show: As of `Map`.
-        resume: An earlier map that has ended, or its name. Items with the same arguments as one
-            that has returned a value there take that over, whatever the function is now.
+        resume: An earlier map, or its name; its end is waited for. Items with the same arguments as
+            one that has returned a value there take that over, whatever the function is now.
         options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
 
     Raises:
@@ -341,9 +341,7 @@ class Map(Generic[T]):
         )
 
     def _how_to_resume(self) -> str:
-        when = "After a mend" if self._has_ended or not self._missing else "When it has ended"
-        if self.job.cluster.ends_with_us:
-            when = "While this program runs"
+        when = "While this program runs" if self.job.cluster.ends_with_us else "After a mend"
         return (
             f'{when}, peerdisco.map(function, items, resume="{self.name}") runs only the items '
             "that have no value."

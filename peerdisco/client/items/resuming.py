@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
+from peerdisco.client.jobs.plain_names import instead_of_shorthand
 from peerdisco.items.resuming import Resumption
 from peerdisco_common.urls import blob_id
 from peerdisco_webui.rest.jobs import DoneBatch
+
+POLL_S = 5.0
 
 
 def resumption_of(cluster: Cluster, name: str, ignored: int) -> Resumption:
@@ -19,6 +23,8 @@ def resumption_of(cluster: Cluster, name: str, ignored: int) -> Resumption:
         _check(name, pack)
         return Resumption(pack, _done(cluster, name), partial(_read, cluster), ignored)
     except NotFound as error:
+        if advice := instead_of_shorthand(cluster, name):
+            raise BadJob(f"cannot resume {name}: {advice}") from None
         raise BadJob(
             f"cannot resume {name}: it was purged, or this cluster never had it or has lost its "
             f"items ({error}). Leave out `resume` to run all items"
@@ -42,19 +48,21 @@ def _check(name: str, pack: bytes) -> None:
 
 
 def _done(cluster: Cluster, name: str) -> list[DoneBatch]:
+    """Waits for its end: a map goes on after it has raised the exception of an item."""
     done: list[DoneBatch] = []
+    count, wait_s = 0, 0.0
     while True:
-        page = cluster.done_batches(name, after=len(done))
+        page = cluster.done_batches(name, after=len(done), wait_s=wait_s)
         done += page.batches
-        if page.is_last or not page.batches:
-            break
-    count = sum(batch.count for batch in done)
-    if count < page.items and not page.is_last:  # a job ends a moment after its last item
-        raise BadJob(
-            f"cannot resume {name}: it still runs, with {count:,} of {page.items:,} items done. "
-            f"Wait for its end, or stop it with cancel() or `peerdisco job kill {name}`"
-        )
-    return done
+        count += sum(batch.count for batch in page.batches)
+        if page.is_last or count >= page.items:  # a job ends a moment after its last item
+            return done
+        if not (page.batches or wait_s):
+            wait_s = POLL_S
+            sys.stderr.write(
+                f"peerdisco: waiting for the end of {name} to resume it; {count:,} of "
+                f"{page.items:,} items are done. `peerdisco job kill {name}` ends it now\n"
+            )
 
 
 def _read(cluster: Cluster, url: str) -> bytes:

@@ -5,7 +5,6 @@ A job that cannot be pickled, or that the nodes would refuse, is refused before 
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -35,7 +34,7 @@ from peerdisco.client.jobs.inputs import (
 )
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.jobs.traits import traits_of
-from peerdisco.client.names import input_tag, owner
+from peerdisco.client.names import default_owner, input_tag, owner
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.storage.chunks import CHUNK_BYTES
@@ -124,12 +123,11 @@ def packed(
 def _new_spec(name: str, plan: Plan) -> JobSpec:
     from peerdisco import jobpack
 
-    default_owner = os.environ.get("DISCO_JOB_OWNER") or owner()
     resumable_s = plan.values.get("resumable_for", RESUMABLE_S)
     spec = jobpack.new_spec(
         name,
         plan.stages,
-        {"owner": default_owner, **plan.values},
+        {"owner": default_owner(), **plan.values},
         is_nested=is_in_task(),
         submitted_at=time.time_ns() / 1e9,
         keep_s=min(KEEP_S, resumable_s),

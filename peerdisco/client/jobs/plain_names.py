@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import Refused, Unavailable
 from peerdisco.terminal import escape_text
 from peerdisco_webui.present import moment
 from peerdisco_webui.rest.jobs import JobSummary
@@ -16,6 +19,20 @@ def ask_for_full_name(name: str, jobs: Sequence[JobSummary]) -> str:
     heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
     if len(jobs) == 1:
         heading = f"a job is named {name!r}; pass its full name:"
+    return _listed(heading, jobs)
+
+
+def instead_of_shorthand(cluster: Cluster, name: str) -> str:
+    """The text of an error for a shell's `@` or `@?TEXT`; empty for other names, or no such job."""
+    if name.startswith("@"):
+        wanted = name[1:].removeprefix("?")
+        with suppress(Refused, Unavailable):
+            if found := [job for job in cluster.jobs().jobs if wanted in job.name]:
+                return _listed("pass the full name of a job here. The newest are:", found)
+    return ""
+
+
+def _listed(heading: str, jobs: Sequence[JobSummary]) -> str:
     lines = [
         f"  {job.name}  {job.state.value}, submitted {moment(job.submitted_at)} UTC by {job.owner}"
         for job in jobs[:NAMES_LISTED_MAX]

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from peerdisco.library_notes import differences_in
-from peerdisco.messages import KEYS_APART
+from peerdisco.messages import KEYS_APART, NOT_CACHED, NOT_REUSED
 from peerdisco.terminal import escape_line, escape_text, for_stream
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
@@ -95,7 +95,8 @@ def show_printed(events: Iterable[EventView]) -> None:
 def show_warnings(events: Iterable[EventView]) -> None:
     """Write the warnings of tasks, but not those about failures that the job has overcome."""
     for event in events:
-        if event.node and _TASK_WARNING.match(event.text) and KEYS_APART not in event.text:
+        is_shown = any(one in event.text for one in (KEYS_APART, NOT_CACHED, NOT_REUSED))
+        if event.node and _TASK_WARNING.match(event.text) and not is_shown:
             sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
 
 
@@ -268,7 +269,8 @@ def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
             one.name,
             one.done,
             one.total,
-            _nonzero(reused=one.reused, running=one.running, failed=one.failed),
+            [f"{one.reused} reused"] * may_reuse(job)
+            + _nonzero(running=one.running, failed=one.failed),
         )
         for one in (*job.sampling, *job.stages)
     ]
@@ -293,9 +295,14 @@ def _tasks_status(job: JobView) -> str:
             busy = [one for one in stages[:number] if one.running or one.waiting]
             if busy and stage.pending:  # as when lost outputs are made again
                 status += f"; waits for {_counts(busy[0])}"
-    if job.state.is_final and any(stage.reused for stage in job.stages):
+    if job.state.is_final and may_reuse(job):
         status += f", {reuse_tally(job)}"
     return status
+
+
+def may_reuse(job: JobView) -> bool:
+    """Whether a job has a cache, or resumes the tasks of another one."""
+    return not job.items and (bool(job.resumes) or job.cache_changes is not None)
 
 
 def reuse_tally(job: JobView) -> str:

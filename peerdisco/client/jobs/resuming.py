@@ -17,7 +17,7 @@ from peerdisco import jobpack
 from peerdisco.auto_labels import label_count
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
-from peerdisco.client.jobs.plain_names import ask_for_full_name
+from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
 from peerdisco.client.warnings import warn
 from peerdisco.messages import WIRE, ErrorKind, JobSpec, Reuse, Stage
 from peerdisco_common.urls import blob_id
@@ -125,7 +125,8 @@ def _why_unknown(cluster: Cluster, name: str) -> str:
         with suppress(Refused, Unavailable):
             if jobs := cluster.jobs(prefix=f"{name}@").jobs:
                 return ask_for_full_name(name, jobs)
-    return f"this cluster has no such job, or it was purged. {AFRESH}"
+    unknown = f"this cluster has no such job, or it was purged. {AFRESH}"
+    return instead_of_shorthand(cluster, name) or unknown
 
 
 def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]) -> Iterator[str]:

@@ -59,6 +59,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
         outputs: How many outputs it has.
         labels: The first and last label that it reads, in a job with automatic partitions.
         key: Under which its outputs may be stored, once the job has ended (`task_keys.py`).
+        made_by: If it was reused, the job that has made its outputs.
     """
 
     number: int
@@ -77,6 +78,7 @@ class TaskDetail(Message, frozen=True, array_like=True):
     bytes_out: int = 0
     labels: tuple[int, int] | None = None
     key: bytes = b""
+    made_by: str = ""
 
 
 class TaskPage(Message, frozen=True, array_like=True):
@@ -91,7 +93,7 @@ class StageSurvey(Message, frozen=True, array_like=True):
 
     Attributes:
         opened_at: Wall time.
-        median_s: The median duration of its tasks; 0 when none is done.
+        median_s: The median duration of its tasks that were not reused; 0 when none is done.
         median_bytes: The median size of their inputs.
         slowest: Numbers of the tasks that took longest (the first hundred).
         failed: Numbers of tasks of which an attempt failed or was lost (the first 10,000).

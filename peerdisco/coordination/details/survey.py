@@ -101,7 +101,7 @@ def _scan_stage(
             if is_whole or span.bad or span.retry or span.backup:
                 spans.setdefault(attempt.node, []).append(span)
             is_bad = is_bad or attempt.state in BAD
-            if attempt.state is AttemptState.DONE:
+            if attempt.state is AttemptState.DONE and not task.made_by:  # it tells nothing of work
                 took_s = attempt.until - attempt.since
                 successes.append(_Success(took_s, task_number, attempt.node, task.bytes_in))
         if is_bad:

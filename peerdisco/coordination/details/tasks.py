@@ -65,6 +65,7 @@ def task_detail(state: JobState, stage: int, number: int) -> TaskDetail:
         bytes_out=task.bytes_out,
         labels=None if task.last_label is None else task.label_range,
         key=key_of(state, (stage, number)) if task.done and _may_be_stored(state, stage) else b"",
+        made_by=task.made_by,
     )
 
 

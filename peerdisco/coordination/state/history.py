@@ -17,7 +17,7 @@ from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
 from peerdisco.library_notes import OTHER_VERSIONS
-from peerdisco.messages import FILES_LEFT, KEYS_APART, SLOT_KEPT
+from peerdisco.messages import FILES_LEFT, KEYS_APART, NOT_CACHED, NOT_REUSED, SLOT_KEPT
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200
@@ -121,7 +121,9 @@ class History:
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """The warnings among events that clients always show."""
     texts = [one.message for one in events]
-    beginnings = f"WARNING: {KEYS_APART}", f"WARNING: {OTHER_VERSIONS}"
+    beginnings = tuple(
+        f"WARNING: {one}" for one in (KEYS_APART, OTHER_VERSIONS, NOT_REUSED, NOT_CACHED)
+    )
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
     may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)

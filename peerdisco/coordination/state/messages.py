@@ -148,6 +148,8 @@ class JobStatus(Message, frozen=True, array_like=True):
         lacks: As in the latest `NodesLacking`.
         wire: The job's wire version; 0 from releases before version 3.
         resumable_until: Wall time until which another job can take over its tasks; else 0.
+        resumes: The job that it resumes.
+        cache_changes: As in `CacheOpened`; None without a cache.
     """
 
     name: str
@@ -177,6 +179,8 @@ class JobStatus(Message, frozen=True, array_like=True):
     lacks: tuple[str, ...] = ()
     wire: int = 0
     resumable_until: float = 0.0
+    resumes: str = ""
+    cache_changes: tuple[str, ...] | None = None
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):

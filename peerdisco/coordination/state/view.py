@@ -61,6 +61,8 @@ def job_status(
         lacks=state.lacks,
         wire=state.wire,
         resumable_until=state.resumable_until,
+        resumes=state.reuse.resumes if state.reuse else "",
+        cache_changes=state.recipe_changes,
     )
     return _active(status) if state.is_withheld else status
 

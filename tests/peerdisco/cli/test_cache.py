@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import uuid
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -67,6 +68,16 @@ def test_stages_are_listed_with_their_entries_and_expiry(run_there, name):
     assert len(listed(run_there)) == 4
 
 
+def test_a_full_miss_says_what_has_changed_and_the_old_cache_is_marked(run_there, name, capsys):
+    cached(name)
+    Job(name).run(input=INPUTS, map=drawn, reduce=same, params=2, cache=True).wait(show=True)
+    shown = capsys.readouterr().err
+    assert "ready, 0 tasks reused, 4 run" in shown
+    assert re.search("Changed in stage map since job .*: params", shown)
+    rows = [line.split("\t") for line in run_there("cache", "list", name).stdout.splitlines()]
+    assert [row[2] for row in rows] == ["cache", "cache", "old cache", "old cache"]
+
+
 def test_only_what_was_dropped_is_computed_again(run_there, name):
     before = cached(name)
     june = next(one.task for one in find(None).tasks(start(name).name).tasks if "june" in one.input)
@@ -119,11 +130,12 @@ def test_what_a_failed_job_keeps_is_listed_and_dropped(run_there, name):
     assert listed(run_there) == []
 
 
-def test_over_a_quota_a_job_succeeds_and_warns_once(run_there, whole_node, name):
+def test_over_a_quota_a_job_succeeds_and_warns_once(run_there, whole_node, name, capsys):
     quotas = whole_node.node.storage.quotas
     whole_node.do(quotas.set, Quota(QuotaKind.OWNER, "ben@here", 1))
     job = start(name, cache=True, owner="ben@here")
     assert sorted(dict(job.result())) == sorted(WORDS)
+    assert capsys.readouterr().err.count("are not cached, since") == 1
     whole_node.do(quotas.remove, QuotaKind.OWNER, "ben@here")
     events = run_there("job", "events", job.name).stdout
     assert events.count("quota of owner 'ben@here' exceeded") == 1, events
@@ -143,8 +155,10 @@ def test_clients_cannot_read_what_is_cached_of_a_protected_tag(run_there, name, 
 
 
 def test_a_request_that_is_not_clear_drops_nothing(run_there, whole_node, name):
-    cached(name)
+    (job := start(name, cache=True)).wait()
     for arguments, message in (
+        ([job.name], "belongs to all jobs named"),
+        (["@"], "belongs to all jobs named"),
         ([], "name a job"),
         ([""], "name a job"),
         ([name, "--all"], "name a job"),

@@ -7,6 +7,7 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -78,6 +79,22 @@ def test_equal_items_keep_their_own_values(cluster):
     assert [b"", *drawn[1:], drawn[0], b""] == new
 
 
+def test_a_map_that_has_raised_and_still_runs_is_waited_for(cluster, tmp_path, monkeypatch):
+    gate = tmp_path / "gate"
+
+    def slow(number):
+        while number and not gate.exists():
+            time.sleep(0.02)
+        return 4 // number
+
+    old = peerdisco.map(slow, [0, 2], peer=cluster)
+    with pytest.raises(ZeroDivisionError):
+        list(old)
+    said = SimpleNamespace(write=lambda text: "waiting for the end" in text and gate.touch())
+    monkeypatch.setattr("peerdisco.client.items.resuming.sys", SimpleNamespace(stderr=said))
+    assert [("new", 0), 2] == list(peerdisco.map(marked("new"), [0, 2], resume=old))
+
+
 def test_a_killed_map_is_resumed_and_so_is_one_that_has_copied_nothing_yet(cluster, tmp_path):
     def stuck(number):
         Path(tmp_path, str(number)).touch()
@@ -85,8 +102,8 @@ def test_a_killed_map_is_resumed_and_so_is_one_that_has_copied_nothing_yet(clust
 
     first = peerdisco.map(stuck, [1, -1], peer=cluster)
     assert ("old", 1) == first[0]
-    with pytest.raises(BadJob, match=f"cannot resume {first.name}: it still runs, with 1 of 2"):
-        peerdisco.map(stuck, [1], resume=first)
+    with pytest.raises(BadJob, match=f"pass the full name of a job here.*\n  {first.name}"):
+        peerdisco.map(stuck, [1], resume="@", peer=cluster)
     first.cancel()
     with pytest.raises(CancelledError) as raised:
         first[1]

@@ -7,6 +7,7 @@ import dataclasses
 import os
 import pickle
 import random
+import re
 import time
 from collections import Counter
 from pathlib import Path
@@ -16,7 +17,7 @@ from click.testing import CliRunner
 
 import peerdisco
 from peerdisco import BadJob, Columns, Command, Job, JobError, Stage
-from peerdisco.cli.job import job as job_command
+from peerdisco.cli.start import peerdisco as main
 from peerdisco.client import Cluster
 from peerdisco.client.jobs import packing, splitting
 from peerdisco.client.jobs.planning import planned
@@ -168,15 +169,26 @@ def test_a_killed_job_is_resumed_from_a_shell(run, servers, tmp_path, nodes):
         "def map(line, params): return [(word, 1) for word in line.split()]\n"
     )
 
-    def command(*arguments):
-        done = CliRunner().invoke(job_command, [*arguments, "--peer", servers.addresses[0]])
-        assert done.exit_code == 0, done.output
+    def command(*arguments, succeeds=True):
+        done = CliRunner().invoke(main, ["job", *arguments, "--peer", servers.addresses[0]])
+        assert (done.exit_code == 0) is succeeds, done.output
         return done.output
 
-    assert first.name in command("show", first.name).splitlines()[-1]
-    name = command("submit", str(program), *INPUTS, "--resume", "@").strip()
+    hint = f"again with --resume {first.name} "
+    assert hint in command("show", first.name)
+    assert hint in command("wait", first.name, succeeds=False)
+    again = "submit", str(program), *INPUTS, "--resume", "@"
+    for stranger in (["-n", "other"], ["-n", "count", "-P", "owner", "eve@there"]):
+        assert "another name or owner" in command(*again, *stranger, succeeds=False)
+    said, name = command(*again, "-n", "count").splitlines()
+    assert re.match(f"peerdisco: resuming {first.name}, submitted .* s ago by ", said)
     assert dict(Job(name, run.cluster).result()) == COUNTS
-    assert "3 tasks reused, 4 run" in command("show", name)
+    assert f"resumes {first.name}\n3 tasks reused, 4 run" in command("show", name)
+    states = [line.split("\t")[1] for line in command("tasks", name).splitlines()]
+    assert states == ["reused"] * 3 + ["done"] * 3
+    assert {3, 4, 5} == {one.task for one in run.cluster.tasks(name, 0, only="slowest").tasks}
+    run.cluster.drop_cache(first.name)
+    assert "--resume" not in command("show", first.name)
 
 
 def test_only_an_error_that_has_something_to_resume_says_how(run):
@@ -266,6 +278,7 @@ def test_jobs_that_cannot_be_resumed_are_refused_with_the_reason(run, nodes):
         (items.name, "a job over items"),
         (purged, "no such job, or it was purged"),
         ("count", "pass the full name of one"),
+        ("@", f"pass the full name of a job here(?s:.*){expired.name}"),
         (dropped, "were dropped"),
         (expired, r"expired at 20\d\d-.* UTC"),
         (run.failed(resumable_for=0), "resumable_for=0"),

@@ -223,4 +223,8 @@ def test_the_summary_resumes_what_has_failed_and_a_success_is_purged(run, three)
     assert (0, "old c\nnew b\nnew d\nold a\n") == (done.exit_code, done.stdout)
     assert "2 of 4 items taken over" in done.stderr
     assert [name] == [job.name for job in connect(three[0].http).all_jobs("mended@")]
+    for guess in ("@", "@?mended", "mended"):  # the map that has succeeded is gone
+        refused = run("--resume", guess, "echo new {}", ":::", "a")
+        assert (255, "") == (refused.exit_code, refused.stdout)
+        assert "give the full name" in refused.stderr
     assert "1 a\n" == run("--resume", name, "echo {#} {}", ":::", "a").stdout

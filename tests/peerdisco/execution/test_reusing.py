@@ -12,9 +12,17 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from peerdisco import functions
-from peerdisco.execution.reusing import NOT_CACHED, NOT_REUSED
 from peerdisco.input_versions import InputVersions
-from peerdisco.messages import CachePlace, Finished, Input, InputsLost, Library, Stored
+from peerdisco.messages import (
+    NOT_CACHED,
+    NOT_REUSED,
+    CachePlace,
+    Finished,
+    Input,
+    InputsLost,
+    Library,
+    Stored,
+)
 from peerdisco.worker.messages import SideResultWanted
 
 TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))

@@ -138,12 +138,16 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
             last counts.
         forecasts: Those of its events that warn of its size.
-        warnings: Those that warn that its results may be wrong or lost, or that it may wait long.
+        warnings: Those that warn that its results may be wrong or lost, that it may wait long, or
+            that outputs are not cached or not reused.
         sampling: The stages that find the ranges of keys for a total order, until they have.
         ranges: Then the URL of these.
         wire: The wire version of the nodes that run it; 0 if it is below 3 and unknown.
         resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
             has left none.
+        resumes: The job whose finished tasks it takes over.
+        cache_changes: Sentences on what has changed in its cache keys since the last job of its
+            name; null without a cache.
     """
 
     version: int = 0
@@ -160,6 +164,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     ranges: str = ""
     wire: int = 0
     resumable_until: float = 0.0
+    resumes: str = ""
+    cache_changes: tuple[str, ...] | None = None
 
 
 class ResumableStages(View, frozen=True, kw_only=True):

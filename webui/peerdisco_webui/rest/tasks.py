@@ -64,6 +64,7 @@ class TaskView(View, frozen=True, kw_only=True):
         outputs: Number of its outputs; those of all stages but the last stay on the node.
         bytes_out: Their size.
         labels: The first and last label that it reads, in a job with automatic partitions.
+        made_by: If it was reused, the job that has made its outputs.
     """
 
     task: int
@@ -83,6 +84,7 @@ class TaskView(View, frozen=True, kw_only=True):
     outputs: int = 0
     bytes_out: int = 0
     labels: tuple[int, int] | None = None
+    made_by: str = ""
 
 
 class TaskList(View, frozen=True, kw_only=True):
