@@ -7,10 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from peerdisco.messages import Library
+from peerdisco.messages import Environment, Library
 
 OTHER_VERSIONS = "nodes have other versions of the job's libraries, so results may differ"
-"""Begins a warning that clients always show, unless they have shown all its rows before."""
+OTHER_PACKAGES = "the job's packages have other versions than the program that submitted it"
+VERSIONS_WARNINGS = (f"WARNING: {OTHER_VERSIONS}", f"WARNING: {OTHER_PACKAGES}")
+"""These begin a warning that clients always show, unless they have shown all its rows before."""
+
+PREPARING = "Preparing the environment: "
+"""Begins the events of a node that builds one."""
 
 UNLOADABLE = (
     "Modules that are installed on your machine must also be installed on the nodes, or be among "
@@ -51,12 +56,18 @@ def remedy(libraries: Iterable[Library]) -> str:
 
 
 def import_note(
-    module: str, libraries: Iterable[Library], node: str, *, has_environment: bool
+    module: str, libraries: Iterable[Library], node: str, environment: Environment | None
 ) -> str:
     """The note for a task or an item that has failed to import a module."""
     known = [one for one in libraries if f"{one.module}.".startswith(f"{module}.")]
     name = described(known) or module
-    if has_environment:
+    if environment is not None and environment.instead_of:
+        note = (
+            f"The job was submitted with Python {environment.python} and the nodes run "
+            f"{environment.instead_of}, so it cannot use their libraries, such as {name}: pass "
+            f'packages="same" or a list, or submit it with Python {environment.instead_of}.'
+        )
+    elif environment is not None:
         note = f"The job's environment has no {name}: add it to the job's packages=[...]."
     else:
         note = f"Node {node} cannot import {name}. {remedy(known)}."
@@ -69,18 +80,23 @@ def listed(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def versions_warning(differences: Mapping[Difference, Sequence[str]]) -> str:
+def versions_warning(
+    differences: Mapping[Difference, Sequence[str]], *, has_environment: bool
+) -> str:
     """The warning, with a row for each difference and the names of its nodes."""
-    rows = [("library", "client", "nodes")]
+    rows = [("library", "client", "job" if has_environment else "nodes")]
     for (name, ours, theirs), nodes in sorted(differences.items())[:ROWS_MAX]:
-        rows.append((name, ours, f"{theirs} on {listed(sorted(nodes))}"))
+        where = "" if has_environment else f" on {listed(sorted(nodes))}"
+        rows.append((name, ours, theirs + where))
     first, second = (max(len(row[column]) for row in rows) for column in (0, 1))
     lines = [f"  {name:{first}}  {ours:{second}}  {theirs}" for name, ours, theirs in rows]
+    if has_environment:
+        return "\n".join([f"{OTHER_PACKAGES}. Its tasks use these:", *lines])
     return "\n".join([f'{OTHER_VERSIONS}. packages="same" brings those of the client.', *lines])
 
 
 def differences_in(warning: str) -> list[tuple[str, ...]]:
     """Those of a `versions_warning` among a job's events; none for any other text."""
-    if not warning.startswith(f"WARNING: {OTHER_VERSIONS}"):
+    if not warning.startswith(VERSIONS_WARNINGS):
         return []
     return [tuple(line.split()[:3]) for line in warning.splitlines()[2:]]

@@ -287,12 +287,14 @@ class Environment(Message, frozen=True, array_like=True):
             without URLs, paths, options or comments. It has what workers need, but never peerdisco.
         wheels: Files of the lock that no index of a node is expected to have.
         is_complete: Whether `wheels` has all files, so that a node must ask no index.
+        instead_of: If the job has it only because no node has its Python, those of the nodes.
     """
 
     python: str
     lock: str
     wheels: tuple[Wheel, ...] = ()
     is_complete: bool = False
+    instead_of: str = ""
 
 
 class Cut(Message, frozen=True, array_like=True):

@@ -32,6 +32,7 @@ SAME = "same"
 SCRIPT = "script"
 """As a job's `packages`: those in the header of the running program."""
 INPUT_NAME_CHARACTERS_MAX = 100
+_PACKAGE_FILES = (".txt", ".in", ".toml", ".lock")
 
 Check = Callable[[str, Any], Any]
 """Takes an option's name and a value other than None. Returns the value in its canonical form, or
@@ -301,6 +302,7 @@ def packages(name: str, value: Any) -> str | tuple[str, ...]:
     elif isinstance(value, list | tuple | set | frozenset):
         lines = [os.path.abspath(one) if isinstance(one, os.PathLike) else one for one in value]
         if all(isinstance(one, str) and one.strip() and one.isprintable() for one in lines):
+            _refuse_misplaced(name, lines)
             return tuple(sorted(lines) if isinstance(value, set | frozenset) else lines)
         problem = "each item must be one line of text, or a path"
     else:
@@ -311,9 +313,25 @@ def packages(name: str, value: Any) -> str | tuple[str, ...]:
     )
 
 
+def _refuse_misplaced(name: str, lines: list[str]) -> None:
+    """An index may have a stranger's project of such a name, and building it would run its code."""
+    for line in map(str.strip, lines):
+        is_file = line.endswith(_PACKAGE_FILES) or (line.endswith(".py") and os.path.isfile(line))
+        if line.lower() in (SAME, SCRIPT):
+            raise BadOption(
+                f"{name} has {line!r} in a list; did you mean {name}={line.lower()!r}? For a "
+                f"project of that name, write '{line}>=0'"
+            )
+        if is_file and not line.startswith("-") and not re.search(r"://|\s#", line):
+            raise BadOption(
+                f"{name} has the file {line!r} in a list; did you mean {name}={line!r}? Among "
+                "other requirements, a requirements file is '-r FILE'"
+            )
+
+
 def packages_flag(text: str) -> str | list[str]:
     """The value of `--packages`: as the option, but requirements have commas between them."""
-    looks_like_file = text.endswith((".txt", ".in", ".toml", ".lock", ".py")) and "," not in text
+    looks_like_file = text.endswith((*_PACKAGE_FILES, ".py")) and "," not in text
     if text in (SAME, SCRIPT) or looks_like_file or os.path.isfile(text):
         return text
     # Not at the commas in `a>=1,<3` and `a[b,c]`.

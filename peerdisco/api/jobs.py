@@ -23,7 +23,7 @@ from peerdisco.coordination import (
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.jobs import Jobs
-from peerdisco.coordination.state.history import forecasts_in, numbered, urgent_in
+from peerdisco.coordination.state.history import forecasts_in, numbered, preparing_in, urgent_in
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
 from peerdisco_common.urls import SEGMENT
@@ -298,6 +298,7 @@ class JobsApi:
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
             forecasts=forecasts_in(job.events),
             warnings=_warnings(job),
+            preparing=preparing_in(job),
             sampling=tuple(map(_stage, job.sampling)),
             ranges=job.ranges,
             wire=job.wire,

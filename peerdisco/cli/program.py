@@ -114,7 +114,9 @@ def _import(path: Path) -> ModuleType:
             spec.loader.exec_module(module)
     except Exception as error:
         del sys.modules[path.stem]
-        raise BadJob(f"cannot import {path}:\n{_traceback_in(error, module)}") from error
+        raise BadJob(
+            f"cannot import {path}:\n{_traceback_in(error, module)}{_advice(error)}"
+        ) from error
     return module
 
 
@@ -127,12 +129,22 @@ def _import_by_name(name: str, program: str) -> ModuleType:
                 return importlib.import_module(name)
     except ModuleNotFoundError as error:
         if not name.startswith(error.name or "?"):
-            raise BadJob(f"cannot import {name}: {error}") from error
+            raise BadJob(f"cannot import {name}: {error}{_advice(error)}") from error
     except Exception as error:
         raise BadJob(f"cannot import {name}:\n{traceback.format_exc().rstrip()}") from error
     raise BadJob(
         f"{program} is neither a Python file on this machine nor a class in a module: use "
         "FILE.py, FILE.py:CLASS or MODULE.CLASS"
+    )
+
+
+def _advice(error: Exception) -> str:
+    if not isinstance(error, ModuleNotFoundError) or not error.name:
+        return ""
+    return (
+        f"\nThe file is imported on this machine first, and --packages serves only the nodes. "
+        f"Install {error.name.partition('.')[0]} here (or for one command, by `uv run --with`), or "
+        "import it inside the functions that use it."
     )
 
 

@@ -229,7 +229,8 @@ class Job(Future):
         plan = planned(arguments)
         check_target(self.cluster, plan.values.get("output", ""))
         packages = Packages(self.cluster, plan.values)
-        pack, pushed = packed(self.cluster, name, plan, packages)
+        with packages.as_libraries():
+            pack, pushed = packed(self.cluster, name, plan, packages)
         is_sent = False
         try:
             if pushed:

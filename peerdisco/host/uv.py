@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-MISSING = "uv is not installed: pip install 'peerdisco[packages]'"
+MISSING = "uv is not installed: pip install '.[packages]' in your clone of peerdisco"
 
 _OWN_INDEX_VARIABLES = (
     "UV_CONFIG_FILE",

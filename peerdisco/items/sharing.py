@@ -13,7 +13,7 @@ import math
 import pickle
 import sys
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,7 +37,12 @@ from peerdisco.jobpack import is_named
 from peerdisco.program.extras import dumped_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
 from peerdisco.program.libraries import Imports, imports_of, merged, named_imports
-from peerdisco.program.modules import find_own_modules, own_modules_by_value, own_names
+from peerdisco.program.modules import (
+    as_libraries,
+    find_own_modules,
+    own_modules_by_value,
+    own_names,
+)
 from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import LOCKS, CachedFunction, Contents, new_pickler
 
@@ -141,6 +146,7 @@ class Sharer:
         warn: Is told what will differ in the tasks.
         lock: Held while the program's modules are registered with cloudpickle.
         resumes: Whether the job has values of an earlier run, which are to be of today's classes.
+        provided: The top-level modules of the job's packages, which are not sent.
 
     Attributes:
         repeated: Objects of recent large items, which may be shared by the next ones.
@@ -154,11 +160,13 @@ class Sharer:
         lock: AbstractContextManager[object] | None = None,
         *,
         resumes: bool = False,
+        provided: Collection[str] = (),
     ) -> None:
         self.new_contents = (
             partial(Contents, named={}, claims_classes=True) if resumes else Contents
         )
         self._warn = warn
+        self._provided = provided
         self._lock = lock or nullcontext()
         self._known: OrderedDict[int, _Shared] = OrderedDict()
         self._pinned: _Shared | None = None
@@ -324,8 +332,9 @@ class Sharer:
             yield
             return
         if (loaded := list(sys.modules.values())) != self._loaded:  # finding them takes long
-            self._loaded, self._own = loaded, find_own_modules()
-        with self._lock, own_modules_by_value(self._own):
+            with as_libraries(self._provided):
+                self._loaded, self._own = loaded, find_own_modules()
+        with self._lock, as_libraries(self._provided), own_modules_by_value(self._own):
             self._is_registered = True
             try:
                 yield

@@ -12,6 +12,7 @@ import sys
 import sysconfig
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec, resolve_name
@@ -31,6 +32,18 @@ _IMPORT = dis.opmap["IMPORT_NAME"]
 
 MODULES_REMEMBERED_MAX = 10_000
 FOLDERS_REMEMBERED_MAX = 1000
+
+_provided: ContextVar[Collection[str]] = ContextVar("provided", default=())
+
+
+@contextmanager
+def as_libraries(tops: Collection[str]) -> Iterator[None]:
+    """Within this context these top-level modules, of a job's packages, count as installed."""
+    token = _provided.set(tops)
+    try:
+        yield
+    finally:
+        _provided.reset(token)
 
 
 @contextmanager
@@ -119,7 +132,8 @@ def imported_modules(
 
 def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
     """Whether a module or package is the user's own, without importing it."""
-    spec = None if top in OURS or top in sys.stdlib_module_names else find_spec(top)
+    is_library = top in OURS or top in sys.stdlib_module_names or top in _provided.get()
+    spec = None if is_library else find_spec(top)
     if spec is None:
         return False
     places = [spec.origin] if spec.has_location else list(spec.submodule_search_locations or ())
@@ -182,6 +196,8 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
     """Whether a module is the user's own: neither the library's, nor installed, nor ours."""
     top = name.partition(".")[0]
     if name == "__main__" or top in OURS or getattr(module, "__name__", "") != name:
+        return False
+    if top in _provided.get():
         return False
     file = getattr(module, "__file__", None)
     # A package without __init__.py has folders only.

@@ -110,8 +110,7 @@ def note_missing_module(error: BaseException, functions: Functions | None, node:
         return
     is_listed = any(one.module == cause.name for one in spec.libraries)
     if is_listed or "." not in cause.name:  # else the library is there
-        is_own = spec.environment is not None
-        add_note(error, import_note(cause.name, spec.libraries, node, has_environment=is_own))
+        add_note(error, import_note(cause.name, spec.libraries, node, spec.environment))
 
 
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:

@@ -50,6 +50,7 @@ from peerdisco.limits import OverLimit
 from peerdisco.messages import Block, Library
 from peerdisco.option_checks import check_not_async
 from peerdisco.program.libraries import Imports, libraries_of
+from peerdisco.program.modules import as_libraries
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
@@ -179,9 +180,10 @@ class ItemJob:
     ) -> tuple[ItemJob, BlockMaker]:
         values = checked_options(options)
         self = cls(unique_job_name(name), peer, trusted=True)
-        sharer = Sharer(self._warnings.setdefault, PICKLING, resumes=resumes)
-        maker = BlockMaker(self._store, values, sharer)
         self._packages = Packages(self.job.cluster, values)
+        provided = self._packages.provided
+        sharer = Sharer(self._warnings.setdefault, PICKLING, resumes=resumes, provided=provided)
+        maker = BlockMaker(self._store, values, sharer)
         known = weakref.proxy(maker)  # a map keeps this object, and not what it has pickled
         self._libraries = lambda: libraries_of(known.imports(), values)
         return self, maker
@@ -292,7 +294,7 @@ class ItemJob:
 
     def _submit(self, maker: BlockMaker, blocks: Sequence[Block]) -> None:
         name = self.job.name
-        with PICKLING:
+        with PICKLING, as_libraries(self._packages.provided):
             now = time.time_ns() / 1e9
             # The calls of an open job may need the tag later.
             has_tag = self._has_tag or bool(self._unlisted) or maker.is_open

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from peerdisco.library_notes import differences_in
+from peerdisco.library_notes import PREPARING, differences_in
 from peerdisco.messages import KEYS_APART, NOT_CACHED, NOT_REUSED
 from peerdisco.terminal import escape_line, escape_text, for_stream
 from peerdisco_common.bounded import BoundedDict
@@ -85,6 +85,13 @@ def is_interactive() -> bool:
     return _in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
 
 
+def show_step(text: str) -> None:
+    """Tell somebody who watches what this program does for the next seconds."""
+    if is_interactive():
+        sys.stderr.write(f"peerdisco: {escape_line(text)}\n")
+        sys.stderr.flush()
+
+
 def show_printed(events: Iterable[EventView]) -> None:
     """Write what tasks have printed; a line that several have printed only once."""
     found = (_PRINTED.fullmatch(event.text) for event in events)
@@ -138,6 +145,7 @@ class Lines(Display):
         if not self._last:
             sys.stderr.write(f"{job.name}\n")
         line = f"Status: {_items_status(job) if job.items else _tasks_status(job)}"
+        line += f"; {escape_line(job.preparing)}" if job.preparing else ""
         pace = self._pace.of(job)
         if job.items:
             if not job.state.is_final and time.monotonic() < self._items_due:
@@ -260,11 +268,13 @@ class _Bar(NamedTuple):
 
 
 def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
-    """One for the tasks of each stage, or one for the job's items."""
+    """One for the tasks of each stage, or one for the job's items; and one while nodes prepare."""
+    step = escape_line(job.preparing.removeprefix(PREPARING))
+    preparing = [_Bar("environment", 0, 0, [step])] if step else []
     if job.items:
         notes = [*_nonzero(failed=job.items_failed), *pace.of(job)]
-        return [_Bar("items", job.items_done, job.items, notes)]
-    return [
+        return [_Bar("items", job.items_done, job.items, notes), *preparing]
+    bars = [
         _Bar(
             one.name,
             one.done,
@@ -274,6 +284,7 @@ def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
         )
         for one in (*job.sampling, *job.stages)
     ]
+    return bars + preparing
 
 
 def _nonzero(**counts: int) -> list[str]:
@@ -322,7 +333,7 @@ def _row(bar: _Bar) -> str:
     """A bar as a row of an HTML table."""
     from html import escape
 
-    counts = ", ".join([f"{bar.done}/{bar.total}", *bar.notes])
+    counts = ", ".join([f"{bar.done}/{bar.total}", *map(escape, bar.notes)])
     return (
         f"<tr><td>{escape(escape_line(bar.name))}</td><td><progress value={bar.done} "
         f"max={bar.total or 1}></progress></td><td>{counts}</td></tr>"

@@ -79,7 +79,7 @@ class Records:
         return frame
 
     def to_arrow(self, columns: Sequence[str] = COLUMNS) -> pa.Table:
-        """All records as a table; pyarrow must be installed (`pip install 'peerdisco[arrow]'`).
+        """All records as a table; pyarrow must be installed (`pip install '.[arrow]'`).
 
         Raises BadInput if the values of a column have no common type.
         """

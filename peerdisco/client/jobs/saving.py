@@ -186,7 +186,7 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
         try:
             from fsspec.core import url_to_fs
         except ImportError as error:
-            raise BadInput(f"{name} needs fsspec: pip install 'peerdisco[fsspec]'") from error
+            raise BadInput(f"{name} needs fsspec: pip install fsspec") from error
         files, place = url_to_fs(name)
         files.put_file(str(path), place)
 

@@ -41,17 +41,33 @@ _OF_TOOLS = ("__pycache__", "node_modules", "site-packages", ".egg-info", ".git"
 """How the names of folders end that are no part of it, at any depth."""
 
 
+class Provided(Message, frozen=True, array_like=True):
+    """A top-level module of a package.
+
+    Attributes:
+        project: The folder on this machine from which that is built, if any.
+    """
+
+    module: str
+    package: str
+    project: str
+
+
 class Resolution(Message, frozen=True, array_like=True):
     """An environment, and where it came from.
 
     Attributes:
         files: For each of its wheels, the path on this machine.
         stamps: The local files and folders on which it depends, each with its `stamp`.
+        modules: Those of its packages, as far as this machine knows them.
+        warnings: For each job that uses it.
     """
 
     environment: Environment
     files: tuple[str, ...]
     stamps: tuple[tuple[str, str], ...]
+    modules: tuple[Provided, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 _known: BoundedDict[str, tuple[Resolution, bool]] = BoundedDict(IN_MEMORY_MAX)

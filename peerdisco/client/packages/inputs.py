@@ -53,6 +53,7 @@ class Inputs:
         hashes: For the packages that were asked for with hashes, the SHA-256 of their files.
         indexes: The URLs and folders that the request itself names, other than PyPI.
         sources: Files and folders that uv reads, whose content is not in the request.
+        warnings: For the user.
     """
 
     tries: list[tuple[list[str], list[str]]]
@@ -60,6 +61,7 @@ class Inputs:
     hashes: dict[str, set[str]] = field(default_factory=dict)
     indexes: list[str] = field(default_factory=list)
     sources: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
 
 
 def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
@@ -90,6 +92,9 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
         inputs.sources.append(f"{request.file}.lock")
     elif name == "pyproject.toml" and _has_dynamic_dependencies(_toml(name, request.text)):
         inputs.sources.append(os.path.dirname(request.file))
+    elif name == "uv.lock":
+        inputs.sources.append(project := str(Path(request.file).with_name("pyproject.toml")))
+        inputs.warnings += _outdated(request, Path(project))
     return inputs
 
 
@@ -183,6 +188,24 @@ def _lock_of(request: Request, tools: Tools) -> str:
             raise BadJob(f"{request.file} is neither a pylock.toml nor a pyproject.toml")
         return request.text
     return ""
+
+
+def _outdated(request: Request, project: Path) -> Iterator[str]:
+    """The warning for a uv.lock that does not meet its project's dependencies."""
+    from packaging.requirements import Requirement
+
+    with suppress(OSError, ValueError, KeyError):  # it is used as it is
+        locked = tomllib.loads(request.text)["package"]
+        for wanted in map(
+            Requirement, tomllib.loads(project.read_text())["project"]["dependencies"]
+        ):
+            found = [one.get("version") for one in locked if one["name"] == normalised(wanted.name)]
+            is_met = any(not one or wanted.specifier.contains(one, True) for one in found)
+            if not is_met and (wanted.marker is None or wanted.marker.evaluate()):
+                yield (
+                    f"{request.file} is out of date, so the job does not get "
+                    f"{wanted.name}{wanted.specifier}, which {project.name} requires: run `uv lock`"
+                )
 
 
 def _of_lock(lock: Mapping[str, Any], folder: str) -> Iterator[str]:

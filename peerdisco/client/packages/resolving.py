@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import tempfile
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.packages.cache import Resolution
+from peerdisco.client.packages.cache import Provided, Resolution
 from peerdisco.client.packages.inputs import (
     OURS,
     WORKERS_NEED,
@@ -21,6 +21,7 @@ from peerdisco.client.packages.inputs import (
     inputs_of,
     without_ours_in_builds,
 )
+from peerdisco.client.packages.installed import changed_since_installed, modules_of
 from peerdisco.client.packages.platforms import Platform, platforms_to_serve
 from peerdisco.client.packages.requests import Request
 from peerdisco.client.packages.tools import Failed, Tools
@@ -47,8 +48,25 @@ def resolved(request: Request, announced: Sequence[str]) -> Resolution:
             files = sorted({pin.file for some in pins.values() for pin in some if pin.file})
             sent = tuple(map(described, files))
             environment = Environment(PYTHON, _lock(pins), sent, wheels.is_complete)
-            return Resolution(environment, tuple(files), tuple(wheels.stamps.items()))
+            chosen = {pin.name: pin.file for some in pins.values() for pin in some}
+            modules = tuple(
+                Provided(module, name, wheels.projects.get(name, ""))
+                for name, file in chosen.items()
+                for module in modules_of(name, file)
+            )
+            warnings = (*inputs.warnings, *(_not_the_same(chosen) if request.libraries else ()))
+            stamps = tuple(wheels.stamps.items())
+            return Resolution(environment, tuple(files), stamps, modules, warnings)
     raise BadJob(tools.cleaned(problem))
+
+
+def _not_the_same(wheels: Mapping[str, str]) -> Iterator[str]:
+    for name, wheel in wheels.items():
+        if wheel and (file := changed_since_installed(name, wheel)):
+            yield (
+                f'with packages="same" the job runs other code of {name} than this program: {file} '
+                "has changed at its source since it was installed. Install it again"
+            )
 
 
 def _compiled(

@@ -10,7 +10,7 @@ import os
 import time
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -19,9 +19,11 @@ import msgspec
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, PeerdiscoError, Refused
+from peerdisco.client.jobs.progress import show_step
 from peerdisco.client.names import input_tag
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import upload
+from peerdisco.client.warnings import warn
 from peerdisco.library_notes import described
 from peerdisco.messages import JobSpec, Library, Need
 from peerdisco.option_checks import SAME
@@ -52,6 +54,9 @@ class Packages:
     A job without the option gets what workers need, if no node has this program's Python. That
     shows only when a node refuses it, so other jobs make no request for it. If a task submits it,
     it has the environment of that task, from which its functions come.
+
+    Attributes:
+        provided: The top-level modules that come from them, though they look like the program's.
     """
 
     def __init__(self, cluster: Cluster, values: Mapping[str, Any]) -> None:
@@ -61,10 +66,13 @@ class Packages:
         self._resolution: Resolution | None = None
         self._libraries: Sequence[Library] = ()
         self._of_urls: Sequence[Library] = ()
+        self.provided: frozenset[str] = frozenset()
         if self._wanted is None and self._wheels is not None:
             raise BadJob("wheels needs packages; with packages=[] only what workers need is sent")
         if self._wanted is not None and not self.follows_imports:
-            self._resolve(self._wanted)
+            from peerdisco.client.packages.provided import provided_among
+
+            self.provided = provided_among(self._resolve(self._wanted).modules)
         elif self._wanted is None and is_in_task() and (inherited := _of_this_task()):
             self._wanted, self._resolution = (), inherited
 
@@ -82,6 +90,12 @@ class Packages:
     def lock(self) -> str:
         """That of the environment, once it is resolved."""
         return self._resolution.environment.lock if self._resolution else ""
+
+    def as_libraries(self) -> AbstractContextManager[None]:
+        """The context in which the job is packed."""
+        from peerdisco.program.modules import as_libraries  # slow to import
+
+        return as_libraries(self.provided)
 
     def note_urls(self, urls: Iterable[str]) -> None:
         """Workers open these by fsspec, so "same" includes the libraries for that."""
@@ -185,7 +199,9 @@ class Packages:
             return False
         return True
 
-    def _resolve(self, wanted: str | Sequence[str], libraries: Sequence[Library] = ()) -> None:
+    def _resolve(
+        self, wanted: str | Sequence[str], libraries: Sequence[Library] = ()
+    ) -> Resolution:
         from peerdisco.client.packages.cache import remembered
         from peerdisco.client.packages.requests import request_for
 
@@ -201,9 +217,13 @@ class Packages:
         def resolve() -> Resolution:
             from peerdisco.client.packages.resolving import resolved  # slow to import
 
+            show_step("resolving the job's packages")
             return resolved(request, platforms)
 
         self._resolution, self._libraries = remembered(request, platforms, resolve), libraries
+        for message in self._resolution.warnings:
+            warn(message)
+        return self._resolution
 
     def _resolve_bare(self, libraries: Sequence[Library]) -> None:
         from peerdisco.jobpack import PYTHON
@@ -217,7 +237,9 @@ class Packages:
             )
         try:
             if self._resolution is None:
-                self._resolve(())
+                bare = self._resolve(())
+                environment = msgspec.structs.replace(bare.environment, instead_of=theirs)
+                self._resolution = msgspec.structs.replace(bare, environment=environment)
         except BadJob as error:
             raise BadJob(f"{why}, so the job needs an environment: {error}") from None
 

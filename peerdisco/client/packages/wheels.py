@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from peerdisco.client.jobs.progress import show_step
 from peerdisco.client.packages import cache
 from peerdisco.client.packages.inputs import Inputs, local_path, without_ours_in_builds
 from peerdisco.client.packages.platforms import Platform
@@ -53,6 +54,7 @@ class Wheels:
     Attributes:
         is_complete: Whether all packages travel.
         stamps: Those of the local files on which the pins depend, taken before they were used.
+        projects: The local folders from which packages were built, by their names.
     """
 
     def __init__(self, request: Request, inputs: Inputs, tools: Tools, scratch: Path) -> None:
@@ -69,6 +71,7 @@ class Wheels:
         self.stamps: dict[str, str] = {}
         for path in (*tools.settings, *inputs.sources, *filter(os.path.isdir, folders)):
             self._watch(path)
+        self.projects: dict[str, str] = {}
         self._built: dict[str, Path] = {}
 
     def pin(self, package: Table, platform: Platform) -> Pin:
@@ -124,6 +127,7 @@ class Wheels:
         if (key := repr((source, archive))) not in self._built:
             self._built[key] = self._build(package["name"], self._project(source, archive))
         wheel = self._built[key]
+        self.projects[package["name"]] = local_path(package.get("directory", {}))
         if not wheel.name.endswith(FOR_ALL):
             words = ("pip", "compile", "-", "--no-deps", "--python-version", PYTHON)
             try:
@@ -156,6 +160,7 @@ class Wheels:
         return folder / str(inner)
 
     def _build(self, name: str, project: Path) -> Path:
+        show_step(f"building {name}")
         made = Path(tempfile.mkdtemp(dir=self._scratch))
         words = ("build", project, "--out-dir", made, *without_ours_in_builds(self._scratch))
         variables = {"SOURCE_DATE_EPOCH": BUILD_TIME}

@@ -16,7 +16,7 @@ from operator import attrgetter
 from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
-from peerdisco.library_notes import OTHER_VERSIONS
+from peerdisco.library_notes import PREPARING, VERSIONS_WARNINGS
 from peerdisco.messages import FILES_LEFT, KEYS_APART, NOT_CACHED, NOT_REUSED, SLOT_KEPT
 
 EVENTS_MAX = 200
@@ -121,13 +121,20 @@ class History:
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """The warnings among events that clients always show."""
     texts = [one.message for one in events]
-    beginnings = tuple(
-        f"WARNING: {one}" for one in (KEYS_APART, OTHER_VERSIONS, NOT_REUSED, NOT_CACHED)
-    )
+    others = (f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED))
+    beginnings = (*VERSIONS_WARNINGS, *others)
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
     may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)
     return (*doubts, *left[:1], *([SLOT_KEPT] if may_hang else ()))
+
+
+def preparing_in(job: JobStatus) -> str:
+    """The latest event of a node that still builds the environment, if the job waits for that."""
+    last: dict[str, str] = {}
+    for event in () if job.running or job.ended else reversed(job.events):
+        last.setdefault(event.node, event.message)
+    return next((text for text in last.values() if text.startswith(PREPARING)), "")
 
 
 def forecasts_in(events: Iterable[Event]) -> tuple[str, ...]:

@@ -17,6 +17,7 @@ from peerdisco.coordination.state.offers import Peer
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.wire_versions import READINESS_WIRE
 from peerdisco.library_notes import (
+    PREPARING,
     Difference,
     described,
     differences_in,
@@ -229,7 +230,9 @@ class NodeReadiness:
         events = [NodeChecked(node, text, False, wall) for node, text in self._notes]
         self._notes.clear()
         if self._differences and self._is_table_due(heartbeats, now):
-            text = versions_warning(self._differences)
+            spec = self._draft.spec
+            is_own = spec is not None and spec.environment is not None
+            text = versions_warning(self._differences, has_environment=is_own)
             events.append(NodeChecked("", text, not self._named, wall))  # there is one warning
             self._named.update(dict.fromkeys(self._differences))
             self._differences = {}
@@ -262,7 +265,7 @@ class NodeReadiness:
     def _note(self, said: Readiness, before: Readiness | None) -> str:
         """The event for a node's change; empty if it is worth none."""
         if said.state is ReadyState.PREPARING:
-            return said.text
+            return f"{PREPARING}{said.text}" if said.text else ""
         if said.state is ReadyState.UNABLE:
             reason = said.text or f"it lacks {described(self._libraries(said.missing))}"
             return f"This node gets no tasks: {reason}"

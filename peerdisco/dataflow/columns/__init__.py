@@ -15,7 +15,7 @@ from peerdisco.dataflow.segments import Segment
 
 MISSING = (
     "tables need pyarrow and numpy, here and on the nodes that run the job: "
-    "pip install 'peerdisco[arrow]'"
+    "pip install '.[arrow]' in your clone of peerdisco"
 )
 ARROW = ("__arrow_c_stream__", "__arrow_c_array__")
 """The methods by which tables of any library export Arrow data."""

@@ -151,7 +151,7 @@ def test_the_flag_splits_only_between_requirements():
 
 def test_without_uv_the_error_names_the_extra(monkeypatch):
     monkeypatch.setattr(uv, "find_uv", lambda: None)
-    with pytest.raises(BadJob, match=r"peerdisco\[packages\]"):
+    with pytest.raises(BadJob, match=r"\.\[packages\]"):
         resolve(["low"])
 
 
@@ -419,3 +419,35 @@ def test_no_build_asks_an_index_for_peerdisco(private):
         with pytest.raises(BadJob):
             resolve(["./app"])
     assert not any("peerdisco" in path for path in private.asked)
+
+
+@pytest.mark.parametrize("meant", ["same", "script", "requirements.txt", "uv.lock"])
+def test_a_keyword_or_a_file_in_a_list_is_not_taken_for_a_project(meant):
+    with pytest.raises(BadOption, match=f"did you mean packages='{meant}'"):
+        checked({"packages": [meant]})
+    assert checked({"packages": ["same>=0", "-r requirements.txt", "discord.py"]})
+
+
+def warnings_of(packages, libraries=()):
+    request = request_for(checked({"packages": packages})["packages"], None, libraries)
+    platforms = [own_platform()]
+    return cache.remembered(request, platforms, lambda: resolved(request, platforms)).warnings
+
+
+def test_same_warns_of_a_project_that_has_changed_since_it_was_installed(monkeypatch, tmp_path):
+    project, site = write_project(tmp_path / "app", "app", "x = 1"), tmp_path / "site-packages"
+    run_uv("pip", "install", "--target", site, project)
+    monkeypatch.syspath_prepend(site)
+    assert not warnings_of("same", [Library("app", "app", "1.0")])
+    write_project(project, "app", "x = 2")
+    (warning,) = warnings_of("same", [Library("app", "app", "1.0")])
+    assert "app/__init__.py has changed" in warning
+
+
+def test_a_lock_that_is_out_of_date_gives_a_warning():
+    write_project(Path(), "app", "", ["low<2"])
+    run_uv("lock")
+    assert not warnings_of("uv.lock")
+    write_project(Path(), "app", "", ["low>=2"])
+    (warning,) = warnings_of("uv.lock")
+    assert "does not get low>=2" in warning

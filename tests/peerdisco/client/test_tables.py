@@ -87,7 +87,7 @@ def test_without_pyarrow_the_extra_is_named(job, monkeypatch):
     urls = job.wait()
     for name in ("tables", "stored"):
         monkeypatch.setitem(__import__("sys").modules, f"peerdisco.dataflow.columns.{name}", None)
-    with pytest.raises(ImportError, match=r"pip install 'peerdisco\[arrow\]'"):
+    with pytest.raises(ImportError, match=r"pip install '\.\[arrow\]'"):
         Columns({"a": [1]})
-    with pytest.raises(ImportError, match=r"pip install 'peerdisco\[arrow\]'"):
+    with pytest.raises(ImportError, match=r"pip install '\.\[arrow\]'"):
         list(result_iterator(urls))

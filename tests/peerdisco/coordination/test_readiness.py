@@ -226,7 +226,8 @@ async def test_other_jobs_have_all_slots_while_an_environment_is_built(site):
     await site.submit("plain", libraries=())
     assert JobPhase.READY is (await site.after(2.5, "plain")).status
     status = await site.after(1)
-    assert (["Installing 1 package"], set()) == (texts(status, "Installing"), site.used())
+    assert ["Preparing the environment: Installing 1 package"] == texts(status, "Installing")
+    assert not site.used()
     assert JobPhase.READY is (await site.after(15)).status
     await site.world.until(lambda: not site.held["n0"])
 

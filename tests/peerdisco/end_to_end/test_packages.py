@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -115,6 +116,65 @@ def test_a_project_travels_once_and_stays_for_a_rerun(cluster, uploads, tmp_path
     assert [("a", 2)] == list(run().result())
 
 
+@pytest.fixture
+def beside(tmp_path, monkeypatch):
+    """The folder of the program, which has not imported `mylib`."""
+    monkeypatch.syspath_prepend(tmp_path)
+    yield tmp_path
+    sys.modules.pop("mylib", None)
+
+
+def of_mylib(cluster, *packages):
+    def value(*_):
+        import mylib
+
+        return mylib.value
+
+    options = {"input": ["raw://a"], "map": lambda *_: [(value(), 1)], "cache": True}
+    ((of_job, _),) = Job(peer=cluster).run(**options, packages=packages).result()
+    return {of_job, *peerdisco.map(value, [0], peer=cluster, packages=packages)}
+
+
+def test_the_folder_of_a_project_does_not_hide_its_package(cluster, beside):
+    assert {1} == of_mylib(cluster, write_project(beside / "mylib", "mylib", "value = 1"))
+
+
+def test_a_named_wheel_counts_and_not_the_working_copy(cluster, beside, monkeypatch, capsys):
+    project = write_project(beside / "project", "mylib", "value = 'edited'")
+    install = ("pip", "install", "-q", "--python", sys.executable, "-e", project, "--target")
+    subprocess.run([uv.find_uv(), *install, beside / "site-packages"], check=True)
+    monkeypatch.syspath_prepend(beside / "site-packages")
+    monkeypatch.syspath_prepend(project / "src")
+    assert "edited" == __import__("mylib").value
+    assert {"built"} == of_mylib(cluster, build_wheel(beside, "mylib", "0.9", "value = 'built'"))
+    shown = capsys.readouterr().err
+    assert "the job's packages have other versions" in shown
+    assert ("mylib    1.0     0.9\n" in shown, "same" in shown) == (True, False)
+
+
+def test_an_own_module_with_the_name_of_a_package_gives_a_warning(cluster, beside):
+    (beside / "mylib.py").write_text("value = 'own'")
+    with pytest.warns(UserWarning, match="hides that of the package mylib"):
+        assert {"own"} == of_mylib(cluster, build_wheel(beside, "mylib", "0.8"))
+
+
+def test_a_terminal_shows_what_takes_long(cluster, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr("peerdisco.client.jobs.progress.is_interactive", lambda: True)
+    monkeypatch.setattr("peerdisco.client.job.PAUSE_S", 0.0)
+    project = write_project(tmp_path, "app", "answer = 3")
+    Job(peer=cluster).run(input=["raw://a"], map=answer, packages=[project]).wait(show="nocolor")
+    *lines, last = capsys.readouterr().err.splitlines()
+    assert ["peerdisco: resolving the job's packages", "peerdisco: building app"] == lines[:2]
+    assert any("; Preparing the environment: " in line for line in lines)
+    assert "Status: ready" == last
+
+
+def test_a_file_whose_import_fails_here_gets_advice(two, tmp_path, peerdisco):
+    (program := tmp_path / "job.py").write_text("import absent_here")
+    words = ("job", "submit", str(program), "raw://a", "--packages", "absent_here")
+    assert "Install absent_here here" in peerdisco(*words, peer=two[0][0].http, code=None).stderr
+
+
 def test_with_same_an_executor_follows_what_its_calls_import(
     cluster, wheels, tmp_path, monkeypatch
 ):
@@ -196,6 +256,14 @@ try:
     peerdisco.map(with_tiny, [0])
 except peerdisco.PeerdiscoError as error:
     print(error)
+
+def inner(_):
+    import tiny
+
+try:
+    list(peerdisco.map(inner, [0]))
+except ImportError as error:
+    print(*error.__notes__, file=sys.stderr)
 """
 
 
@@ -218,3 +286,4 @@ def test_a_script_of_another_python_runs_on_bare_nodes(two, wheels, tmp_path):
     *results, refusal = done.stdout.splitlines() or [""]
     assert [f"('{OTHER}', '1.0')", f"('a', '{OTHER}')", OTHER] == results, done.stderr
     assert 'it needs tiny: pass packages="same"' in refusal
+    assert f"Python {OTHER} and the nodes run {jobpack.PYTHON}, so" in done.stderr

@@ -272,7 +272,7 @@ async def test_without_uv_the_extra_is_named(node, monkeypatch):
     monkeypatch.setenv("PATH", "")
     async with node.running():
         assert uv.MISSING == await node.failure(Environment(PYTHON, ""))
-    assert "peerdisco[packages]" in uv.MISSING
+    assert ".[packages]" in uv.MISSING
 
 
 async def test_only_a_python_with_the_gil_is_found(tmp_path, monkeypatch):

@@ -148,6 +148,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         resumes: The job whose finished tasks it takes over.
         cache_changes: Sentences on what has changed in its cache keys since the last job of its
             name; null without a cache.
+        preparing: While no task runs, the latest word of a node that builds its environment.
     """
 
     version: int = 0
@@ -166,6 +167,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     resumable_until: float = 0.0
     resumes: str = ""
     cache_changes: tuple[str, ...] | None = None
+    preparing: str = ""
 
 
 class ResumableStages(View, frozen=True, kw_only=True):
