@@ -91,11 +91,12 @@ clean:
 INSTALL_OPTIONAL = $(BIN)/python -m pip install -qq --disable-pip-version-check --only-binary :all: \
   $(if $(WHEELS),--no-index --find-links "$(WHEELS)") -r $< && touch $@
 
-$(DATA_STAMP): tests/requirements.txt | $(STAMP)
+# A new lock makes a new environment, without these.
+$(DATA_STAMP): tests/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || \
 	  echo "The libraries of $< cannot be installed, so their tests are skipped." >&2
 
-$(FUZZ_STAMP): tests/fuzz/requirements.txt | $(STAMP)
+$(FUZZ_STAMP): tests/fuzz/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || echo "atheris cannot be installed, so inputs are mutated blindly." >&2
 
 # Other libraries are installed when the lock has changed; else only peerdisco itself is installed again.

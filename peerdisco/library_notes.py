@@ -71,7 +71,12 @@ def import_note(
         note = f"The job's environment has no {name}: add it to the job's packages=[...]."
     else:
         note = f"Node {node} cannot import {name}. {remedy(known)}."
-    return note if known else f"{note} If it is a module of your own, name it in required_modules."
+    if any(one.name for one in known):
+        return note
+    return (
+        f"{note} A module of your own is sent if the submitting program can import it; name it in "
+        "required_modules if no import statement does."
+    )
 
 
 def listed(names: Sequence[str]) -> str:

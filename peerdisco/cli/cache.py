@@ -30,10 +30,10 @@ def cache() -> None:
 @_owner
 @client_command
 def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: Output) -> None:
-    """List the stages with stored outputs, of all jobs or of those with a NAME.
+    """List the stored outputs of all jobs, or of those with a NAME.
 
-    A stage has one entry for each task. An "old cache" is of other code or options than the one
-    that its jobs have used last. Outside a terminal, times are dates in UTC.
+    A row is a stage, with one entry for each task. An "old cache" is of other code or options than
+    the one that its jobs have used last. Outside a terminal, times are dates in UTC.
     """
     from peerdisco.client.errors import Unavailable
     from peerdisco_webui.present import moment, size, span
@@ -97,7 +97,7 @@ def drop(
     cluster: Cluster,
     output: Output,
 ) -> None:
-    """Drop the stored outputs of the jobs with a NAME, so that they are computed again.
+    """Drop the stored outputs of the jobs with a NAME.
 
     --task and --input mean what `peerdisco job tasks` shows for the job with this full name, or
     for the newest one with this plain name. Without them, only a plain name drops a cache,

@@ -399,7 +399,7 @@ def test_a_status_from_the_past_is_a_violation(monkeypatch):
 
 
 def test_what_a_job_leaves_behind_is_a_violation(monkeypatch):
-    async def wrong(original, self, job):
+    async def wrong(original, self, job, **_):
         del original, self, job
 
     monkeypatch.setattr(executing, "LIVENESS_S_MAX", 25.0)

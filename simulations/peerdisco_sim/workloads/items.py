@@ -266,7 +266,10 @@ class _Job:
     async def add(self, *, close: bool = False) -> bool:
         """Offer further items; whether the job took them."""
         first = len(self.items)
-        blocks = (NewBlock(**msgspec.structs.asdict(one)) for one in self._pickle(is_open=True))
+        blocks = (
+            NewBlock(count=one.count, url=one.url, data=one.data, values=one.values)
+            for one in self._pickle(is_open=True)
+        )
         request = NewItems(first=first, blocks=tuple(blocks), close=close)
         await self._upload()
         self.rules.offered(len(self.items) - first)
