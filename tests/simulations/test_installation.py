@@ -33,14 +33,14 @@ def test_files_are_named_by_their_places_in_the_installation():
 
 
 def test_a_run_has_the_same_digest_under_other_paths(tmp_path, monkeypatch):
-    here = execute(WITH_TRACEBACKS)
-    assert not here.failures
+    assert not execute(WITH_TRACEBACKS).failures
+    before = digest_elsewhere(WITH_TRACEBACKS)  # this process has the modules of other tests
     links = {tmp_path / f"link-{number}": folder for number, folder in enumerate(sys.path)}
     for link, folder in links.items():
         link.symlink_to(Path(folder).absolute())
     monkeypatch.setattr(sys, "path", [*map(str, links)])
     monkeypatch.chdir(tmp_path)
-    assert digest_elsewhere(WITH_TRACEBACKS) == here.digest
+    assert digest_elsewhere(WITH_TRACEBACKS) == before
 
 
 def test_a_path_that_is_sent_is_a_violation(monkeypatch):

@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 
 import pytest
@@ -222,7 +223,10 @@ def test_the_summary_resumes_what_has_failed_and_a_success_is_purged(run, three)
     done = run("--resume", name, "-k", "-n", "mended", "echo new {}", ":::", "c", "b", "d", "a")
     assert (0, "old c\nnew b\nnew d\nold a\n") == (done.exit_code, done.stdout)
     assert "2 of 4 items taken over" in done.stderr
-    assert [name] == [job.name for job in connect(three[0].http).all_jobs("mended@")]
+    deadline = time.monotonic() + 30  # voters list a purged job until they have left its group
+    while [name] != [job.name for job in connect(three[0].http).all_jobs("mended@")]:
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
     for guess in ("@", "@?mended", "mended"):  # the map that has succeeded is gone
         refused = run("--resume", guess, "echo new {}", ":::", "a")
         assert (255, "") == (refused.exit_code, refused.stdout)
