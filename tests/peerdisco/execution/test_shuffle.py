@@ -174,7 +174,7 @@ async def test_a_reduce_that_gets_too_few_records_fails(shuffle):
 
 
 async def test_a_download_continues_where_it_broke(world, shuffle):
-    job = await shuffle(3000, fetch_buffer_bytes=20_000)
+    job = await shuffle(3000, fetch_buffer_bytes=20_000, fetch_tries=4)  # all cuts may hit one
     world.network.cuts = [5000, 3, 4000]
     assert job.expected(2) == world.results(await job.reduce(2))
 
