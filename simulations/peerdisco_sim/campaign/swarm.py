@@ -207,25 +207,17 @@ def generate(
     is_equipped = stream(seed, "swarm", "resources").random() < RESOURCES_SHARE
     if is_equipped and "resources" in workloads:
         return with_resources(schedule)
-    has_items = stream(seed, "swarm", "has items").random() < ITEMS_SHARE
-    is_known = all(kind in workloads for kind in ITEM_JOBS)
-    if has_items and is_known:
-        return with_items(schedule)
-    reuses = stream(seed, "swarm", "reuses").random() < REUSE_SHARE
-    if reuses and "reuse" in workloads:
-        return with_work(schedule, ("reuse",))
-    requires = stream(seed, "swarm", "libraries").random() < LIBRARIES_SHARE
-    return (
-        with_work(schedule, ("libraries",)) if requires and "libraries" in workloads else schedule
-    )
+    for name, share, kinds in (
+        ("has items", ITEMS_SHARE, ITEM_JOBS),
+        ("reuses", REUSE_SHARE, ("reuse",)),
+        ("libraries", LIBRARIES_SHARE, ("libraries",)),
+    ):
+        if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
+            return _with_first(schedule, kinds)
+    return schedule
 
 
-def with_items(schedule: Schedule) -> Schedule:
-    """The schedule with jobs over items."""
-    return with_work(schedule, ITEM_JOBS)
-
-
-def with_work(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
+def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
     """The schedule with one of these workloads as its first; they need the newest version."""
     draws = stream(schedule.seed, "swarm", "items")
     work = [WorkloadSpec(draws.choice(kinds))]
