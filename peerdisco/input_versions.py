@@ -8,6 +8,7 @@ get the same time. Next: `execution/stamps.py`.
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -22,6 +23,7 @@ COARSE_TICK_S = 2.0
 """How long a file system may give changes the same time; the latter if that is whole seconds."""
 TIME_KEYS = ("mtime", "modify")
 """Those of `splits.STAMP_KEYS` that are times."""
+_SIGNED = re.compile(r"[?&]([\w-]+-)?sig(nature)?=", re.IGNORECASE)
 
 
 class InputVersions:
@@ -63,10 +65,11 @@ class InputVersions:
 def version_of_document(url: str, header: Callable[[str], str | None], size: int | None) -> str:
     """A strong ETag, or else a strong Last-Modified (RFC 9110, 8.8.2.2) with the size.
 
-    They hold only for `url`, at which the redirects end. Its query may be a signature that varies.
+    They hold only for `url`, at which the redirects end. The query of a signed one varies with each
+    request; any other query may say which document is meant.
     """
     if (etag := header("ETag")) and not etag.startswith("W/"):
-        return f"{url.partition('?')[0]} {etag}"
+        return f"{url.partition('?')[0] if _SIGNED.search(url) else url} {etag}"
     with suppress(ValueError, TypeError, OverflowError):
         modified = parsedate_to_datetime(header("Last-Modified") or "")
         if size is not None and modified < parsedate_to_datetime(header("Date") or ""):

@@ -1,0 +1,18 @@
+"""Which documents count as the same version."""
+
+import pytest
+
+from peerdisco.input_versions import version_of_document
+
+
+def version(query):
+    return version_of_document(f"http://files.test/get?{query}", {"ETag": '"1"'}.get, 10)
+
+
+def test_an_etag_holds_only_for_the_document_that_the_query_names():
+    assert version("id=1") == version("id=1") != version("id=2")
+
+
+@pytest.mark.parametrize("name", ["sig", "Signature", "X-Amz-Signature", "X-Goog-Signature"])
+def test_a_signed_query_may_vary(name):
+    assert version(f"Expires=1&{name}=a") == version(f"Expires=2&{name}=b") != ""
