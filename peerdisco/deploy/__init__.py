@@ -1,0 +1,1 @@
+"""Puts nodes on machines."""

@@ -1,0 +1,126 @@
+"""The text of a node's systemd unit, for `peerdisco deploy` and for the files in `deploy/systemd/`.
+
+It only makes text: whoever installs a unit creates its user, and the join file for that user.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from peerdisco.errors import ConfigurationError
+
+UNIT_NAME = "peerdisco.service"
+SYSTEM_USER = "peerdisco"
+SYSTEM_DATA = "/var/lib/peerdisco"
+"""systemd creates this data directory for the unit's user. Any other must be writable for it."""
+
+_UNIT = """\
+[Unit]
+Description=peerdisco node
+{ordering}StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+ExecStart={command}
+TimeoutStartSec=5min
+Restart=on-failure
+RestartSec=5
+# Wrong options, or a refused join: a restart will not help.
+RestartPreventExitStatus=2 78
+# The node ends its tasks itself, and outlives one that the kernel kills for its memory.
+KillMode=mixed
+OOMPolicy=continue
+LimitNOFILE=65536
+{account}
+[Install]
+WantedBy={target}
+"""
+
+_ORDERING = """\
+Wants=network-online.target
+After=network-online.target
+RequiresMountsFor={data}
+"""
+
+_ACCOUNT = """\
+# Not DynamicUser: its state directory is mounted noexec, and jobs run programs from there.
+User={user}
+{state}# Jobs still get the GPUs, and the shared file systems that this user may use.
+NoNewPrivileges=yes
+ProtectSystem=full
+ProtectControlGroups=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+RestrictSUIDSGID=yes
+"""
+
+_STATE = """\
+StateDirectory=peerdisco
+StateDirectoryMode=0700
+"""
+
+
+def node_command(
+    executable: str, data: str, options: Sequence[str] = (), join_file: str | None = None
+) -> list[str]:
+    """The command line of a node, also for machines without systemd.
+
+    Without a join file a new node founds a cluster. A member no longer needs the file.
+    """
+    joining = ["--join-file", join_file] if join_file else []
+    return [executable, "--data", data, *joining, *options]
+
+
+def system_unit(
+    executable: str,
+    data: str = SYSTEM_DATA,
+    options: Sequence[str] = (),
+    join_file: str | None = None,
+    user: str = SYSTEM_USER,
+) -> str:
+    """A unit for /etc/systemd/system. The user must exist, and be able to read the join file.
+
+    Raises ConfigurationError for what a unit cannot express.
+    """
+    if not re.fullmatch(r"\w[\w.@-]*", user, re.ASCII):
+        raise ConfigurationError(f"a service cannot run as {user!r}: choose a plain user name")
+    return _UNIT.format(
+        ordering=_ORDERING.format(data=_quoted(data)),
+        command=_exec_start(executable, data, options, join_file),
+        account=_ACCOUNT.format(user=user, state=_STATE if data == SYSTEM_DATA else ""),
+        target="multi-user.target",
+    )
+
+
+def user_unit(
+    executable: str, data: str, options: Sequence[str] = (), join_file: str | None = None
+) -> str:
+    """A unit for ~/.config/systemd/user. It outlives logins only after `loginctl enable-linger`.
+
+    Raises ConfigurationError for what a unit cannot express.
+    """
+    command = _exec_start(executable, data, options, join_file)
+    return _UNIT.format(ordering="", command=command, account="", target="default.target")
+
+
+def _exec_start(executable: str, data: str, options: Sequence[str], join_file: str | None) -> str:
+    for path in (executable, data, join_file or "/"):
+        if not path.startswith("/"):
+            raise ConfigurationError(f"a service needs absolute paths, and {path!r} is none")
+    if re.search(r"""["'\\$]""", executable):
+        raise ConfigurationError(
+            f"systemd cannot start {executable}: install peerdisco in a path without quotes, "
+            "backslashes and dollar signs"
+        )
+    command = node_command(executable, data, options, join_file)
+    return " ".join(_quoted(word).replace("$", "$$") for word in command)
+
+
+def _quoted(word: str) -> str:
+    """One word by the rules of systemd.syntax(7), in which `%` is no specifier."""
+    if not word.isprintable():
+        raise ConfigurationError(f"a unit cannot hold {word!r}: leave out control characters")
+    if re.fullmatch(r"[\w@+=:,./-]+", word, re.ASCII):
+        return word
+    return '"' + word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'
