@@ -17,6 +17,7 @@ PYTHON ?= $(shell .ci/find-python)
 BIN = $(VENV)/bin
 STAMP = $(VENV)/.complete
 DATA_STAMP = $(VENV)/.data-libraries
+AXE_STAMP = $(VENV)/.axe
 FUZZ_STAMP = $(VENV)/.fuzzer
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
@@ -36,7 +37,7 @@ export PYTHONDONTWRITEBYTECODE =
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
-test: $(DATA_STAMP)
+test: $(DATA_STAMP) $(AXE_STAMP)
 	$(PYTEST) $(ARGS)
 	@test -n "$(ARGS)" || test "$(STORMS)" = no || \
 	  $(MAKE) --no-print-directory storms MINUTES=1
@@ -95,6 +96,10 @@ INSTALL_OPTIONAL = $(BIN)/python -m pip install -qq --disable-pip-version-check 
 $(DATA_STAMP): tests/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || \
 	  echo "The libraries of $< cannot be installed, so their tests are skipped." >&2
+
+$(AXE_STAMP): requirements.lock | $(STAMP)
+	@npm install --silent --ignore-scripts --no-save --prefix $(VENV) axe-core@4.14.1 && touch $@ || \
+	  echo "axe-core cannot be installed, so the pages' accessibility is not tested." >&2
 
 $(FUZZ_STAMP): tests/fuzz/requirements.txt requirements.lock | $(STAMP)
 	@$(INSTALL_OPTIONAL) || echo "atheris cannot be installed, so inputs are mutated blindly." >&2

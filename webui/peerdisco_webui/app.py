@@ -30,6 +30,7 @@ from peerdisco_webui.http.security import (
 from peerdisco_webui.http.wire import problem_response
 from peerdisco_webui.logins import Logins
 from peerdisco_webui.pages import Pages
+from peerdisco_webui.pages.frame import Frame
 from peerdisco_webui.ports import Views
 from peerdisco_webui.rest.errors import (
     ApiError,
@@ -83,14 +84,14 @@ def make_app(
     """
     pages = Pages(views, wall_time)
     every = (
-        *page_routes(pages),
+        *pages.routes,
         *api,
-        *(login_routes(logins, pages) if logins else ()),
+        *(login_routes(logins, pages.frame) if logins else ()),
     )
     table = tuple(route for route in every if serves(route.path))
     guard = Guard(hosts, authorize)
     access = {(route.method, route.path): route.access for route in table}
-    app = web.Application(middlewares=[_gatekeeper(views, guard, access, pages)])
+    app = web.Application(middlewares=[_gatekeeper(views, guard, access, pages.frame)])
     app[GUARD] = guard
     app[ROUTES] = table
     app[UNAUTHENTICATED] = UnauthenticatedConnections()
@@ -105,24 +106,10 @@ def make_app(
     return app
 
 
-def page_routes(pages: Pages) -> tuple[Route, ...]:
-    """The routes of pages and static files."""
-    return (
-        Route("GET", "/static/{name}", pages.static, Access.PUBLIC),
-        Route("GET", "/favicon.ico", pages.favicon, Access.PUBLIC),
-        Route("GET", "/", pages.cluster, Access.READ),
-        Route("GET", "/jobs", pages.jobs, Access.READ),
-        Route("GET", "/jobs/{name}", pages.job, Access.READ),
-        Route("GET", "/jobs/{name}/stages/{stage}", pages.stage, Access.READ),
-        Route("GET", "/data", pages.data, Access.READ),
-        Route("GET", "/data/{name}", pages.tag, Access.READ),
-    )
-
-
-def login_routes(logins: Logins, pages: Pages) -> tuple[Route, ...]:
+def login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:
     """The routes for logging in with a browser."""
     return (
-        Route("GET", "/login", pages.login, Access.PUBLIC),
+        Route("GET", "/login", frame.login, Access.PUBLIC),
         Route("POST", "/api/v1/login", logins.redeem, Access.PUBLIC),
         Route("POST", "/api/v1/login-links", logins.create, Access.ADMIN),
     )
@@ -176,7 +163,7 @@ async def _defer_continue(_: web.Request) -> None:
 
 
 def _gatekeeper(
-    views: Views, guard: Guard, access: dict[tuple[str, str], Access], pages: Pages
+    views: Views, guard: Guard, access: dict[tuple[str, str], Access], frame: Frame
 ) -> Middleware:
     """Authorizes each request, and converts every failure into a response."""
     cluster = views.cluster.status().cluster
@@ -190,13 +177,13 @@ def _gatekeeper(
                 request.app[UNAUTHENTICATED].authorized(request)
             response = await handler(request)
         except web.HTTPException as error:
-            response = _error_response(request, _translate(error), guard, pages)
+            response = await _error_response(request, _translate(error), guard, frame)
             response.headers.update(
                 {name: value for name, value in error.headers.items() if name == hdrs.ALLOW}
             )
             return response
         except Exception as error:
-            return _error_response(request, _as_api_error(request, error), guard, pages)
+            return await _error_response(request, _as_api_error(request, error), guard, frame)
         if needed is not None and needed > Access.PUBLIC and not response.prepared:
             response.headers[CLUSTER_HEADER] = cluster
         return response
@@ -234,8 +221,8 @@ def _as_api_error(request: web.Request, error: Exception) -> ApiError:
     return unexpected
 
 
-def _error_response(
-    request: web.Request, error: ApiError, guard: Guard, pages: Pages
+async def _error_response(
+    request: web.Request, error: ApiError, guard: Guard, frame: Frame
 ) -> web.Response:
     """A page for browsers with access, Disco's text for its programs, else problem+json."""
     if is_discos(request.path):
@@ -243,10 +230,10 @@ def _error_response(
     is_page = not request.path.startswith("/api/")
     wants_page = is_page and "text/html" in request.headers.get(hdrs.ACCEPT, "")
     if wants_page and isinstance(error, Unauthorized):
-        return pages.login_needed(request)
+        return await frame.login_needed(request)
     may_read = (
         not isinstance(error, Unauthorized | Forbidden) and guard.authorize(request) >= Access.READ
     )
     if wants_page and may_read:
-        return pages.problem(request, error)
+        return await frame.problem(request, error)
     return problem_response(error, in_browser="Sec-Fetch-Mode" in request.headers)

@@ -18,7 +18,7 @@ from peerdisco_webui import present
 if TYPE_CHECKING:
     from jinja2 import Environment
 
-_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "txt": "text/plain"}
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,32 @@
+"""The pages, rendered on the node: one file for each subject, in the frame of `frame.py`.
+
+`static/live.js` keeps them fresh; without JavaScript a reload does the same. The REST API has
+everything that they show and do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.job_lists import NewestJobs, StageLoader
+from peerdisco_webui.pages.cluster import ClusterPages
+from peerdisco_webui.pages.data import DataPages
+from peerdisco_webui.pages.frame import Frame
+from peerdisco_webui.pages.jobs import JobPages
+from peerdisco_webui.ports import Views
+
+
+class Pages:
+    """All pages. A new subject is one more line here."""
+
+    def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
+        frame = self.frame = Frame(views.cluster, wall_time)
+        progress = StageLoader(views.jobs)
+        self.newest = NewestJobs(views.jobs, progress)
+        self.routes: tuple[Route, ...] = (
+            *frame.routes(),
+            *ClusterPages(frame, views, self.newest).routes(),
+            *JobPages(frame, views, progress).routes(),
+            *DataPages(frame, views).routes(),
+        )

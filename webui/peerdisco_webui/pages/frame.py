@@ -1,0 +1,177 @@
+"""What all pages share: the surrounding template, headers, static files, and rendering itself."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+
+from aiohttp import hdrs, web
+
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_webui.assets import Assets
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import GRANTED, Access
+from peerdisco_webui.http.wire import BROWSER_CHALLENGE
+from peerdisco_webui.ports import Cluster
+from peerdisco_webui.rest.errors import ApiError, NotFound
+from peerdisco_webui.rest.messages import ClusterView, MemberView
+from peerdisco_webui.verdict import summarize
+
+REFRESH_HEADER = "X-Peerdisco-Refresh"
+"""Marks the periodic requests of open tabs, which may share what was just made for another."""
+SHARED_S = 0.3
+"""For how long. All tabs of a browser refresh at the same moment."""
+SHARED_MAX = 32
+
+PAGE_HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
+        "connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
+    ),
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Cache-Control": "no-cache",
+}
+
+
+class Page:
+    """A template and its values. They must not change any more, since a thread renders them."""
+
+    def __init__(self, template: str, **values: object) -> None:
+        self.template = template
+        self.values: Mapping[str, object] = values
+
+
+PageHandler = Callable[[web.Request], Awaitable[Page]]
+"""Its page may depend on the URL and the access of the request, but on nothing else of it."""
+
+
+@dataclass(slots=True)
+class _Shared:
+    """The latest rendering of one page."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    html: bytes = b""
+    until: float = 0.0
+
+
+class Frame:
+    """Turns pages into responses."""
+
+    def __init__(self, cluster: Cluster, wall_time: Callable[[], float]) -> None:
+        self._cluster = cluster
+        self.wall_time = wall_time
+        self._assets = Assets()
+        self._shared: BoundedDict[tuple[str, Access], _Shared] = BoundedDict(SHARED_MAX)
+        self._surveyed: tuple[float, ClusterView, Sequence[MemberView]] | None = None
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/static/{name}", self._static, Access.PUBLIC),
+            Route("GET", "/favicon.ico", self._favicon, Access.PUBLIC),
+        )
+
+    def route(self, path: str, handler: PageHandler, access: Access = Access.READ) -> Route:
+        """The route of a page."""
+        return Route("GET", path, partial(self._respond, handler), access)
+
+    async def problem(self, request: web.Request, error: ApiError) -> web.Response:
+        """A failure as a page."""
+        page = Page("problem.html", problem=error.problem())
+        return _html(await self._framed(request, page), error.status)
+
+    async def login(self, request: web.Request) -> web.Response:
+        """The target of login links; reveals nothing about the cluster."""
+        is_local = not request.secure  # without TLS a listener is on loopback
+        return _html(await self._render("login.html", {"is_local": is_local}))
+
+    async def login_needed(self, request: web.Request) -> web.Response:
+        """The login page with status 401, for a request without a session."""
+        response = await self.login(request)
+        response.set_status(401)
+        response.headers[hdrs.WWW_AUTHENTICATE] = BROWSER_CHALLENGE
+        return response
+
+    async def _respond(self, handler: PageHandler, request: web.Request) -> web.Response:
+        if REFRESH_HEADER in request.headers:
+            html = await self._refreshed(handler, request)
+        else:
+            html = await self._framed(request, await handler(request))
+        etag = f'"{hashlib.sha256(html).hexdigest()[:32]}"'
+        if request.headers.get(hdrs.IF_NONE_MATCH) == etag:
+            return web.Response(status=304, headers=PAGE_HEADERS | {hdrs.ETAG: etag})
+        response = _html(html)
+        response.headers[hdrs.ETAG] = etag
+        return response
+
+    async def _refreshed(self, handler: PageHandler, request: web.Request) -> bytes:
+        shared = self._shared.setdefault((str(request.url), access_of(request)), _Shared())
+        now = asyncio.get_running_loop().time
+        async with shared.lock:
+            if now() >= shared.until:
+                shared.html = await self._framed(request, await handler(request))
+                shared.until = now() + SHARED_S
+            return shared.html
+
+    def survey(self, request: web.Request) -> tuple[ClusterView, Sequence[MemberView]]:
+        """The verdict and the members, which take milliseconds in a large cluster."""
+        now = asyncio.get_running_loop().time()
+        known = self._surveyed
+        if known is None or now >= known[0] or REFRESH_HEADER not in request.headers:
+            members = self._cluster.members()
+            summary = summarize(self._cluster.status(), members)
+            known = self._surveyed = now + SHARED_S, summary, members
+        return known[1:]
+
+    async def _framed(self, request: web.Request, page: Page) -> bytes:
+        cluster, members = self.survey(request)
+        access = access_of(request)
+        values = {
+            "cluster": cluster,
+            "members": members,
+            "now": self.wall_time(),
+            "scheme": request.scheme,
+            "path": request.rel_url.raw_path,
+            "query": dict(request.query),
+            "may_write": access >= Access.WRITE,
+            "may_manage": access >= Access.ADMIN,
+        }
+        return await self._render(page.template, {**values, **page.values})
+
+    async def _render(self, template: str, values: Mapping[str, object]) -> bytes:
+        """In a thread: compiling a template, or filling a large one, would hold up gossip."""
+        render = partial(self._assets.render, template, **values)
+        html = await asyncio.get_running_loop().run_in_executor(None, render)
+        return html.encode(errors="backslashreplace")
+
+    async def _static(self, request: web.Request) -> web.Response:
+        """A style sheet, script or icon. With the revision in its URL it never changes."""
+        file = self._assets.static.get(request.match_info["name"])
+        if file is None:
+            raise NotFound("file not found")
+        headers = dict(PAGE_HEADERS)
+        if request.query_string == self._assets.revision:
+            headers["Cache-Control"] = "public, max-age=31536000, immutable"
+        return web.Response(body=file.content, content_type=file.content_type, headers=headers)
+
+    async def _favicon(self, request: web.Request) -> web.Response:
+        """The icon under the name that browsers guess."""
+        del request
+        icon = self._assets.static["icon.svg"]
+        return web.Response(body=icon.content, content_type=icon.content_type, headers=PAGE_HEADERS)
+
+
+def access_of(request: web.Request) -> Access:
+    """What the caller may do."""
+    return Access(request.get(GRANTED, Access.PUBLIC))
+
+
+def _html(html: bytes, status: int = 200) -> web.Response:
+    return web.Response(
+        body=html, status=status, content_type="text/html", charset="utf-8", headers=PAGE_HEADERS
+    )

@@ -1,0 +1,97 @@
+// Buttons and forms that change something, each by one call of the REST API:
+//
+//   data-path, data-method  the call
+//   data-body               its JSON, to which a form adds its fields
+//   data-question           is asked first
+//   data-preview            a page whose `main` says what will happen; shown with the question
+//   data-then               the page to go to; {key} in it is that value of the response
+//
+// Afterwards the element gets the event "done", with the response as its `detail`.
+
+import { refresh } from "./live.js";
+import { call, page } from "./rest.js";
+
+const COPIED_MS = 2000;
+
+export function showFailure(text) {
+  const failure = document.getElementById("failure");
+  failure.querySelector("p").textContent = text;
+  failure.hidden = !text;
+}
+
+async function act(element, button, fields) {
+  // A refresh may change the element meanwhile.
+  const { path, method, body, question, preview, then } = element.dataset;
+  const label = button.textContent;
+  showFailure("");
+  button.disabled = true;
+  try {
+    const consequences = preview ? (await page(preview)).querySelector("main").childNodes : [];
+    button.disabled = false; // or the dialog could not give the focus back
+    if (question && !(await confirmed(question, consequences, label))) return;
+    button.disabled = true;
+    const json = body || fields ? { ...JSON.parse(body ?? "{}"), ...fields } : undefined;
+    const detail = await call(method, path, json);
+    element.dispatchEvent(new CustomEvent("done", { detail, bubbles: true }));
+    if (then) return location.assign(then.replace(/{(\w+)}/g, (_, key) => encodeURIComponent(detail[key])));
+  } catch (error) {
+    showFailure(error.message);
+  } finally {
+    button.disabled = false;
+  }
+  await refresh();
+}
+
+// Numbers and checkboxes keep their types; empty fields are left out.
+function fieldsOf(form) {
+  const fields = {};
+  for (const field of form.elements) {
+    if (!field.name || !field.value || (field.type === "radio" && !field.checked)) continue;
+    const typed = { checkbox: field.checked, number: Number(field.value) };
+    fields[field.name] = typed[field.dataset.type ?? field.type] ?? field.value;
+  }
+  return fields;
+}
+
+function confirmed(question, consequences, label) {
+  const dialog = document.getElementById("confirm");
+  document.getElementById("question").textContent = question;
+  document.getElementById("consequences").replaceChildren(...consequences);
+  dialog.querySelector("[value=yes]").textContent = label;
+  dialog.showModal();
+  // Not "close": it comes with the next frame, and may then answer the next question.
+  return new Promise((resolve) => {
+    dialog.onsubmit = (event) => resolve(event.submitter.value === "yes");
+    dialog.oncancel = () => resolve(false);
+  });
+}
+
+async function copy(button) {
+  const code = button.parentElement.querySelector("code");
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+    button.textContent = "Copied";
+  } catch {
+    document.getSelection().selectAllChildren(code);
+    button.textContent = "Selected";
+  }
+  setTimeout(() => (button.textContent = "Copy"), COPIED_MS);
+}
+
+document.documentElement.classList.add("live"); // shows what needs this file
+document.addEventListener("click", (event) => {
+  const button = event.target.closest("button");
+  if (button?.matches("[data-path]")) act(button, button);
+  if (button?.matches("[data-copy]")) copy(button);
+});
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if (!form.matches("[data-path]")) return;
+  event.preventDefault();
+  act(form, event.submitter, fieldsOf(form));
+});
+document.getElementById("join")?.addEventListener("click", async () => {
+  const place = document.getElementById("join-command");
+  place.querySelector("code").textContent = (await call("POST", "/api/v1/join-command")).command;
+  place.hidden = false;
+});
