@@ -1,11 +1,13 @@
 """Access to a node's client port: tokens, and users of its machine.
 
-A token is an expiry time signed by the cluster, so every node accepts it and none keeps a list.
+A token is an expiry time signed by the cluster, so every node accepts it unless it is in
+`token_list.py` as revoked. What it allows is the purpose for which it was signed.
 """
 
 from __future__ import annotations
 
 import hmac
+import math
 from collections.abc import Callable, Sequence
 
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -13,17 +15,33 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.joining.identity import KEY_PATH
+from peerdisco.joining.joining import JOIN_PURPOSE
 from peerdisco.machine import Disk, Machine
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import ClusterSecret
-from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, Token, check_grant, make_grant
+from peerdisco.security.tokens import (
+    CLIENT_PREFIX,
+    STRICT_MARK,
+    BadToken,
+    Grant,
+    Token,
+    grant_in,
+    make_grant,
+    read_grant,
+)
 from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
+from peerdisco.token_list import Entry, TokenList
 from peerdisco_gossip import Member
-from peerdisco_webui import Access, OwnUser, Policy, any_client, by_token
+from peerdisco_webui import Access, OwnUser, Policy, any_client
 from peerdisco_webui.present import few
+from peerdisco_webui.rest.errors import Unauthorized
+from peerdisco_webui.rest.tokens import TokenKind
 
 PURPOSE = "api"
+READ_PURPOSE = "api/read"
+"""Earlier releases do not know it, so they refuse a read-only token."""
+ACCESS = {PURPOSE: Access.ADMIN, READ_PURPOSE: Access.READ}
 CLIENT_GRANT_LIFE_S = 30 * 86400.0
 LOCAL_USERS_PATH = "local-users"
 
@@ -31,50 +49,103 @@ LOCAL_USERS_PATH = "local-users"
 class ClientAccess:
     """The access rules of one node."""
 
-    def __init__(self, machine: Machine, config: NodeConfig, secret: ClusterSecret) -> None:
+    def __init__(
+        self, machine: Machine, config: NodeConfig, secret: ClusterSecret, tokens: TokenList
+    ) -> None:
         self._machine = machine
         self._config = config
         self._secret = secret
+        self.tokens = tokens
+
+    @property
+    def is_open(self) -> bool:
+        """Whether nobody who reaches the client port needs a token."""
+        config = self._config
+        return is_loopback(config.http_host) and config.local_users is not LocalUsers.OWN
 
     def policy(self) -> Policy:
         """The access policy of the client port."""
         if not is_loopback(self._config.http_host):
-            return by_token(self._verify)
-        is_open = self._config.local_users is not LocalUsers.OWN
-        return Policy(self._verify, any_client if is_open else OwnUser(self._machine.from_own_user))
+            return Policy(self._verify, lambda _: False, self.confirmed)
+        trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)
+        return Policy(self._verify, trusts, self.confirmed)
 
     def public_policy(self) -> Policy:
         """The access policy of a port on a trusted network."""
-        return Policy(self._verify, any_client)
+        return Policy(self._verify, any_client, self.confirmed)
 
     @property
     def wall_time(self) -> Callable[[], float]:
         """Seconds since the epoch."""
         return self._machine.wall_time
 
-    def token(self, life_s: float) -> str:
-        """A token that is valid for `life_s` seconds."""
-        expires_at = self._machine.wall_time() + life_s
-        return make_grant(self._secret, PURPOSE, expires_at, self._machine.entropy(8))
+    def issue(
+        self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
+    ) -> tuple[str, Entry]:
+        """A new grant that is valid for `life_s` seconds, and its entry for the list."""
+        purpose = JOIN_PURPOSE if kind is TokenKind.JOIN else READ_PURPOSE if read_only else PURPOSE
+        mark = STRICT_MARK if strict else b""
+        nonce = mark + self._machine.entropy(8 - len(mark))
+        grant = make_grant(self._secret, purpose, math.ceil(self.wall_time() + life_s), nonce)
+        entry = self.identify(grant)
+        assert entry is not None
+        return grant, entry
 
-    def client_string(self, address: Address) -> str:
-        """A value for PEERDISCO with a fresh token, or without one where none is needed."""
-        if not is_loopback(self._config.http_host):
-            authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
-            return str(Token(CLIENT_PREFIX, authority, self.token(CLIENT_GRANT_LIFE_S), (address,)))
-        if self._config.local_users is not LocalUsers.OWN:
+    def identify(self, token: str) -> Entry | None:
+        """What a token of any kind says about itself; None if it is not of this cluster."""
+        for purpose in (*ACCESS, JOIN_PURPOSE):
+            if grant := read_grant(self._secret, purpose, grant_in(token)):
+                return Entry(
+                    grant.id,
+                    (TokenKind.JOIN if purpose == JOIN_PURPOSE else TokenKind.CLIENT).value,
+                    grant.expires_at,
+                    read_only=purpose == READ_PURPOSE,
+                    strict=grant.is_strict,
+                )
+        return None
+
+    def client_string(self, address: Address, grant: str = "") -> str:
+        """A value for PEERDISCO; by default with a fresh grant, if one is needed."""
+        if self.is_open and not grant:
             return format_address(address)
-        return f"http://:{self.token(CLIENT_GRANT_LIFE_S)}@{format_address(address)}"
+        grant = grant or self.issue(TokenKind.CLIENT, CLIENT_GRANT_LIFE_S)[0]
+        if is_loopback(self._config.http_host):
+            return f"http://:{grant}@{format_address(address)}"
+        authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
+        return str(Token(CLIENT_PREFIX, authority, grant, (address,)))
+
+    async def confirmed(self, token: str) -> str:
+        """The grant in a valid token, after a look at the list; else empty.
+
+        Raises Unauthorized if it was revoked, or is strict and has expired: then it must not pass
+        for no token, with which a trusted user has full access. Raises Unconfirmed.
+        """
+        grant, _ = self._read(token)
+        if grant is None:
+            return ""
+        if self.wall_time() > grant.expires_at:
+            if grant.is_strict:
+                raise Unauthorized(f"the token {grant.id} has expired: ask for a new one")
+            return ""
+        try:
+            await self.tokens.check(grant)
+        except BadToken as error:
+            raise Unauthorized(str(error)) from None
+        return grant_in(token)
 
     def _verify(self, token: str) -> Access:
         local = self._config.local_token
         if local and hmac.compare_digest(token.encode(errors="replace"), local.encode()):
             return Access.ADMIN
-        try:
-            check_grant(self._secret, PURPOSE, token, self._machine.wall_time())
-        except BadToken:
-            return Access.PUBLIC
-        return Access.ADMIN
+        grant, access = self._read(token)
+        is_valid = grant and self.wall_time() <= grant.expires_at and self.tokens.admits(grant)
+        return access if is_valid else Access.PUBLIC
+
+    def _read(self, token: str) -> tuple[Grant | None, Access]:
+        for purpose, access in ACCESS.items():
+            if grant := read_grant(self._secret, purpose, grant_in(token)):
+                return grant, access
+        return None, Access.PUBLIC
 
 
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:

@@ -28,7 +28,7 @@ from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import Clock
 from peerdisco.joining.entrance import ClusterMembers, Entrance, keep_roster
 from peerdisco.joining.identity import Identity, load_identity
-from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, join_token
+from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
 from peerdisco.joining.reachability import Reachability
 from peerdisco.layout_group import GROUP as LAYOUT_GROUP
 from peerdisco.layout_group import LayoutGroup
@@ -42,6 +42,7 @@ from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
+from peerdisco.token_list import TokenList
 from peerdisco_common.codec import encode
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
@@ -63,7 +64,7 @@ from peerdisco_gossip import (
     open_aioudp_port,
     open_asyncio_port,
 )
-from peerdisco_webui import Logins
+from peerdisco_webui.rest.tokens import TokenKind
 
 logger = logging.getLogger(__name__)
 
@@ -139,7 +140,6 @@ class Node:
         self.identity = identity
         self._machine = machine
         self._stores = (log, index)
-        self._access = ClientAccess(machine, config, identity.secret)
         self._hosts = [config.http_host, config.advertise[0], *config.names]
         me, generation = identity.node_id, identity.generation
         self._security = machine.transport_security(identity.secret.raw, identity.private_key)
@@ -168,6 +168,8 @@ class Node:
             generation=generation,
         )
         self.storage = self._make_storage(log, index, datagrams)
+        tokens = TokenList(self.storage.registers, machine.disk, machine.wall_time)
+        self.access = ClientAccess(machine, config, identity.secret, tokens)
         self.entries = Entries(self.storage, machine.wall_time, machine.entropy)
         self.layout_group = LayoutGroup(
             StorageNode(me, config.zone, config.capacity),
@@ -313,12 +315,14 @@ class Node:
             loads=self.loads,
             invitations=self,
             name_of=self._name_of,
-            verify=self._access.policy().verify,
+            access=self.access,
         )
 
     async def run(self, on_ready: Callable[[Node], None]) -> None:
         """Start all components in the order of their dependencies, and keep them running."""
-        routes = join_routes(self.identity.secret, self._machine.wall_time)
+        routes = join_routes(
+            self.identity.secret, self._machine.wall_time, self.access.tokens.check
+        )
         me = self.identity.node_id
         await self._announce_facts()
         await self.pauses.load()
@@ -337,6 +341,7 @@ class Node:
                     self.loads.run(),
                     announce_single_copies(self.storage, self.membership),
                     self.pauses.run(),
+                    self.access.tokens.run(),
                     watch(me, self.membership, self._machine.own_host, self._on_moved),
                     stop_if_duplicate(self.membership),
                     self._watch_stores(),
@@ -379,15 +384,9 @@ class Node:
 
     def _clients(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Serve REST and pages within the block."""
-        logins = Logins(
-            lambda: self.web_address,
-            self._access.token,
-            self._machine.entropy,
-            asyncio.get_running_loop().time,
-        )
         private = is_loopback(self.config.http_host)
         context = None if private else self._security.browser_context(self._hosts)
-        return client_ports(self.api, self.config, self._hosts, self._access, logins, context)
+        return client_ports(self.api, self.config, self._hosts, self.access, context)
 
     async def _announce_stop(self) -> None:
         """Announce that this node stops and will return."""
@@ -416,18 +415,15 @@ class Node:
         """The current address of this node for other nodes."""
         return self._address_of(self.identity.node_id) or self.config.advertise
 
-    def join_command(self) -> str:
-        """The command that joins another machine, with a new token."""
+    def join_command(self, grant: str = "") -> str:
+        """The command that joins another machine; by default with a fresh grant."""
         addresses = (self._address, *self._other_addresses())
-        expires_at = self._machine.wall_time() + GRANT_LIFE_S
-        token = join_token(
-            self.identity.secret, addresses[:3], expires_at, self._machine.entropy(8)
-        )
-        return f"peerdisco --join {token}"
+        grant = grant or self.access.issue(TokenKind.JOIN, GRANT_LIFE_S)[0]
+        return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
 
-    def client_string(self) -> str:
-        """A fresh value for PEERDISCO."""
-        return self._access.client_string(self.http_address)
+    def client_string(self, grant: str = "") -> str:
+        """A value for PEERDISCO; by default with a fresh grant."""
+        return self.access.client_string(self.http_address, grant)
 
     def _pythons(self) -> list[str]:
         living = filter(None, map(self.membership.member, self.membership.alive()))
@@ -452,6 +448,7 @@ class Node:
             gpus=len(self.config.gpus),
             labels=self.config.labels,
             platform=self._machine.platform,
+            revokes=True,
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
 

@@ -48,6 +48,7 @@ PURE = (
     "webui/peerdisco_webui/rest/jobs.py",
     "webui/peerdisco_webui/rest/raft.py",
     "webui/peerdisco_webui/rest/tasks.py",
+    "webui/peerdisco_webui/rest/tokens.py",
     "webui/peerdisco_webui/rest/upkeep.py",
     "peerdisco/library_notes.py",
     "peerdisco/auto_labels.py",

@@ -26,7 +26,7 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.identity import save_secret
 from peerdisco.node import Node, run_node
-from peerdisco_webui import Logins, make_app, serving
+from peerdisco_webui import make_app, serving
 from peerdisco_webui.http.wire import json_response
 
 T = TypeVar("T")
@@ -100,8 +100,7 @@ class WholeNode:
             is_made_up = f"{route.method} {route.path}" in answers
             return replace(route, handler=answer) if is_made_up else route
 
-        logins = Logins(lambda: f"http://{self.address}/", str, os.urandom, time.monotonic)
-        defaults = {"wall_time": time.time, "logins": logins}
+        defaults = {"wall_time": time.time, "logins": self.node.api.tokens.logins}
         made: web.Application = self.do(
             make_app,
             self.node.api,

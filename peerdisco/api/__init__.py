@@ -13,7 +13,7 @@ from typing import Protocol, TypeVar
 
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.cache import CacheApi
-from peerdisco.api.cluster import ClusterApi, Issuer
+from peerdisco.api.cluster import ClusterApi
 from peerdisco.api.disco.blobs import DiscoBlobs
 from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
@@ -29,6 +29,8 @@ from peerdisco.api.storage import StorageApi
 from peerdisco.api.submissions import Submissions
 from peerdisco.api.tags import TagsApi
 from peerdisco.api.tasks import TasksApi
+from peerdisco.api.tokens import Issuer, TokensApi
+from peerdisco.client_access import ClientAccess
 from peerdisco.config import NodeConfig
 from peerdisco.coordination import Coordination
 from peerdisco.execution import Runner
@@ -43,7 +45,6 @@ from peerdisco_dht import Storage
 from peerdisco_election import Inspector
 from peerdisco_gossip import Membership
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access
 
 
 class Subject(Protocol):
@@ -62,7 +63,6 @@ class Api:
     Args:
         invitations: Issues join commands and client strings.
         name_of: The display name of a node, by its id.
-        verify: What a token of the cluster allows.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class Api:
         loads: Loads,
         invitations: Issuer,
         name_of: Callable[[str], str],
-        verify: Callable[[str], Access],
+        access: ClientAccess,
     ) -> None:
         self._routes: list[Route] = []
         add, jobs, outputs = self._add, coordination.jobs, coordination.outputs
@@ -93,13 +93,13 @@ class Api:
             config,
             loads,
             lambda: storage.layout,
-            invitations,
             lambda: tuple(map(name_of, storage.awaited())),
             asyncio.get_running_loop().time,
         )
 
         self.cluster = add(cluster)
         self.nodes = add(NodesApi(cluster, pauses, slots))
+        self.tokens = add(TokensApi(machine, access, invitations, membership.members))
         self.blobs = add(BlobsApi(storage))
         self.tags = add(TagsApi(storage, self.blobs))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
@@ -111,7 +111,7 @@ class Api:
         self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))
 
-        disco_tags = DiscoTags(self.tags, self.storage, verify)
+        disco_tags = DiscoTags(self.tags, self.storage, access.policy().verify)
         self._add_disco(
             DiscoBlobs(self.blobs, cluster.members, machine.wall_time, disco_tags.who),
             disco_tags,

@@ -17,7 +17,7 @@ from peerdisco.api import Api
 from peerdisco.client_access import ClientAccess
 from peerdisco.config import DiscoClients, NodeConfig
 from peerdisco.errors import ConfigurationError
-from peerdisco_webui import Logins, make_app, serving
+from peerdisco_webui import make_app, serving
 from peerdisco_webui.http.security import is_discos
 
 
@@ -27,7 +27,6 @@ async def client_ports(
     config: NodeConfig,
     hosts: Collection[str],
     access: ClientAccess,
-    logins: Logins,
     context: ssl.SSLContext | None,
 ) -> AsyncIterator[None]:
     """Serve REST and pages while the block runs. Raises ConfigurationError if a port is taken."""
@@ -38,7 +37,7 @@ async def client_ports(
         wall_time=access.wall_time,
         hosts=hosts,
         authorize=access.policy(),
-        logins=logins,
+        logins=api.tokens.logins,
     )
     async with AsyncExitStack() as stack:
         await _listen(stack, app, config.http_host, config.http_port, context, option="--http")

@@ -1,11 +1,10 @@
-"""REST of the node and of the cluster: health, status, members, joining."""
+"""REST of the node and of the cluster: health, status, members."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import Protocol
 
 from aiohttp import web
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -32,24 +31,12 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
 from peerdisco_webui.rest.errors import NotFound, Unavailable
 from peerdisco_webui.rest.messages import (
-    ClientString,
     ClusterFacts,
-    JoinCommand,
     MemberList,
     MemberState,
     MemberView,
 )
 from peerdisco_webui.verdict import summarize
-
-
-class Issuer(Protocol):
-    """Issues credentials, which expire."""
-
-    def join_command(self) -> str:
-        """The command that joins another machine."""
-
-    def client_string(self) -> str:
-        """A value for PEERDISCO."""
 
 
 class ClusterApi:
@@ -68,7 +55,6 @@ class ClusterApi:
         config: NodeConfig,
         members: Loads,
         layout: Callable[[], Layout],
-        issuer: Issuer,
         awaited: Callable[[], tuple[str, ...]],
         now: Callable[[], float],
     ) -> None:
@@ -77,7 +63,6 @@ class ClusterApi:
         self._members, self._load_of = members.members, members.of
         self.refresh = members.refresh
         self._layout = layout
-        self._issuer = issuer
         self._awaited = awaited
         self._now = now
         self._moved_at = -math.inf
@@ -91,8 +76,6 @@ class ClusterApi:
             Route("GET", "/ca.pem", self._authority, Access.PUBLIC),
             Route("GET", "/api/v1/status", self._status, Access.READ),
             Route("GET", "/api/v1/members", self._list, Access.READ),
-            Route("POST", "/api/v1/join-command", self._join, Access.ADMIN),
-            Route("POST", "/api/v1/tokens", self._create_token, Access.ADMIN),
         )
 
     async def _healthz(self, request: web.Request) -> web.Response:
@@ -126,14 +109,6 @@ class ClusterApi:
         del request
         await self.refresh()
         return json_response(MemberList(members=tuple(self.members())))
-
-    async def _join(self, request: web.Request) -> web.Response:
-        del request
-        return json_response(JoinCommand(command=self._issuer.join_command()))
-
-    async def _create_token(self, request: web.Request) -> web.Response:
-        del request
-        return json_response(ClientString(client=self._issuer.client_string()))
 
     @cached_property
     def authority_pem(self) -> bytes | None:

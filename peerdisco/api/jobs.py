@@ -102,7 +102,7 @@ class JobsApi:
             Route("DELETE", job, self._purge, Access.WRITE),
             Route("GET", f"{job}/results", self._results, Access.READ),
             Route("GET", f"{job}/events", self._events, Access.READ),
-            Route("GET", f"{job}/pack", self._send_pack, Access.READ),
+            Route("GET", f"{job}/pack", self._send_pack, Access.WRITE),
             Route("GET", f"{job}/resumable", self._resumable, Access.READ),
             Route("POST", f"{job}/kill", self._kill, Access.WRITE),
         )

@@ -95,7 +95,7 @@ class TagsApi:
             Route("POST", f"{tag}/chunks", self._chunk, Access.WRITE),
             Route("POST", f"{tag}/undelete", self._undelete, Access.WRITE),
             Route("GET", f"{tag}/history", self._history, Access.READ),
-            Route("GET", token, self._get_token, Access.READ),
+            Route("GET", token, self._get_token, Access.WRITE),
             Route("PUT", token, self._set_token, Access.WRITE),
             Route("DELETE", token, self._set_token, Access.WRITE),
             Route("GET", f"{tag}/attributes", self._attributes, Access.READ),

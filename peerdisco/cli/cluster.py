@@ -1,4 +1,4 @@
-"""Commands about the cluster itself: status, nodes, token, version."""
+"""Commands about the cluster itself: status, nodes, version."""
 
 from __future__ import annotations
 
@@ -89,36 +89,6 @@ def resume(node: str, cluster: Cluster, output: Output) -> None:
     """Give a paused node tasks again."""
     view = cluster.resume_node(node)
     output.value(view, f"{view.name} gets tasks again")
-
-
-@click.group()
-def token() -> None:
-    """Give machines and programs access."""
-
-
-@token.command()
-@click.option(
-    "--web",
-    is_flag=True,
-    help="Print a link that logs you in to the web UI. It works once, within ten minutes.",
-)
-@client_command
-def create(cluster: Cluster, output: Output, web: bool) -> None:
-    """Create a PEERDISCO value for a program on another machine. Keep it secret."""
-    if web:
-        link = cluster.login_link()
-        output.value({"link": link}, link)
-        return
-    text = cluster.client_string()
-    output.value({"client": text}, text)
-
-
-@token.command()
-@client_command
-def join(cluster: Cluster, output: Output) -> None:
-    """Create a command that joins another machine. Keep it secret; it expires after a day."""
-    text = cluster.join_command()
-    output.value({"join": text}, text)
 
 
 @click.command()

@@ -27,7 +27,7 @@ COMMANDS = {
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),
-    "token": ("peerdisco.cli.cluster:token", "Give machines and programs access."),
+    "token": ("peerdisco.cli.token:token", "Give machines and programs access, and take it back."),
     "demo": ("peerdisco.cli.demo:demo", "Run a job on three nodes and kill one of them."),
     "config": (
         "peerdisco.cli.configuration:config",

@@ -14,6 +14,7 @@ from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavail
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.storage.chunks import size_for
 from peerdisco.client.tagging.tagnames import default_token
+from peerdisco.client.tokens import Tokens
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
@@ -41,11 +42,8 @@ from peerdisco_webui.rest.messages import (
     Attributes,
     AttributeValue,
     BlobView,
-    ClientString,
     ClusterView,
     Durability,
-    JoinCommand,
-    LoginLink,
     MemberList,
     MemberView,
     PauseRequest,
@@ -92,11 +90,13 @@ class Cluster:
 
     Attributes:
         ends_with_us: Whether it stops when this program does.
+        tokens: Creates, lists and revokes tokens.
     """
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.ends_with_us = False
+        self.tokens = Tokens(session)
         self.renew()
         renew_in_children(self)
 
@@ -142,15 +142,15 @@ class Cluster:
 
     def join_command(self) -> str:
         """The command that joins another machine to the cluster."""
-        return self.session.call("POST", "/api/v1/join-command", JoinCommand).command
+        return self.tokens.join().command
 
     def client_string(self) -> str:
         """A fresh value for PEERDISCO."""
-        return self.session.call("POST", "/api/v1/tokens", ClientString).client
+        return self.tokens.create().client
 
     def login_link(self) -> str:
         """A single-use link that logs a browser in."""
-        return self.session.call("POST", "/api/v1/login-links", LoginLink).link
+        return self.tokens.login().link
 
     def raft_groups(self) -> tuple[GroupView, ...]:
         """All Raft groups that a responding node is a member of."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import aiohttp
 from aiohttp import web
@@ -23,7 +23,7 @@ from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE, fingerprint
 from peerdisco.security.secrets import ClusterSecret
-from peerdisco.security.tokens import JOIN_PREFIX, Token, check_grant, make_grant
+from peerdisco.security.tokens import JOIN_PREFIX, Grant, Token, check_grant, make_grant
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 JOIN_PURPOSE = "join"
@@ -65,8 +65,15 @@ class Refusal(Message, frozen=True, array_like=True):
     clock: float = 0.0
 
 
-def join_routes(secret: ClusterSecret, wall_time: Callable[[], float]) -> web.RouteTableDef:
-    """The two routes of the peer port that need no proof of identity."""
+def join_routes(
+    secret: ClusterSecret,
+    wall_time: Callable[[], float],
+    check: Callable[[Grant], Awaitable[None]] | None = None,
+) -> web.RouteTableDef:
+    """The two routes of the peer port that need no proof of identity.
+
+    `check` raises BadToken for a revoked grant, and OSError if it cannot tell.
+    """
     routes = web.RouteTableDef()
     certificate = authority_certificate(secret).public_bytes(Encoding.DER)
 
@@ -78,9 +85,12 @@ def join_routes(secret: ClusterSecret, wall_time: Callable[[], float]) -> web.Ro
     async def redeem(request: web.Request) -> web.Response:
         try:
             grant = (await _whole(request.content)).decode(errors="replace")
-            check_grant(secret, JOIN_PURPOSE, grant, wall_time())
-        except ValueError as error:
-            return web.Response(status=403, body=encode(Refusal(str(error), wall_time())))
+            genuine = check_grant(secret, JOIN_PURPOSE, grant, wall_time())
+            if check is not None:
+                await check(genuine)
+        except (ValueError, OSError) as error:
+            status = 403 if isinstance(error, ValueError) else 503
+            return web.Response(status=status, body=encode(Refusal(str(error), wall_time())))
         return web.Response(body=encode(Admission(secret.raw, wall_time())))
 
     return routes
@@ -90,8 +100,12 @@ def join_token(
     secret: ClusterSecret, addresses: tuple[Address, ...], expires_at: float, nonce: bytes
 ) -> str:
     """The string that lets another machine join until `expires_at` (wall time)."""
+    return with_addresses(secret, make_grant(secret, JOIN_PURPOSE, expires_at, nonce), addresses)
+
+
+def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, ...]) -> str:
+    """The join token for a grant."""
     certificate = authority_certificate(secret).public_bytes(Encoding.DER)
-    grant = make_grant(secret, JOIN_PURPOSE, expires_at, nonce)
     return str(Token(JOIN_PREFIX, fingerprint(certificate), grant, addresses))
 
 
@@ -111,6 +125,8 @@ async def redeem_token(token: Token, wall_time: Callable[[], float]) -> ClusterS
                 return await _redeem_at(address, token, wall_time)
         except TimeoutError:
             failures.append(f"{where}: no TCP response within {timeout_s:.0f} s")
+        except _Undecided:
+            failures.append(f"{where}: reaches no majority to confirm that the token is valid")
         except _Impostor:
             refused = True
             failures.append(
@@ -135,6 +151,10 @@ def is_for(token: Token, secret: ClusterSecret) -> bool:
     return token.fingerprint == fingerprint(certificate)
 
 
+class _Undecided(Exception):
+    """The node at the address cannot tell whether the token was revoked."""
+
+
 class _Impostor(Exception):
     """Another cluster is at the address."""
 
@@ -155,6 +175,8 @@ async def _redeem_at(
             server_hostname=ANY_NODE,
         ) as response:
             body = await _whole(response.content)
+            if response.status == 503:
+                raise _Undecided
             return _admitted(body, response.status, wall_time())
 
 

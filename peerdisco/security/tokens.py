@@ -4,6 +4,8 @@ A join token is `pd1.<authority fingerprint>.<grant>@host[:port][,host...]`; a c
 `pdc1.<authority fingerprint>.<grant>@host:port[,host...]`. The grant is an expiry signed with a
 key of the cluster, so any node can check it and the secret itself never appears on a command line.
 The fingerprint lets the holder check the cluster before sending anything.
+
+A strict grant begins its nonce with a mark, so that earlier releases accept it like any other.
 """
 
 from __future__ import annotations
@@ -27,7 +29,10 @@ DEFAULT_HTTP_PORT = 8989
 ADDRESSES_MAX = 8
 _NONCE_BYTES = 8
 _MAC_BYTES = 16
+_ID_DIGITS = 12
+STRICT_MARK = b"\xd1\x5c\x0a\x01"
 _TOKEN = re.compile(r"(pdc?1)\.([a-z2-7]{24})\.([A-Za-z0-9_-]+)@(.+)")
+_GRANT_IN_TOKEN = re.compile(r"(?:pdc?1\.[a-z2-7]{24}\.|http://:)([A-Za-z0-9_-]+)@")
 
 
 class BadToken(ValueError):
@@ -54,6 +59,27 @@ class Token:
         """The string that a user pastes."""
         hosts = ",".join(format_address(address) for address in self.addresses)
         return f"{self.prefix}.{self.fingerprint}.{self.grant}@{hosts}"
+
+
+@dataclass(frozen=True, slots=True)
+class Grant:
+    """What a genuine grant says.
+
+    Attributes:
+        id: Names it in public.
+        expires_at: A wall time.
+        is_strict: Whether only a node that knows of all revocations may accept it.
+    """
+
+    id: str
+    expires_at: int
+    is_strict: bool
+
+
+def grant_in(text: str) -> str:
+    """The grant in anything that `peerdisco token` prints; other text as it is."""
+    found = _GRANT_IN_TOKEN.search(text)
+    return found[1] if found else text
 
 
 def parse_token(text: str, prefix: str) -> Token:
@@ -84,8 +110,8 @@ def make_grant(secret: ClusterSecret, purpose: str, expires_at: float, nonce: by
     return base64.urlsafe_b64encode(body + _sign(secret, purpose, body)).decode().rstrip("=")
 
 
-def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> None:
-    """Raises BadToken unless this cluster signed the grant for this purpose and it is unexpired."""
+def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
+    """What a grant says, even an expired one; None unless this cluster signed it for `purpose`."""
     try:
         raw = base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
     except ValueError:
@@ -93,13 +119,22 @@ def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> 
     body, mac = raw[:-_MAC_BYTES], raw[-_MAC_BYTES:]
     genuine = hmac.compare_digest(mac, _sign(secret, purpose, body))
     if len(body) != 6 + _NONCE_BYTES or not genuine:
+        return None
+    digest = hashlib.sha256(mac).hexdigest()
+    return Grant(digest[:_ID_DIGITS], int.from_bytes(body[:6], "big"), body[6:10] == STRICT_MARK)
+
+
+def check_grant(secret: ClusterSecret, purpose: str, grant: str, now: float) -> Grant:
+    """Raises BadToken unless this cluster signed the grant for this purpose and it is unexpired."""
+    found = read_grant(secret, purpose, grant)
+    if found is None:
         raise BadToken("the token is from another cluster or incomplete: copy it again in full")
-    expires_at = int.from_bytes(body[:6], "big")
-    if now > expires_at:
+    if now > found.expires_at:
         raise BadToken(
-            f"the token expired {now - expires_at:.0f} s ago: create a new one, and check the "
-            "clocks of both machines"
+            f"the token expired {now - found.expires_at:.0f} s ago: create a new one, and check "
+            "the clocks of both machines"
         )
+    return found
 
 
 def parse_address(text: str, default_port: int) -> Address:

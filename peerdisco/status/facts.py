@@ -35,6 +35,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         trusts_network: Whether it serves Disco's clients on other machines.
         memory_bytes: As in `Capacity`, and so are `gpus` and `labels`.
         platform: Decides which wheels run there; empty if unknown.
+        revokes: Whether it knows the list of tokens.
     """
 
     name: str = ""
@@ -53,6 +54,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
     gpus: int = 0
     labels: tuple[str, ...] = ()
     platform: str = ""
+    revokes: bool = False
 
     @property
     def for_tasks(self) -> Capacity:

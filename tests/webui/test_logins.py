@@ -1,11 +1,13 @@
 """A login link works once; the session has the rights of its token."""
 
 import re
+import time
+from dataclasses import replace
 
 import aiohttp
 import pytest
 
-from peerdisco_webui import Access, Logins, by_token
+from peerdisco_webui import Access
 
 PAGE = {"Accept": "text/html", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Site": "none"}
 FETCH = {"Sec-Fetch-Mode": "cors", "Sec-Fetch-Site": "same-origin"}
@@ -17,28 +19,24 @@ class Clock:
 
 
 @pytest.fixture
-def clock():
-    return Clock()
+def clock(whole_node, monkeypatch):
+    """Moves both of the node's clocks for logins ahead."""
+    clock, node = Clock(), whole_node.node
+    monkeypatch.setattr(node.api.tokens.logins, "_now", lambda: clock.now)
+    machine = replace(node._machine, wall_time=lambda: time.time() + clock.now)
+    monkeypatch.setattr(node.access, "_machine", machine)
+    return clock
 
 
 @pytest.fixture
 async def person(whole_node, clock):
     """A browser that is not logged in: it keeps cookies."""
-    numbers = iter(range(10_000))
-    logins = Logins(
-        lambda: "https://node-a:8989/",
-        lambda life_s: f"until-{clock.now + life_s:.0f}",
-        lambda size: next(numbers).to_bytes(size, "big"),
-        lambda: clock.now,
-    )
+    policy = whole_node.node.access.policy()
 
     def verify(token):
-        is_valid = token == "admin" or (
-            token.startswith("until-") and clock.now <= int(token.removeprefix("until-"))
-        )
-        return Access.ADMIN if is_valid else Access.PUBLIC
+        return Access.ADMIN if token == "admin" else policy.verify(token)
 
-    app = whole_node.app(authorize=by_token(verify), logins=logins)
+    app = whole_node.app(authorize=replace(policy, verify=verify, trusts=lambda _: False))
     async with whole_node.client(app, cookie_jar=aiohttp.CookieJar(unsafe=True)) as client:
         yield client
 
@@ -48,7 +46,7 @@ async def make_link(person):
     headers = {**WRITE, "Authorization": "Bearer admin"}
     async with person.post("/api/v1/login-links", headers=headers) as response:
         link = (await response.json())["link"]
-    found = re.fullmatch(r"https://node-a:8989/login#([\w=-]{24})", link)
+    found = re.fullmatch(r"http://127.0.0.1:\d+/login#([\w=-]{24})", link)
     assert found is not None, link
     return found[1]
 
@@ -120,11 +118,11 @@ async def test_a_link_of_another_node_says_so(person):
         assert (status, "created on another node" in words) == (403, True)
 
 
-async def test_the_number_of_used_links_is_limited(person):
+async def test_the_number_of_used_links_is_limited(person, whole_node):
     first = await make_link(person)
     second = await make_link(person)
     for _ in range(999):
-        await make_link(person)
+        whole_node.node.api.tokens.logins.link("", 1)
     assert 403 == (await log_in(person, first))[0]
     assert 204 == (await log_in(person, second))[0]
 
@@ -132,7 +130,7 @@ async def test_the_number_of_used_links_is_limited(person):
 async def test_a_session_expires(person, clock):
     """The open page says why it cannot be refreshed, and no browser asks for a password."""
     await log_in(person, await make_link(person))
-    clock.now += 12 * 3600 + 1
+    clock.now += 12 * 3600 + 2
     async with person.get("/jobs", headers=FETCH) as response:
         assert response.status == 401
         assert "`peerdisco token create --web`" in (await response.json())["detail"]

@@ -111,7 +111,6 @@ def login_routes(logins: Logins, frame: Frame) -> tuple[Route, ...]:
     return (
         Route("GET", "/login", frame.login, Access.PUBLIC),
         Route("POST", "/api/v1/login", logins.redeem, Access.PUBLIC),
-        Route("POST", "/api/v1/login-links", logins.create, Access.ADMIN),
     )
 
 
@@ -172,7 +171,7 @@ def _gatekeeper(
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         needed = _needed(request, access)
         try:
-            guard.admit(request, needed)
+            await guard.admit(request, needed)
             if needed is not None and needed > Access.PUBLIC:
                 request.app[UNAUTHENTICATED].authorized(request)
             response = await handler(request)

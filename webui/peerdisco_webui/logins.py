@@ -1,23 +1,22 @@
 """Browser logins: a single-use link, which a browser exchanges for a session.
 
 The link's token is after `#`, where neither logs nor other sites see it; `static/login.js`
-takes it from there. The session is a token like those of programs, in a cookie for half a day.
+takes it from there. The session is a token like those of programs, in a cookie; so a browser
+can also log in with a token.
 A link works only at the node that made it, so single use needs no coordination.
 """
 
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from aiohttp import web
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.http.security import session_cookie, token_of
-from peerdisco_webui.http.wire import json_response
 from peerdisco_webui.rest.errors import Forbidden
-from peerdisco_webui.rest.messages import LoginLink
 
 LINK_LIFE_S = 600.0
 LINKS_MAX = 1000
@@ -29,6 +28,8 @@ _TOKEN_BYTES = 18
 @dataclass(slots=True)
 class _Link:
     made_at: float
+    session: str
+    life_s: float
     used: bool = False
 
 
@@ -37,7 +38,7 @@ class Logins:
 
     Args:
         address: The node's URL for browsers, with a trailing slash.
-        make_token: Makes a token for this API that is valid for the given seconds.
+        confirm: Returns a valid token in the form for a cookie, else "", or raises why not.
         entropy: Returns the given number of random bytes.
         now: A monotonic clock, in seconds.
     """
@@ -45,44 +46,49 @@ class Logins:
     def __init__(
         self,
         address: Callable[[], str],
-        make_token: Callable[[float], str],
+        confirm: Callable[[str], Awaitable[str]],
         entropy: Callable[[int], bytes],
         now: Callable[[], float],
     ) -> None:
         self._address = address
-        self._make_token = make_token
+        self._confirm = confirm
         self._entropy = entropy
         self._now = now
         self._links: BoundedDict[str, _Link] = BoundedDict(LINKS_MAX)
 
-    async def create(self, request: web.Request) -> web.Response:
-        """Create a link."""
-        del request
+    def link(self, session: str, life_s: float) -> str:
+        """A new link for a session, which is a token that is valid for `life_s` seconds."""
         token = base64.urlsafe_b64encode(self._entropy(_TOKEN_BYTES)).decode()
-        self._links[token] = _Link(self._now())
-        return json_response(LoginLink(link=f"{self._address()}login#{token}"))
+        self._links[token] = _Link(self._now(), session, life_s)
+        return f"{self._address()}login#{token}"
 
     async def redeem(self, request: web.Request) -> web.Response:
-        """Exchange a link's token, which is sent like any other token, for a session."""
-        self._use(token_of(request))
+        """Exchange a link's token, or one of the cluster, for a cookie. Both are sent as usual."""
+        token = token_of(request)
+        link = self._links.get(token)
+        session = await self._confirm(link.session if link else token)
+        if link or not session:
+            self._use(link, is_valid=bool(session))
         response = web.Response(status=204, headers={"Cache-Control": "no-store"})
         response.set_cookie(
             session_cookie(request),
-            self._make_token(SESSION_LIFE_S),
-            max_age=int(SESSION_LIFE_S),
+            session,
+            max_age=int(link.life_s if link else SESSION_LIFE_S),
             httponly=True,
             secure=request.secure,
             samesite="Lax",
         )
         return response
 
-    def _use(self, token: str) -> None:
-        link = self._links.get(token)
+    def _use(self, link: _Link | None, *, is_valid: bool) -> None:
         if link is None:
-            reason = "is unknown: it was created on another node, or this node has restarted since"
+            reason = (
+                "or token is unknown: it has expired or was created on another node, or this node "
+                "has restarted since"
+            )
         elif link.used:
             reason = "has already been used"
-        elif self._now() > link.made_at + LINK_LIFE_S:
+        elif self._now() > link.made_at + LINK_LIFE_S or not is_valid:
             reason = f"has expired: it is valid for {LINK_LIFE_S / 60:.0f} minutes"
         else:
             link.used = True

@@ -76,7 +76,7 @@ class DiscoBlobs:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/ddfs/new_blob/{name}", self.new, Access.READ),
+            Route("GET", "/ddfs/new_blob/{name}", self.new, Access.WRITE),
             Route("PUT", "/ddfs/{name}", self.put, Access.WRITE),
             Route("GET", "/ddfs/{volume}/blob/{id}/{name}", self.get, Access.READ),
         )

@@ -97,7 +97,7 @@ class DiscoJobs:
             ),
             Route("GET", f"{control}/joblist", self.jobs, Access.READ),
             Route("GET", f"{control}/jobinfo", self.show, Access.READ),
-            Route("GET", f"{control}/parameters", self.pack, Access.READ),
+            Route("GET", f"{control}/parameters", self.pack, Access.WRITE),
             Route("GET", f"{control}/rawevents", self.raw_events, Access.READ),
             Route("GET", f"{control}/jobevents", self.events, Access.READ),
             Route("GET", f"{control}/get_stageresults", self.stage_results, Access.READ),

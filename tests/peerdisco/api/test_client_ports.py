@@ -14,7 +14,6 @@ from peerdisco.host.free_ports import free_ports
 from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
-from peerdisco_webui import Logins
 
 NETWORK = "127.0.0.2"
 """Stands for an address at which other machines reach this one."""
@@ -33,9 +32,8 @@ async def ports(whole_node, disco_clients):
         disco_clients=disco_clients,
         local_users=LocalUsers.OWN,
     )
-    access = ClientAccess(node._machine, config, node.identity.secret)
-    logins = Logins(str, str, bytes, float)
-    listening = client_ports(node.api, config, [NETWORK], access, logins, None)
+    access = ClientAccess(node._machine, config, node.identity.secret, node.access.tokens)
+    listening = client_ports(node.api, config, [NETWORK], access, None)
     whole_node.do(listening.__aenter__)
     try:
         yield port

@@ -1,7 +1,6 @@
 """Members and status as the REST API reports them."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 from aiohttp.test_utils import make_mocked_request
@@ -51,7 +50,6 @@ def views(members, nodes, voters=()):
         NodeConfig("node-a", ("10.0.0.1", 8990)),
         Known(members),
         lambda: Layout(epoch=1, nodes=tuple(nodes), voters=tuple(voters)),
-        SimpleNamespace(join_command=str, client_string=str),
         tuple,
         lambda: 0.0,
     )

@@ -22,7 +22,7 @@ import binascii
 import enum
 import ipaddress
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 from weakref import WeakKeyDictionary
@@ -81,10 +81,12 @@ class Policy:
     Attributes:
         verify: The access that a token grants; PUBLIC if it is not a token of this cluster.
         trusts: Whether a connection has full access without a token.
+        confirm: Awaited before `verify`; raises for a token that was, or may have been, revoked.
     """
 
     verify: Callable[[str], Access]
     trusts: Callable[[web.Request], bool]
+    confirm: Callable[[str], Awaitable[object]] | None = None
 
     def __call__(self, request: web.Request) -> Access:
         """The access of a request."""
@@ -189,21 +191,30 @@ class Guard:
         self._hosts = hosts
         self.authorize = authorize
 
-    def admit(self, request: web.Request, needed: Access | None) -> None:
-        """Raises Forbidden, WrongMediaType or Unauthorized; None means that no route matched."""
+    async def admit(self, request: web.Request, needed: Access | None) -> None:
+        """Raises an ApiError or OSError to refuse a request; None means that no route matched."""
         self._check_host(request)
         self._check_origin(request)
         self._check_write(request)
         if needed is None or needed is Access.PUBLIC:
             return
+        await self._confirm(request)
         granted = request[GRANTED] = self.authorize(request)
         if granted < needed:
             if token_of(request) and granted is not Access.PUBLIC:
-                raise Forbidden(
-                    f"this token has {granted.name.lower()} access; the request needs "
-                    f"{needed.name.lower()} access"
-                )
+                raise lacking(granted, needed)
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
+
+    async def _confirm(self, request: web.Request) -> None:
+        token = token_of(request)
+        if not token or self.authorize.confirm is None:
+            return
+        try:
+            await self.authorize.confirm(token)
+        except (Unauthorized, OSError):
+            # A cookie that is left over must not lock out a user who needs none.
+            if hdrs.AUTHORIZATION in request.headers or not self.authorize.trusts(request):
+                raise
 
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall(hdrs.HOST, [])
@@ -246,6 +257,15 @@ class Guard:
             raise WrongMediaType(
                 f"unsupported content type: send JSON, or add the header `{WRITE_HEADER}: 1`"
             )
+
+
+def lacking(granted: Access, needed: Access) -> Forbidden:
+    """The refusal of a token that allows too little."""
+    has = "read-only" if granted is Access.READ else granted.name.lower()
+    return Forbidden(
+        f"this token has {has} access; the request needs {needed.name.lower()} access: use a "
+        "token from `peerdisco token create` without --read-only"
+    )
 
 
 def is_program(request: web.Request) -> bool:

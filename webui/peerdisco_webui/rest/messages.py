@@ -201,21 +201,30 @@ class JoinCommand(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/join-command`: the command that joins another machine."""
 
     command: str
+    id: str = ""
+    notices: tuple[str, ...] = ()
 
 
 class ClientString(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/tokens`: a value for PEERDISCO.
 
     `pdc1.<fingerprint>.<token>@host:port`, or without TLS, on loopback, `http://:<token>@host:port`.
+
+    Attributes:
+        id: Of the token in the list; empty if there is none, and from earlier releases.
+        notices: Warnings for its creator.
     """
 
     client: str
+    id: str = ""
+    notices: tuple[str, ...] = ()
 
 
 class LoginLink(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/login-links`: a single-use link for a browser."""
 
     link: str
+    id: str = ""
 
 
 class BlobView(View, frozen=True, kw_only=True):

@@ -1,0 +1,224 @@
+"""The cluster's list of tokens and their revocations: one register, and this node's copy of it.
+
+A node reads the register only while tokens are presented to it, so an idle one sends nothing.
+Whether a token is genuine, and what it allows, is in the token: see `security/tokens.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import Callable
+
+from peerdisco.machine import Disk
+from peerdisco.security.tokens import BadToken, Grant
+from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_dht import Registers, StorageError
+
+KEY = "tokens"
+REVOKED_PATH = "revoked-tokens"
+
+REFRESH_AFTER_S = 2.0
+"""A request has an older copy renewed in the background."""
+WAIT_AFTER_S = 4.0
+"""A request waits for an older copy to be renewed. So a revocation holds within five seconds."""
+TRUSTED_S = 60.0
+"""While the register cannot be read, a copy of up to this age still admits strict tokens."""
+WAIT_S = 2.0
+READ_TIMEOUT_S = 4.0
+RETRY_AFTER_S = 0.5
+CHANGE_TIMEOUT_S = 10.0
+
+ENTRIES_MAX = 2000
+"""Of strict and of revoked tokens together, beyond which no strict one is created."""
+REVOCATIONS_MAX = 2 * ENTRIES_MAX
+PLAIN_MAX = 100
+"""Of the other tokens only the newest are listed: scripts create one for each request."""
+CLOCKS_DIFFER_S = 86400.0
+"""A revocation outlives its token by this time, for nodes whose clocks are behind."""
+
+_FAILURES = (StorageError, OSError, BadMessage)  # a timeout is an OSError
+
+logger = logging.getLogger(__name__)
+
+
+class Entry(Message, frozen=True, array_like=True):
+    """A token without its secret; the fields are those of `TokenView`."""
+
+    id: str
+    kind: str
+    expires_at: float
+    name: str = ""
+    read_only: bool = False
+    strict: bool = False
+    created_at: float = -1
+    creator: str = ""
+    parent: str = ""
+    revoked: bool = False
+
+
+class _Stored(Message, frozen=True, array_like=True):
+    entries: tuple[Entry, ...] = ()
+
+
+class Unconfirmed(OSError):
+    """The list is out of reach; another node, or a later try, may succeed."""
+
+
+class ListFull(Exception):
+    """The list has no room; nothing was changed."""
+
+
+class TokenList:
+    """The list, as one node sees it."""
+
+    def __init__(self, registers: Registers, disk: Disk, wall_time: Callable[[], float]) -> None:
+        self._registers = registers
+        self._disk = disk
+        self._wall_time = wall_time
+        self._now = asyncio.get_running_loop().time
+        self._revoked: dict[str, Entry] = {}
+        """Loses only what has expired, so that a late response cannot undo a revocation."""
+        self._is_loaded = False
+        self._confirmed_at = self._wanted_at = -math.inf
+        self._is_failing = False
+        self._wanted = asyncio.Event()
+        self._tried = asyncio.Event()
+        self._changing = asyncio.Lock()
+
+    async def check(self, grant: Grant) -> None:
+        """Raises BadToken for a revoked grant, Unconfirmed for a strict one that may be revoked."""
+        age_s = self._now() - self._confirmed_at
+        if age_s > REFRESH_AFTER_S and grant.id not in self._revoked:
+            self._want()
+            if age_s > WAIT_AFTER_S and not self._is_failing:
+                await self._wait()
+        if grant.id in self._revoked:
+            raise BadToken(f"the token {grant.id} has been revoked: ask for a new one")
+        if not self.admits(grant):
+            raise Unconfirmed(
+                "this node cannot confirm with a majority of the nodes that the token has not "
+                "been revoked: try another node, or run `peerdisco status` as the node's own user"
+            )
+
+    def admits(self, grant: Grant) -> bool:
+        """Whether the copy, as it is, admits a grant."""
+        is_trusted = self._now() - self._confirmed_at <= TRUSTED_S
+        return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
+
+    async def entries(self) -> list[Entry]:
+        """The tokens that have not expired, also revoked ones. Raises Unconfirmed."""
+        entries = await self._change(lambda entries: entries, CHANGE_TIMEOUT_S)
+        return [one for one in entries if one.expires_at >= self._wall_time()]
+
+    async def add(self, entry: Entry) -> None:
+        """List a token. Only a strict one must be listed: then raises Unconfirmed or ListFull."""
+        if entry.strict:
+            await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
+        elif not self._is_failing:
+            try:
+                await self._change(lambda entries: _with(entries, entry), WAIT_S)
+            except Unconfirmed:
+                self._want()  # which finds out whether the next one need try
+
+    async def revoke(self, entry: Entry) -> None:
+        """Store the entry of a revoked token. Raises Unconfirmed or ListFull."""
+        assert entry.revoked
+        await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
+
+    async def run(self) -> None:
+        """Renew the copy on demand. After a failure keep trying, since no request waits then."""
+        while True:
+            await self._wanted.wait()
+            try:
+                async with asyncio.timeout(READ_TIMEOUT_S):
+                    await self._read()
+                self._is_failing = False
+            except _FAILURES as error:
+                logger.debug("token_list_unread reason=%r", error)
+                self._is_failing = self._now() < self._wanted_at + TRUSTED_S
+            self._tried.set()
+            self._tried = asyncio.Event()
+            if self._is_failing:
+                await asyncio.sleep(RETRY_AFTER_S)
+            else:
+                self._wanted.clear()
+
+    def _want(self) -> None:
+        self._wanted_at = self._now()
+        self._wanted.set()
+
+    async def _wait(self) -> None:
+        try:
+            async with asyncio.timeout(WAIT_S):
+                await self._tried.wait()
+        except TimeoutError:
+            self._is_failing = self._wanted.is_set()  # unless the read has just ended
+
+    async def _change(
+        self, change: Callable[[list[Entry]], list[Entry]], timeout_s: float
+    ) -> list[Entry]:
+        try:
+            async with asyncio.timeout(timeout_s), self._changing:
+                while True:
+                    version, entries = await self._read()
+                    changed = change(entries)
+                    if changed == entries:
+                        return entries
+                    value = encode(_Stored(tuple(changed)))
+                    if await self._registers.compare_and_set(KEY, version, value):
+                        await self._remember(changed)
+                        return changed
+        except _FAILURES as error:
+            raise Unconfirmed(
+                "the list of tokens needs a majority of the nodes, which did not respond in time: "
+                "see `peerdisco status`, and try again"
+            ) from error
+
+    async def _read(self) -> tuple[int, list[Entry]]:
+        await self._load()
+        began_at = self._now()
+        found = await self._registers.read(KEY)
+        stored = decode(found.value, _Stored) if found else _Stored()
+        entries = [one for one in stored.entries if self._is_kept(one)]
+        await self._remember(entries)
+        self._confirmed_at = max(self._confirmed_at, began_at)
+        return (found.version if found else 0), entries
+
+    def _is_kept(self, entry: Entry) -> bool:
+        return self._wall_time() <= entry.expires_at + (CLOCKS_DIFFER_S if entry.revoked else 0)
+
+    async def _load(self) -> None:
+        """Recall revocations, for the tokens that a node admits without a majority."""
+        if not self._is_loaded and await self._disk.size(REVOKED_PATH) is not None:
+            with contextlib.suppress(BadMessage):
+                saved = decode(await self._disk.read(REVOKED_PATH), _Stored)
+                self._revoked |= {one.id: one for one in saved.entries}
+        self._is_loaded = True
+
+    async def _remember(self, entries: list[Entry]) -> None:
+        new = {one.id: one for one in entries if one.revoked and one.id not in self._revoked}
+        if new:
+            self._revoked = {key: one for key, one in self._revoked.items() if self._is_kept(one)}
+            self._revoked |= new
+            with contextlib.suppress(OSError):  # a full disk must not lock anybody out
+                await self._disk.write(REVOKED_PATH, encode(_Stored((*self._revoked.values(),))))
+
+
+def _with(entries: list[Entry], entry: Entry) -> list[Entry]:
+    """The list with an entry, which replaces one of its id. Raises ListFull."""
+    others = [one for one in entries if one.id != entry.id]
+    plain = [one.id for one in others if not (one.strict or one.revoked)]
+    if not (entry.strict or entry.revoked):
+        dropped = set(plain[: 1 - PLAIN_MAX])
+        return [*(one for one in others if one.id not in dropped), entry]
+    count = len(others) - len(plain)
+    is_listed = entry.strict and len(others) < len(entries)
+    if count >= (REVOCATIONS_MAX if entry.revoked else ENTRIES_MAX) and not is_listed:
+        raise ListFull(
+            f"the list of tokens is full: it has {count}, and revoked ones count until a day after "
+            "they expire. Wait for that, and give tokens a shorter --ttl"
+        )
+    return [*others, entry]
