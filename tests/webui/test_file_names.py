@@ -17,6 +17,7 @@ from peerdisco_webui.rest.file_names import (
     file_name,
     file_url,
     readable,
+    stored_files,
 )
 
 BLOB = "b3-" + "a" * 64
@@ -137,3 +138,24 @@ async def test_a_download_has_a_name_without_folders(web, name, header):
         assert "Set-Cookie" not in response.headers
     assert given_header.startswith(f"attachment; {header or 'filename='}")
     assert "\\" not in given_header
+
+
+def test_chunks_are_one_file_while_each_continues_the_one_before():
+    def chunk(name, *numbers):
+        return [f"blob:{BLOB}", chunk_url(BLOB, name, Part("lines", *numbers))]
+
+    entries = [
+        *(chunk("a.csv.gz", 1, 5), chunk("a.csv.gz", 6, 9)),
+        *(chunk("a.csv.gz", 1, 5), chunk("a.csv.gz", 7, 8), chunk("a.csv.gz", 9, 9)),
+        *(chunk("b"), chunk("b")),
+        [f"blob:{BLOB}", file_url(BLOB, "c.gz", 1.0)],
+        *([f"blob:{BLOB}"], ["tag://other"]),
+    ]
+    assert [
+        ("a.csv", 2),
+        ("lines 1 to 5 of a.csv", 1),
+        ("lines 7 to 9 of a.csv", 2),
+        *[("b", 1)] * 2,
+        ("c.gz", 1),
+        *[("", 1)] * 2,
+    ] == [(file.content_name, len(file.entries)) for file in stored_files(entries)]

@@ -15,7 +15,7 @@ names an underscore may stand for any character.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from urllib.parse import quote, unquote
@@ -28,6 +28,7 @@ HOST, NAMED = "localhost", "name="
 
 _REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
 _NUMBER = re.compile(r"[0-9]{1,18}")
+_COMPRESSION = re.compile(r"(?<=.)\.(gz|gzip|bz2|xz|lzma|zst|zstd|lz4|br|zip)$", re.IGNORECASE)
 _INVISIBLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
 # Characters that would end a part of the URL, split a line of URLs, or control a terminal. The rest
 # of a name stays readable.
@@ -71,6 +72,65 @@ class FileName:
     def __str__(self) -> str:
         """The display name."""
         return f"{self.part or ''}{printable_name(self.name)}"
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """The entries of a tag that make one file: a blob, or chunks in their order.
+
+    Attributes:
+        name: None if the entry names no file. Its `part` is what all these chunks hold: it has
+            numbers only if some of the file's chunks are known to be missing.
+    """
+
+    name: FileName | None
+    entries: tuple[Sequence[str], ...]
+
+    @property
+    def content_name(self) -> str:
+        """A name for its content: chunks hold what a compressed file contained."""
+        if self.name is None or self.name.part is None:
+            return self.name.name if self.name else ""
+        return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
+
+
+def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
+    """The files in the entries of a tag, in order. Several may have the same name.
+
+    Chunks are one file only as long as each continues the one before it, so a gap is never hidden.
+    """
+    run: list[Sequence[str]] = []
+    whole: FileName | None = None
+    for entry in entries:
+        name = file_name(entry)
+        joined = _joined(whole, name)
+        if run and joined is None:
+            yield _stored_file(whole, run)
+            run = []
+        whole = joined or name
+        run.append(entry)
+    if run:
+        yield _stored_file(whole, run)
+
+
+def _joined(before: FileName | None, after: FileName | None) -> FileName | None:
+    """The name of two chunks together, if the second continues the first."""
+    if before is None or after is None or before.part is None or after.part is None:
+        return None
+    one, two = before.part, after.part
+    follows = one.first and (before.name, one.unit, one.last + 1) == (
+        after.name,
+        two.unit,
+        two.first,
+    )
+    return FileName(before.name, Part(one.unit, one.first, two.last)) if follows else None
+
+
+def _stored_file(name: FileName | None, entries: Sequence[Sequence[str]]) -> StoredFile:
+    # A file of one chunk has no numbers, so a first chunk that stands alone is a part.
+    if name is not None and name.part is not None and name.part.first == 1 and len(entries) > 1:
+        name = FileName(name.name, Part(name.part.unit))
+    return StoredFile(name, tuple(entries))
 
 
 def file_name(entry: Sequence[str]) -> FileName | None:
