@@ -67,6 +67,9 @@ class NodeConfig:
         local_users: Users that need no token on loopback.
         disco_clients: Whether Disco's clients on other machines are served.
         local_token: Stored in a file for programs of the node's user; empty for none.
+        is_ephemeral: Whether it only runs tasks (`joining/ephemeral.py`); `stores` is false then.
+        exit_when_idle_s: It ends when no job has needed it for this long; None for never.
+        exit_after_s: It ends this long after its start; None for never.
     """
 
     name: str
@@ -92,6 +95,9 @@ class NodeConfig:
     memory_bytes: int = 0
     gpus: tuple[str, ...] = ()
     labels: tuple[str, ...] = ()
+    is_ephemeral: bool = False
+    exit_when_idle_s: float | None = None
+    exit_after_s: float | None = None
 
     @property
     def udp_host(self) -> str:

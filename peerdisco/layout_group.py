@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from peerdisco.addresses import format_address
 from peerdisco.peers import Peers
-from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, facts_of
+from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, facts_of, is_lasting
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import (
     AddNodes,
@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 GROUP = "layout"
 DAMAGED = b"damaged"
-"""The response of a node that cannot keep the log, since its own is corrupt."""
+"""The response of a node that cannot keep the log, since its own is corrupt or it is ephemeral."""
 CALL_TIMEOUT_S = 5.0
 PROPOSE_TIMEOUT_S = 10.0
 UPKEEP_INTERVAL_S = 0.5
@@ -91,7 +91,10 @@ class LayoutGroup:
         membership: Membership,
         storage: Storage,
         upkeep: PlannerConfig,
+        *,
+        is_ephemeral: bool = False,
     ) -> None:
+        self._is_ephemeral = is_ephemeral
         self._me = me
         self._stores = stores
         self._groups = groups
@@ -189,7 +192,9 @@ class LayoutGroup:
     # -- learning of layouts
 
     def _on_member(self, change: MemberChanged) -> None:
-        if change.member.state is not change.previous:
+        member = change.member
+        is_new = member.id not in self._since and is_lasting(member, self._storage.layout)
+        if is_new or member.state is not change.previous:
             self._has_changes = True
         if self._epoch_of(change.member) > self._storage.layout.epoch:
             self._heard.set()
@@ -233,16 +238,20 @@ class LayoutGroup:
 
     def _announce(self, layout: Layout) -> None:
         """Announce the newest layout, unless enough living nodes do."""
+        if self._is_ephemeral:
+            return
         announcers = len(self._announcers(layout.epoch))
-        if announcers * ANNOUNCERS_SHARE < len(self._membership.alive()):
+        if announcers * ANNOUNCERS_SHARE < len(self._membership.lasting()):
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
     def _announcers(self, epoch: int) -> list[Member]:
-        """Living nodes that announce this layout or a newer one."""
+        """Living, lasting nodes that announce this layout or a newer one."""
         return [
             member
             for member in self._membership.members()
-            if member.state in LIVING and self._epoch_of(member) >= epoch
+            if member.state in LIVING
+            and not member.is_ephemeral
+            and self._epoch_of(member) >= epoch
         ]
 
     @staticmethod
@@ -255,6 +264,8 @@ class LayoutGroup:
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
         """Start a replica of the log; the leader sends the voters."""
+        if self._is_ephemeral:  # a leader of an earlier release does not know that
+            return DAMAGED
         self._leaderless_since = None
         group = self._groups.get(GROUP)
         try:
@@ -347,6 +358,8 @@ class LayoutGroup:
         recovery generation began with other voters, which is a change of the layout: so the epoch
         is higher than all of them.
         """
+        if self._is_ephemeral:
+            raise Dropped("an ephemeral node cannot keep the layout: keep a lasting node instead")
         epoch, voters = self._storage.layout.epoch, self._storage.layout.voters
         lost = tuple(voter for voter in voters if voter != self._me.id)
         recovery = Recovery(epoch + 1, epoch, 0, epoch, lost)
@@ -473,10 +486,12 @@ class LayoutGroup:
             logger.info("layout_changed epoch=%d by=%s nodes=%d", change.layout.epoch, kind, nodes)
 
     def _views(self, now: float) -> list[MemberView]:
-        """Members and nodes of the layout, and how long each was alive or dead for this node."""
+        """Lasting members and nodes of the layout, and how long each was alive or dead."""
         views = []
         before, self._since = self._since, {}
         for member in self._membership.members():
+            if not is_lasting(member, self._storage.layout):
+                continue
             alive = member.state in LIVING
             known = before.get(member.id)
             if known is None or known[0] != alive:

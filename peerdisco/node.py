@@ -26,7 +26,8 @@ from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import Clock
-from peerdisco.joining.entrance import ClusterMembers, Entrance, keep_roster
+from peerdisco.joining.entrance import ClusterMembers, Entrance, LastingMembers, keep_roster
+from peerdisco.joining.ephemeral import Lifetime, check_directory
 from peerdisco.joining.identity import Identity, load_identity
 from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
 from peerdisco.joining.reachability import Reachability
@@ -37,7 +38,7 @@ from peerdisco.overrides import C, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
-from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, name_of
+from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, name_of, says_ephemeral
 from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.single_copies import announce_single_copies
@@ -86,13 +87,14 @@ async def run_node(
     *,
     observe: Callable[[Node], None] = lambda _: None,
 ) -> None:
-    """Run a node until cancelled.
+    """Run a node until cancelled, or until an ephemeral one ends by itself.
 
     `on_ready` is called once the node is a member, has a layout and serves clients; `observe`
     before, when it is wired but not running. Raises ConfigurationError or JoinFailed
     when it cannot become a node, StoreFailed when its disk refuses a write, and OSError when the
     peer port is taken.
     """
+    await check_directory(machine.disk, config)
     identity = await load_identity(machine.disk, machine.entropy)
     log, index = machine.open_store("log"), machine.open_store("index")
     try:
@@ -119,7 +121,8 @@ async def run_node(
 async def _stop(services: list[asyncio.Task[None]]) -> None:
     """Cancel services and wait: a cancellation takes some turns to reach their innermost tasks."""
     for service in services:
-        service.cancel()
+        if not service.cancelling():
+            service.cancel()
     if services:
         await asyncio.wait(services, timeout=STOP_GRACE_S)
 
@@ -179,6 +182,7 @@ class Node:
             self.membership,
             self.storage,
             self._with_overrides("layout", PlannerConfig(join_after_s=JOIN_AFTER_S[config.local])),
+            is_ephemeral=config.is_ephemeral,
         )
         self.entrance = Entrance(machine.disk, self.membership, self.reachability)
 
@@ -226,6 +230,7 @@ class Node:
                 "gossip", GossipConfig.local() if self.config.local else GossipConfig()
             ),
             self._machine.rng("gossip"),
+            says_ephemeral,
         )
 
     def _make_storage(self, log: Store, index: Store, datagrams: Datagrams) -> Storage:
@@ -235,15 +240,17 @@ class Node:
             index=index,
             disk=self._machine.disk,
             rpc=self.peers,
-            members=self.membership,
+            members=LastingMembers(self.membership),
             rng=self._machine.rng("storage"),
             entropy=self._machine.entropy,
             config=self._with_overrides("storage", StorageConfig()),
             wall_time=self._machine.wall_time,
             token_key=self.identity.secret.tag_token_key,
+            is_ephemeral=self.config.is_ephemeral,
         )
+        for_lookups = None if site.is_ephemeral else datagrams  # it stays out of routing tables
         return Storage(
-            site, datagrams=datagrams, owner_of=owner_of, busy=lambda: bool(self.runner.running())
+            site, datagrams=for_lookups, owner_of=owner_of, busy=lambda: bool(self.runner.running())
         )
 
     def _make_runner(self) -> Runner:
@@ -289,6 +296,7 @@ class Node:
             rng=self._machine.rng("coordination"),
             read_spec=lambda pack: read_spec(pack, self._pythons),
             room_bytes=self.storage.health.room_bytes,
+            is_ephemeral=self.config.is_ephemeral,
         )
 
     def _weakest(self) -> Weakest:
@@ -327,6 +335,8 @@ class Node:
         await self._announce_facts()
         await self.pauses.load()
         await self.slots.load()
+        needed_by, runner = self.coordination.agent.needed_by, self.runner
+        lifetime = Lifetime(self.config, self.pauses, needed_by, lambda: sum(runner.ended))
         async with (
             self.peers.listening(self.config.listen_host, self.config.peer_port, routes),
             asyncio.TaskGroup() as tasks,
@@ -350,10 +360,14 @@ class Node:
             ]
             users: list[asyncio.Task[None]] = []
             try:
-                users = await self._enter(tasks)
-                async with self._clients():
-                    on_ready(self)
-                    await asyncio.get_running_loop().create_future()
+                async with lifetime.limit():
+                    users = await self._enter(tasks)
+                    async with self._clients():
+                        on_ready(self)
+                        try:
+                            await lifetime.until_idle()
+                        finally:
+                            self._abandon(users)
             finally:
                 await self._announce_stop()
                 await _stop(users)  # first, or they would report that the storage fails
@@ -388,11 +402,19 @@ class Node:
         context = None if private else self._security.browser_context(self._hosts)
         return client_ports(self.api, self.config, self._hosts, self.access, context)
 
+    def _abandon(self, users: list[asyncio.Task[None]]) -> None:
+        """An ephemeral node that stops reports nothing more: its workers may be killed with it."""
+        for service in users if self.config.is_ephemeral else ():
+            service.cancel()
+
     async def _announce_stop(self) -> None:
-        """Announce that this node stops and will return."""
+        """Announce that this node stops, and will return unless it is ephemeral."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_GRACE_S):
-                await self.membership.stopping(BACK_BY_S)
+                if self.config.is_ephemeral:
+                    await self.membership.leave()
+                else:
+                    await self.membership.stopping(BACK_BY_S)
 
     # -- what others can ask for
 
@@ -417,7 +439,7 @@ class Node:
 
     def join_command(self, grant: str = "") -> str:
         """The command that joins another machine; by default with a fresh grant."""
-        addresses = (self._address, *self._other_addresses())
+        addresses = self._seed_addresses()
         grant = grant or self.access.issue(TokenKind.JOIN, GRANT_LIFE_S)[0]
         return f"peerdisco --join {with_addresses(self.identity.secret, grant, addresses[:3])}"
 
@@ -449,6 +471,7 @@ class Node:
             labels=self.config.labels,
             platform=self._machine.platform,
             revokes=True,
+            is_ephemeral=self.config.is_ephemeral,
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
 
@@ -498,13 +521,15 @@ class Node:
     def _address_of(self, node: str) -> Address | None:
         return self.membership.address_of(node)
 
-    def _other_addresses(self) -> list[Address]:
+    def _seed_addresses(self) -> tuple[Address, ...]:
+        """Those of the living nodes that last, this one first."""
         me = self.identity.node_id
-        return [
+        others = [
             member.address
             for member in self.membership.members()
-            if member.state is MemberState.ALIVE and member.id != me
+            if member.state is MemberState.ALIVE and member.id != me and not member.is_ephemeral
         ]
+        return tuple(others) if others and self.config.is_ephemeral else (self._address, *others)
 
 
 def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:

@@ -37,6 +37,7 @@ class Site:
         wall_time: The wall clock, for the times of tags and the leases of blobs.
         token_key: The cluster's key for tokens of tags, of 32 bytes; without it they can be
             checked, but not read back.
+        is_ephemeral: Whether this node may vanish at any time, so that its copies never count.
     """
 
     me: NodeId
@@ -50,6 +51,7 @@ class Site:
     config: StorageConfig = field(default_factory=StorageConfig)
     wall_time: Callable[[], float] = lambda: 0.0
     token_key: bytes = b""
+    is_ephemeral: bool = False
 
     @cached_property
     def background(self) -> Background:

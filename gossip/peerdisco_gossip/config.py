@@ -36,6 +36,7 @@ class GossipConfig:
         push_pull_interval_s: How often views are compared with a random member (TCP).
         reconnect_interval_s: How often a dead member is retried.
         remember_s: How long members that died or left are remembered.
+        remember_ephemeral_s: The same for ephemeral members, which are not expected back.
         members_max: Maximum number of members; the one that has been absent longest is forgotten
             for a new one.
         leave_timeout_s: How long a leaving node waits until its departure has spread.
@@ -65,6 +66,7 @@ class GossipConfig:
     members_max: int = 10_000
     leave_timeout_s: float = 3.0
     exchange_timeout_s: float = 10.0
+    remember_ephemeral_s: float = 60.0
 
     def __post_init__(self) -> None:
         """Refuse values that contradict each other."""

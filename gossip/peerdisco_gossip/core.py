@@ -23,7 +23,14 @@ from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.detector import Detector
 from peerdisco_gossip.duplicates import KNOWN_S, Duplicate, continues, known_s
 from peerdisco_gossip.ledger import Ledger
-from peerdisco_gossip.members import Address, MemberChanged, Members, MemberState, Record
+from peerdisco_gossip.members import (
+    Address,
+    MemberChanged,
+    Members,
+    MemberState,
+    Record,
+    SaysEphemeral,
+)
 from peerdisco_gossip.messages import (
     Ack,
     Alive,
@@ -71,6 +78,7 @@ class Core:
         advertise: The address (not a name) at which others reach it.
         rng: A random stream that is not shared.
         now: The loop's time. Nothing is due before `start`.
+        says_ephemeral: Without it, no member is ephemeral.
     """
 
     def __init__(
@@ -81,6 +89,7 @@ class Core:
         config: GossipConfig,
         rng: random.Random,
         now: float,
+        says_ephemeral: SaysEphemeral | None = None,
     ) -> None:
         self._config = config
         self._rng = rng
@@ -88,7 +97,7 @@ class Core:
         self._queue = BroadcastQueue(
             config.queue_bytes_max, config.metadata_share, config.retransmit_mult
         )
-        self.members = Members()
+        self.members = Members(says_ephemeral)
         self._outbox = Outbox(self._queue, self.members)
         record = Record(me, advertise, generation, 0, MemberState.ALIVE, now)
         self.ledger = Ledger(
@@ -317,9 +326,9 @@ class Core:
         ]
 
     def saved(self, now: float) -> Roster:
-        """The roster to save for the next start: all members, and the unmet peers."""
-        roster = self.roster(now)
-        return replace(roster, rows=(*roster.rows, *self.unmet(now)))
+        """The roster to save for the next start: all lasting members, and the unmet peers."""
+        rows = (record.row(now) for record in self.members.all() if not record.is_ephemeral)
+        return Roster(self.ledger.me.id, (*rows, *self.unmet(now)))
 
     # -- inputs from this node
 
@@ -403,12 +412,15 @@ class Core:
     def _reconnect(self, now: float) -> None:
         """Retry dead members, so that partitions heal, and the unmet peers.
 
-        The live nodes together retry each dead member about once per interval.
+        The live nodes together retry each dead member about once per interval. Ephemeral ones are
+        drawn separately: many of them must not keep lasting ones from finding each other.
         """
-        dead = [record for record in self.members.absent() if record.state == MemberState.DEAD]
-        if dead and self._rng.random() < len(dead) / max(1, self.members.present_count):
-            self.stats["reconnects"] += 1
-            self.detector.retry(self._rng.choice(dead))
+        all_dead = [record for record in self.members.absent() if record.state == MemberState.DEAD]
+        for is_ephemeral in (False, True):
+            dead = [record for record in all_dead if record.is_ephemeral is is_ephemeral]
+            if dead and self._rng.random() < len(dead) / max(1, self.members.present_count):
+                self.stats["reconnects"] += 1
+                self.detector.retry(self._rng.choice(dead))
         self._restored = {row.id: self._restored[row.id] for row in self.unmet(now)}
         unmet = [(row.host, row.port) for row in self._restored.values()]
         for address in self._rng.sample(unmet, min(RESTORED_TRIES, len(unmet))):

@@ -327,10 +327,14 @@ class Ledger:
         self._outbox.changed(MemberChanged(self.me.snapshot(), self.me.state))
 
     def forget_old(self, now: float) -> None:
-        """Forget members that died or left more than `remember_s` ago."""
+        """Forget members that died or left long enough ago."""
         for record in self.members.absent():
-            if record is not self.me and now - record.since > self._config.remember_s:
+            remember_s = self._remember_s(record.is_ephemeral)
+            if record is not self.me and now - record.since > remember_s:
                 self.members.forget(record.id)
+
+    def _remember_s(self, is_ephemeral: bool) -> float:
+        return self._config.remember_ephemeral_s if is_ephemeral else self._config.remember_s
 
     # -- metadata
 
@@ -432,7 +436,8 @@ class Ledger:
         It may also be one that this node has forgotten and the sender has not. Both count its
         absence from the same time, or they would remind each other of it forever.
         """
-        if row.absent_s > self._config.remember_s:
+        is_ephemeral = self.members.is_ephemeral((one.key, one.value) for one in row.metadata)
+        if row.absent_s > self._remember_s(is_ephemeral):
             return
         record = _new_record(alive, MemberState(row.state), now - row.absent_s)
         record.accuser = sender

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
@@ -22,6 +22,8 @@ from peerdisco_gossip.suspicion import Suspicion
 
 Address = tuple[str, int]
 Precedence = tuple[int, int, int]
+SaysEphemeral = Callable[[str, bytes], bool]
+"""Whether a key and value of a member's metadata say that it is ephemeral."""
 
 
 class MemberState(enum.IntEnum):
@@ -47,6 +49,7 @@ class Member:
         incarnation: Counts its refutations within this start.
         metadata: Small values that it publishes.
         back_by: When it expects to be back, in this loop's time; None unless it announced that.
+        is_ephemeral: Whether it is known to come and go, so that it is forgotten soon.
     """
 
     id: str
@@ -56,6 +59,7 @@ class Member:
     incarnation: int
     metadata: Mapping[str, bytes]
     back_by: float | None = None
+    is_ephemeral: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +79,7 @@ def precedence_of(claim: Claim) -> Precedence:
 class Record:
     """What is known of one member. `suspicion` is set exactly while the state is SUSPECT.
 
-    Call `Members.changed` after writing to it; that updates `fingerprint`.
+    Call `Members.changed` after writing to it; that updates `fingerprint` and `is_ephemeral`.
     """
 
     id: str
@@ -89,6 +93,7 @@ class Record:
     back_by: float | None = None
     accuser: str = ""
     fingerprint: int = 0
+    is_ephemeral: bool = False
 
     @property
     def precedence(self) -> Precedence:
@@ -123,6 +128,7 @@ class Record:
             self.incarnation,
             MappingProxyType(metadata),
             self.back_by,
+            self.is_ephemeral,
         )
 
     def claim(self) -> Claim:
@@ -183,7 +189,8 @@ _TRIES_PER_MEMBER = 4
 class Members:
     """All records by id, with an index of absent members and of suspects."""
 
-    def __init__(self) -> None:
+    def __init__(self, says_ephemeral: SaysEphemeral | None = None) -> None:
+        self._says_ephemeral = says_ephemeral
         self._records: dict[str, Record] = {}
         self._list: list[Record] = []
         self._absent: dict[str, None] = {}
@@ -208,8 +215,16 @@ class Members:
         """Update indexes and checksums, after every write to a record."""
         before, record.fingerprint = record.fingerprint, fingerprint(record.facts())
         self._sums[record.id[0]] ^= before ^ record.fingerprint
+        record.is_ephemeral = self.is_ephemeral(
+            (key, value) for key, (_, value) in record.metadata.items()
+        )
         _update_index(self._absent, record.id, belongs=not record.is_present)
         _update_index(self._suspects, record.id, belongs=record.state == MemberState.SUSPECT)
+
+    def is_ephemeral(self, metadata: Iterable[tuple[str, bytes]]) -> bool:
+        """Whether a member with these keys and values is ephemeral."""
+        says = self._says_ephemeral
+        return says is not None and any(says(key, value) for key, value in metadata)
 
     def forget(self, node_id: str) -> None:
         """Remove a record."""

@@ -22,7 +22,7 @@ from peerdisco_gossip.config import GossipConfig
 from peerdisco_gossip.core import Core, Received
 from peerdisco_gossip.datagrams import CHANNEL_GOSSIP
 from peerdisco_gossip.duplicates import Duplicate
-from peerdisco_gossip.members import Address, Member, MemberChanged, MemberState
+from peerdisco_gossip.members import Address, Member, MemberChanged, MemberState, SaysEphemeral
 from peerdisco_gossip.messages import Roster, decode_packet, decode_roster
 from peerdisco_gossip.outbox import Effect, PushPull, Send
 
@@ -60,6 +60,7 @@ class Membership:
         datagrams: The encrypted socket, of which this uses the gossip channel.
         exchange: Sends a request over TCP.
         rng: A random stream that is not shared.
+        says_ephemeral: Without it, no member is ephemeral.
     """
 
     def __init__(
@@ -71,10 +72,11 @@ class Membership:
         exchange: Exchange,
         config: GossipConfig,
         rng: random.Random,
+        says_ephemeral: SaysEphemeral | None = None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._config = config
-        self._core = Core(me, generation, advertise, config, rng, self._loop.time())
+        self._core = Core(me, generation, advertise, config, rng, self._loop.time(), says_ephemeral)
         self._datagrams = datagrams
         self._exchange = exchange
         self._alarm: asyncio.TimerHandle | None = None
@@ -140,6 +142,10 @@ class Membership:
     def alive(self) -> list[str]:
         """The ids of members that are ALIVE or SUSPECT, this node included, sorted."""
         return sorted(record.id for record in self._core.members.present())
+
+    def lasting(self) -> list[str]:
+        """Those of `alive` that are not known to be ephemeral."""
+        return sorted(one.id for one in self._core.members.present() if not one.is_ephemeral)
 
     def known(self, absent_s: float = math.inf) -> list[str]:
         """The ids of all members that have not left, sorted.

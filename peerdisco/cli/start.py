@@ -9,6 +9,7 @@ import click
 
 from peerdisco import __version__
 from peerdisco.cli.configuration import ConfiguredGroup, chosen_overrides
+from peerdisco.cli.durations import duration
 
 COMMANDS = {
     "status": (
@@ -73,6 +74,12 @@ REPLACED = {
 """Other commands of Disco, and what to use instead."""
 
 
+def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | None) -> float | None:
+    if value is not None and not value > 0:
+        raise click.BadParameter("use a duration above 0, such as 5m, or leave the option out")
+    return value
+
+
 @click.group(
     cls=ConfiguredGroup,
     lazy=COMMANDS,
@@ -130,6 +137,25 @@ REPLACED = {
     help="Which job gets free slots; the same on all nodes.",
 )
 @click.option("--no-storage", is_flag=True, help="Run tasks, but store no data for the cluster.")
+@click.option(
+    "--ephemeral",
+    is_flag=True,
+    help="For spot machines and batch allocations: only run tasks, hold neither data nor the state "
+    "of jobs, and be forgotten soon after the end.",
+)
+@click.option(
+    "--exit-when-idle",
+    type=duration,
+    callback=_above_zero,
+    help="End when no job has needed this node for so long, such as 5m; implies --ephemeral.",
+)
+@click.option(
+    "--exit-after",
+    type=duration,
+    callback=_above_zero,
+    help="End so long after the start, such as 4h, and take no new tasks shortly before; implies "
+    "--ephemeral.",
+)
 @click.option(
     "--no-environments",
     is_flag=True,

@@ -68,6 +68,9 @@ JOBS_MAX = 1000
 OVER_REMEMBERED_MAX = 1000
 WIDTH_MAX = 64
 """Attempts that one slot takes at a time."""
+VANISHING_S = 2.0
+"""How long an ephemeral node holds back a failure that is not the user's. When its machine is taken
+away, workers may be killed first; that must count as a lost node, which costs no retry."""
 
 
 class _Ended(NamedTuple):
@@ -184,6 +187,20 @@ class Agent:
     def running(self) -> int:
         """Attempts that run on this node now."""
         return sum(len(job.running) for job in self._jobs.values())
+
+    def needed_by(self) -> list[str]:
+        """The jobs that work here, or that keep outputs here and have not ended."""
+        return [
+            job.name
+            for job in self._jobs.values()
+            if not job.has_ended
+            and (
+                job.running
+                or job.reports
+                or job.state is ReadyState.PREPARING
+                or self._ports.execution.keeps_outputs(job.name)
+            )
+        ]
 
     async def more_inputs(self, assignment: Assignment) -> MoreInputs:
         """What an attempt lacked when it began, or why it must give way to others.
@@ -516,6 +533,9 @@ class Agent:
                     claim.running[number] = devices
                     outcome = await self._outputs.run(assignment, devices)
                 self._set_width(claim, assignment, outcome, loop.time() - began)
+            is_fault = isinstance(outcome, Failed) and outcome.error.kind is not ErrorKind.USER
+            if is_fault and self._ports.is_ephemeral:
+                await asyncio.sleep(VANISHING_S)
         except Exception as error:
             # A bug in execution must fail an attempt, not the node.
             logger.exception("event=attempt_crashed job=%s attempt=%d", job.name, number)

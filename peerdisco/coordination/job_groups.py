@@ -114,6 +114,8 @@ class JobGroups:
         job = request.job
         if job in self._over:
             return Response(ResponseCode.UNKNOWN)
+        if self._ports.is_ephemeral:  # a node of an earlier release does not know that
+            return Response(ResponseCode.DAMAGED, reason="an ephemeral node is never a voter")
         if request.wire > self._config.wire:
             return Response(
                 ResponseCode.DAMAGED,

@@ -225,12 +225,12 @@ class Jobs:
         while True:
             wires = members.wires()
             wire = wire_of_new_job(wires, spec.wire)
-            able = supporting_nodes(members.alive(), wires, wire)
+            able = members.without_ephemeral(supporting_nodes(members.alive(), wires, wire))
             unable = [node for node in wires if node not in supporting_nodes(wires, wires, wire)]
-            known = [node for node in members.known() if node not in unable]
+            known = members.without_ephemeral(one for one in members.known() if one not in unable)
             zones, size = members.zones(), self._config.voters
             voters = choose_voters(me, able, known, zones, size, self._ports.rng)
-            if wire == 1 or 2 * sum(node in able for node in voters) > len(voters):
+            if voters and (wire == 1 or 2 * sum(node in able for node in voters) > len(voters)):
                 now = self._ports.wall_time()
                 return JobRecord(RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now)
             await asyncio.sleep(backoff.next())
@@ -407,7 +407,7 @@ class Jobs:
             except (OSError, BadMessage) as error:
                 logger.debug("event=list_failed node=%s error=%s", node, error)
 
-        nodes = self._ports.members.alive()
+        nodes = self._ports.members.lasting()
         await each(nodes, ask)
         responses = [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
         found = [job for response in responses for job in response.jobs]

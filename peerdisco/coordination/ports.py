@@ -31,6 +31,7 @@ class Ports:
         wall_time: Seconds since the epoch, for display.
         read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
         room_bytes: How much more this node can store until its disk is low; -1 if unknown.
+        is_ephemeral: Whether this node only runs tasks.
     """
 
     me: str
@@ -47,3 +48,4 @@ class Ports:
     rng: random.Random
     read_spec: Callable[[bytes], Awaitable[JobSpec]]
     room_bytes: Callable[[], int]
+    is_ephemeral: bool = False

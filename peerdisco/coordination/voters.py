@@ -47,16 +47,18 @@ def choose_voters(
     """Voters for a new group, its first leader first: `size` of them, or 1 in a smaller cluster.
 
     `zones` has the nodes that store data. This node leads, unless it stores none and others do.
+    Ephemeral nodes are left out of `alive` and `known`, this one too.
 
     Nodes that seem dead at the moment count: they are chosen if need be, and the group forms as
     soon as a majority is reachable. With one voter instead, the failure of one node would lose the
     job, and no other node could start it while that one is unreachable.
     """
+    mine = [me] if me in alive or me in known else []
     others = [node for node in alive if node != me]
     away = [node for node in known if node != me and node not in others]
-    if 1 + len(others) + len(away) < size:
+    if len(mine) + len(others) + len(away) < size:
         size = 1
-    living = _filled((), [me, *rng.sample(others, len(others))], zones, size)
+    living = _filled((), [*mine, *rng.sample(others, len(others))], zones, size)
     voters = _filled(living, rng.sample(away, len(away)), zones, size)
     return tuple(sorted(voters, key=lambda node: node != me))
 
@@ -140,7 +142,7 @@ class VoterUpkeep:
                 continue
             members = self._ports.members
             able = supporting_nodes(members.alive(), members.wires(), self._wire)
-            alive = [node for node in able if node not in self._unfit]
+            alive = members.without_ephemeral(node for node in able if node not in self._unfit)
             voters = plan_voters(
                 self._ports.me,
                 self._group.voters,

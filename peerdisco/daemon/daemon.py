@@ -100,6 +100,9 @@ class Options:
         memory: A size; see `capacity.py`, also for `gpus` and `labels`.
         policy: Which job gets free slots.
         stores: Whether the node offers its disk to DDFS.
+        ephemeral: Whether it only runs tasks; the next two imply that.
+        exit_when_idle: Seconds without work after which it ends.
+        exit_after: Seconds after which it ends.
         zone: The node's failure domain.
         settings: `NAME=VALUE` each; see `peerdisco.daemon.settings`.
         udp: Which library serves the UDP port.
@@ -129,6 +132,9 @@ class Options:
     gpus: str | None = None
     labels: str | None = None
     has_environments: bool = True
+    ephemeral: bool = False
+    exit_when_idle: float | None = None
+    exit_after: float | None = None
 
 
 def run(options: Options) -> int:
@@ -283,6 +289,7 @@ def _configure(
     except BadToken as error:
         raise ConfigurationError(f"--advertise: {error}") from None
     advertised = (parse_address(options.advertise, peer_port)[0],) if options.advertise else ()
+    is_ephemeral = bool(options.ephemeral or options.exit_when_idle or options.exit_after)
     config = NodeConfig(
         name=node_name(root, options.name),
         advertise=advertise,
@@ -292,7 +299,10 @@ def _configure(
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
         policy=options.policy,
-        stores=options.stores,
+        stores=options.stores and not is_ephemeral,
+        is_ephemeral=is_ephemeral,
+        exit_when_idle_s=options.exit_when_idle,
+        exit_after_s=options.exit_after,
         zone=options.zone,
         seeds=token.addresses if token else (),
         local=is_loopback(advertise[0]),

@@ -425,6 +425,10 @@ class Runner:
         self._left.update(dict.fromkeys(found))
         return list(self._left)
 
+    def keeps_outputs(self, job: str) -> bool:
+        """Whether outputs of a job are here that are not released."""
+        return any(self._kept.get(job, {}).values())
+
     def has_lasting(self, job: str) -> bool:
         """Whether lasting processes wait for tasks of a job."""
         return self._pool.has_lasting(job)

@@ -64,8 +64,8 @@ class Clock:
             await asyncio.sleep(INTERVAL_S)
 
     def _peers_to_compare(self) -> list[str]:
-        """The next nodes by id: always the same, so that connections are reused."""
-        alive = self._membership.alive()
+        """The next lasting nodes by id: always the same, so that connections are reused."""
+        alive = self._membership.lasting()
         return [
             *(node for node in alive if node > self._me),
             *(node for node in alive if node < self._me),

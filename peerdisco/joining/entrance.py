@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.errors import JoinFailed
@@ -18,7 +18,7 @@ from peerdisco.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
 from peerdisco.messages import Capacity
-from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
+from peerdisco.status.facts import FACTS_KEY, facts_of, has_vanished, is_lasting, name_of
 from peerdisco.status.pauses import pause_of
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Layout, NodeState
@@ -161,11 +161,20 @@ class ClusterMembers:
         """Sorted ids of the nodes that are alive or only suspected, this one included."""
         return self._membership.alive()
 
+    def lasting(self) -> list[str]:
+        """Those of them that are not known to be ephemeral: only they know jobs."""
+        return self._membership.lasting()
+
     def known(self) -> list[str]:
         """Sorted ids of all nodes of the cluster, including those that are down."""
         gone = dict.fromkeys(self.removed())
         known = [*self.recent(AWAY_S), *(node.id for node in self._layout().nodes)]
         return sorted({*self.alive(), *(node for node in known if node not in gone)})
+
+    def without_ephemeral(self, nodes: Iterable[str]) -> list[str]:
+        """Those of the nodes that may be voters. Rosters and layouts list no ephemeral ones."""
+        layout, found = self._layout(), ((one, self._membership.member(one)) for one in nodes)
+        return [node for node, member in found if member is None or is_lasting(member, layout)]
 
     def recent(self, absent_s: float) -> list[str]:
         """Ids of the nodes that were alive within the last `absent_s` seconds."""
@@ -212,10 +221,12 @@ class ClusterMembers:
     def wires(self) -> dict[str, tuple[int, int]]:
         """The lowest and the highest wire version of each node that has announced them.
 
-        Nodes that have been down for longer than AWAY_S do not count.
+        Nodes that have been down for longer than AWAY_S do not count, nor ephemeral ones that are
+        down: no job waits for them.
         """
         members = map(self._membership.member, self._membership.known(absent_s=AWAY_S))
-        facts = {member.id: member.metadata.get(FACTS_KEY) for member in members if member}
+        awaited = (one for one in members if one and not has_vanished(one))
+        facts = {member.id: member.metadata.get(FACTS_KEY) for member in awaited}
         return {node: facts_of(value).wire for node, value in facts.items() if value}
 
     def subscribe(self, callback: Callable[[object], None]) -> None:
@@ -229,6 +240,21 @@ class ClusterMembers:
                 callback(change)
 
         self._membership.subscribe(notice)
+
+
+class LastingMembers:
+    """The members as the storage sees them: it must not count the caches of ephemeral ones."""
+
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+
+    def alive(self) -> list[str]:
+        """Sorted ids of the nodes that are alive or only suspected."""
+        return self._membership.lasting()
+
+    def address_of(self, node: str) -> Address | None:
+        """The address of a member, or None if it is unknown."""
+        return self._membership.address_of(node)
 
 
 def _python_of(member: Member | None) -> str:

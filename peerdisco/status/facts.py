@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 from peerdisco.messages import Capacity
 from peerdisco_common.codec import BadMessage, Message, decode
-from peerdisco_gossip import Member
+from peerdisco_dht import Layout
+from peerdisco_gossip import Member, MemberState
 
 FACTS_KEY = "node"
 LOAD_KEY = "load"
@@ -36,6 +37,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         memory_bytes: As in `Capacity`, and so are `gpus` and `labels`.
         platform: Decides which wheels run there; empty if unknown.
         revokes: Whether it knows the list of tokens.
+        is_ephemeral: Whether it only runs tasks, and may vanish at any time.
     """
 
     name: str = ""
@@ -55,6 +57,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
     labels: tuple[str, ...] = ()
     platform: str = ""
     revokes: bool = False
+    is_ephemeral: bool = False
 
     @property
     def for_tasks(self) -> Capacity:
@@ -131,6 +134,23 @@ def facts_of(value: bytes | None) -> NodeFacts:
         return decode(value, NodeFacts) if value else NodeFacts()
     except BadMessage:
         return NodeFacts()
+
+
+def says_ephemeral(key: str, value: bytes) -> bool:
+    """Whether this part of a member's metadata says that it is ephemeral."""
+    return key == FACTS_KEY and facts_of(value).is_ephemeral
+
+
+def is_lasting(member: Member, layout: Layout) -> bool:
+    """Whether a member is known not to be ephemeral. Its facts arrive a moment after it joins."""
+    if FACTS_KEY in member.metadata:
+        return not member.is_ephemeral
+    return layout.node(member.id) is not None or member.id in layout.voters
+
+
+def has_vanished(member: Member) -> bool:
+    """Whether a member is ephemeral and gone; gossip remembers it for a moment."""
+    return member.is_ephemeral and member.state >= MemberState.DEAD
 
 
 def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:

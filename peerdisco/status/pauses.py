@@ -53,11 +53,13 @@ class Pause(Message, frozen=True, array_like=True):
         reason: Shown to operators.
         at: Wall time.
         is_own: Whether the node paused itself.
+        is_final: Whether the node is about to end, so that it cannot be resumed.
     """
 
     reason: str
     at: float
     is_own: bool = False
+    is_final: bool = False
 
 
 class PauseOrder(Message, frozen=True, array_like=True):
@@ -124,6 +126,11 @@ class Pauses:
                 except OSError as error:
                     logger.warning("pause_not_removed path=%s error=%s", PATH, error)
 
+    def close(self, reason: str) -> None:
+        """Take no new tasks for the rest of this start."""
+        logger.info("closing reason=%r", reason)
+        self._become(Pause(reason, self._wall_time(), is_final=True))
+
     def did_well(self) -> None:
         """A task has succeeded on this node."""
         self._faults.clear()
@@ -176,11 +183,13 @@ class Pauses:
         """Pause or resume at once, and save that. Raises OSError if it cannot be saved."""
         if pause is None and self.own is None:
             return
+        if self.own is not None and self.own.is_final:
+            raise OSError(f"it takes no more tasks, since {self.own.reason}")
         self._become(pause)
         async with self._saving:  # of concurrent changes, the last one wins
             if self.own is None:
                 await self._disk.remove(PATH)
-            else:
+            elif not self.own.is_final:
                 await self._disk.write(PATH, encode(self.own))
 
     def _become(self, pause: Pause | None) -> None:
@@ -196,6 +205,8 @@ class Pauses:
             for member in self._membership.members()
             if member.state in (MemberState.ALIVE, MemberState.SUSPECT)
         ]
+        if not any(member.id == self._me and member.is_ephemeral for member in living):
+            living = [member for member in living if not member.is_ephemeral]
         others = [(pause_of(member), member.id) for member in living if member.id != self._me]
         earlier = [
             node
@@ -230,7 +241,7 @@ def _decoded(value: bytes) -> Pause | None:
 def paused(living: Sequence[Member]) -> tuple[str, ...]:
     """A notice that names the paused nodes and why; empty when there are none."""
     found = [(name_of(member), pause_of(member)) for member in living]
-    names = [f"{name} ({pause.reason})" for name, pause in found if pause is not None]
+    names = [f"{name} ({pause.reason})" for name, pause in found if pause and not pause.is_final]
     if not names:
         return ()
     return (

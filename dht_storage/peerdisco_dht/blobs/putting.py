@@ -198,6 +198,9 @@ class Putter:
     def _targets(self, blob: str, options: PutOptions) -> Targets:
         layout = self._site.layouts.layout
         nodes = [node.id for node in layout.nodes if node.state is NodeState.UP]
+        durability = options.durability
+        if durability is Durability.LOCAL and self._site.is_ephemeral:
+            durability = Durability.QUORUM
         return choose_targets(
             blob,
             self._site.me,
@@ -206,7 +209,7 @@ class Putter:
             self._members.alive(),
             self._site.layouts.zone,
             options.replicas or layout.replicas,
-            options.durability,
+            durability,
         )
 
     async def _spread(

@@ -457,6 +457,12 @@ class FakeMembers:
     def known(self):
         return sorted({*self.world.seen_alive, *self.world.nodes})
 
+    def lasting(self):
+        return self.alive()
+
+    def without_ephemeral(self, nodes):
+        return list(nodes)
+
     def recent(self, absent_s):
         since = asyncio.get_running_loop().time() - absent_s
         return [*self.alive(), *(node for node, at in self.world.died_at.items() if at >= since)]

@@ -175,7 +175,9 @@ def upkeep(register, group, alive, peers=None, *, is_new=False):
     ports = SimpleNamespace(
         me="n0",
         registers=register,
-        members=SimpleNamespace(alive=lambda: alive, wires=dict, zones=dict),
+        members=SimpleNamespace(
+            alive=lambda: alive, wires=dict, without_ephemeral=list, zones=dict
+        ),
         rpc=peers or Willing(),
         rng=random.Random(1),
     )

@@ -67,6 +67,9 @@ class Site:
     def known(self):
         return self.alive()
 
+    def without_ephemeral(self, nodes):
+        return list(nodes)
+
     def unfit(self, python):
         return []
 
