@@ -289,6 +289,104 @@ class TransportSecurity(Protocol):
         """The node id that the caller proved, or None when it proved nothing."""
 
 
+@dataclass(frozen=True, slots=True)
+class MachineUsage:
+    """What a node takes of its machine; 0 where that is unknown.
+
+    Attributes:
+        node_cpu_s: CPU time of the daemon so far.
+        node_memory_bytes: Its resident memory.
+        tasks_cpu_s: CPU time of all processes that it has started, also of ended ones.
+        tasks_memory_bytes: The sum of their resident memory; shared pages count for each.
+        cpus: Of the whole machine, like `memory_bytes` and `memory_available_bytes`.
+        loop_lag_s: The longest delay of a timer in the last minute.
+    """
+
+    node_cpu_s: float = 0.0
+    node_memory_bytes: int = 0
+    tasks_cpu_s: float = 0.0
+    tasks_memory_bytes: int = 0
+    cpus: int = 0
+    memory_bytes: int = 0
+    memory_available_bytes: int = 0
+    loop_lag_s: float = 0.0
+
+
+class Meter(Protocol):
+    """Measures the processes of a node."""
+
+    async def run(self) -> None:
+        """Watch the event loop until cancelled."""
+
+    async def measure(self) -> MachineUsage:
+        """The usage now, or a moment ago."""
+
+
+class NoMeter:
+    """The `Meter` of a machine without processes."""
+
+    async def run(self) -> None:
+        pass
+
+    async def measure(self) -> MachineUsage:
+        return MachineUsage()
+
+
+@dataclass(frozen=True, slots=True)
+class LogLine:
+    """One event of a node's log, without secrets.
+
+    Attributes:
+        at: Seconds since the epoch.
+        level: `debug`, `info`, `warning`, `error` or `critical`.
+        traceback: Empty if it has none.
+    """
+
+    at: float
+    level: str
+    logger: str
+    message: str
+    traceback: str = ""
+
+
+class Log(Protocol):
+    """Where the node's `logging` goes."""
+
+    def recent(self) -> Sequence[LogLine]:
+        """The latest lines, oldest first; their number and length are limited."""
+
+    def name_node(self, node: str, name: str) -> None:
+        """Write this name in place of that id from now on."""
+
+
+class NoLog:
+    """The `Log` of a node that has no process to itself."""
+
+    def recent(self) -> Sequence[LogLine]:
+        return ()
+
+    def name_node(self, node: str, name: str) -> None:
+        del node, name
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """An option or a setting of a node, as `peerdisco config` lists it.
+
+    Attributes:
+        name: Of the option, without dashes; or `set.` and the name of a `--set` setting.
+        value: As it was given; None where the node decides.
+        origin: The file, the variable, `command line` or `default`.
+        default: None where the node decides.
+    """
+
+    name: str
+    value: str | int | float | bool | None
+    origin: str
+    default: str | int | float | bool | None = None
+    meaning: str = ""
+
+
 class SettingLookup(Protocol):
     """Returns the value of a setting on this machine."""
 
@@ -322,6 +420,9 @@ class Machine:
         environments: Builds and keeps the environments of jobs.
         installation: The libraries of all other jobs.
         platform: Decides which wheels run here; see `host/own_platform.py`.
+        meter: CPU and memory of the node and its tasks.
+        log: The node's recent log.
+        options: Lists the options that the node was started with, and the changed settings.
     """
 
     disk: Disk
@@ -337,3 +438,6 @@ class Machine:
     environments: Environments = field(default_factory=NoEnvironments)
     installation: Installation = field(default_factory=SameInstallation)
     platform: str = ""
+    meter: Meter = field(default_factory=NoMeter)
+    log: Log = field(default_factory=NoLog)
+    options: Callable[[], Sequence[Setting]] = tuple

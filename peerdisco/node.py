@@ -17,6 +17,7 @@ from peerdisco import __version__
 from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.api import Api
 from peerdisco.api.client_ports import client_ports
+from peerdisco.api.settings import SettingsApi
 from peerdisco.client_access import ClientAccess, is_left_open
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
@@ -38,11 +39,13 @@ from peerdisco.overrides import C, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
-from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, name_of, says_ephemeral
+from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, says_ephemeral
 from peerdisco.status.load import Loads, Weakest
+from peerdisco.status.member_log import MemberLog
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
+from peerdisco.status.usage import UsageReader
 from peerdisco.token_list import TokenList
 from peerdisco_common.codec import encode
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
@@ -143,8 +146,9 @@ class Node:
         self.identity = identity
         self._machine = machine
         self._stores = (log, index)
+        self.settings = SettingsApi(machine, config)
         self._hosts = [config.http_host, config.advertise[0], *config.names]
-        me, generation = identity.node_id, identity.generation
+        me = identity.node_id
         self._security = machine.transport_security(identity.secret.raw, identity.private_key)
 
         self.peers = Peers(
@@ -156,20 +160,12 @@ class Node:
             failures=(RaftError, StorageError, OSError),
         )
         self.membership = self._make_membership(datagrams)
-        self.peers.serve(EXCHANGE, self.membership.serve_exchange)
-        self.membership.subscribe(self._on_member)
+        self._connect_membership()
         self._members = ClusterMembers(self.membership, lambda: self.storage.layout)
         self._name_of = self._members.name_of
         self.reachability = Reachability(datagrams)
 
-        self.groups = Groups(
-            me,
-            log,
-            Network(self.peers.links, datagrams, self._address_of),
-            machine.rng("election"),
-            self._with_overrides("raft", RaftConfig()),
-            generation=generation,
-        )
+        self.groups = self._make_groups(log, datagrams)
         self.storage = self._make_storage(log, index, datagrams)
         tokens = TokenList(self.storage.registers, machine.disk, machine.wall_time)
         self.access = ClientAccess(machine, config, identity.secret, tokens)
@@ -194,13 +190,18 @@ class Node:
         self._wire = coordination.wire
         self.coordination = Coordination(self._coordination_ports(), coordination)
         self._connect_runner()
-        if is_loopback(config.http_host):
-            self.runner.client = format_address(self.http_address)
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
+        jobs = self.coordination.groups
+        self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
         self.api = self._make_api()
+
+    def _connect_membership(self) -> None:
+        self.peers.serve(EXCHANGE, self.membership.serve_exchange)
+        self.membership.subscribe(self._on_member)
+        self.membership.subscribe(MemberLog(self.identity.node_id, self._machine.log).on_change)
 
     def _connect_runner(self) -> None:
         """Give the runner what its attempts ask of their jobs' coordinators."""
@@ -210,6 +211,8 @@ class Node:
         self.runner.reuser.add_entries = self.entries.add
         self.runner.reuser.wall_time = self._machine.wall_time
         self.runner.logged_pack = self.coordination.jobs.logged_pack
+        if is_loopback(self.config.http_host):
+            self.runner.client = format_address(self.http_address)
 
     def _coordination_config(self) -> CoordinationConfig:
         defaults = CoordinationConfig(policy=Policy(self.config.policy))
@@ -217,7 +220,7 @@ class Node:
 
     def _with_overrides(self, component: str, config: C) -> C:
         """The configuration of a component, with the settings of this machine."""
-        return with_overrides(self._machine.setting, component, config)
+        return with_overrides(self.settings.look_up, component, config)
 
     def _make_membership(self, datagrams: Datagrams) -> Membership:
         return Membership(
@@ -231,6 +234,16 @@ class Node:
             ),
             self._machine.rng("gossip"),
             says_ephemeral,
+        )
+
+    def _make_groups(self, log: Store, datagrams: Datagrams) -> Groups:
+        return Groups(
+            self.identity.node_id,
+            log,
+            Network(self.peers.links, datagrams, self._address_of),
+            self._machine.rng("election"),
+            self._with_overrides("raft", RaftConfig()),
+            generation=self.identity.generation,
         )
 
     def _make_storage(self, log: Store, index: Store, datagrams: Datagrams) -> Storage:
@@ -321,6 +334,8 @@ class Node:
             runner=self.runner,
             coordination=self.coordination,
             loads=self.loads,
+            usage=self.usage,
+            settings=self.settings,
             invitations=self,
             name_of=self._name_of,
             access=self.access,
@@ -349,6 +364,7 @@ class Node:
                     self.storage.run(),
                     self.layout_group.run(),
                     self.loads.run(),
+                    self._machine.meter.run(),
                     announce_single_copies(self.storage, self.membership),
                     self.pauses.run(),
                     self.access.tokens.run(),
@@ -498,10 +514,8 @@ class Node:
     def _on_member(self, change: MemberChanged) -> None:
         """Report suspected members to the Raft groups."""
         member = change.member
-        if member.id == self.identity.node_id or member.state is change.previous:
-            return
-        self.groups.failure_hint(member.id, suspected=member.state is not MemberState.ALIVE)
-        logger.info("member name=%s id=%s state=%s", name_of(member), member.id, member.state.name)
+        if member.id != self.identity.node_id and member.state is not change.previous:
+            self.groups.failure_hint(member.id, suspected=member.state is not MemberState.ALIVE)
 
     async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
         """Compare member lists, over the existing connection to a known node."""

@@ -18,7 +18,7 @@ from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
 
 COMPUTED = {
-    "peerdisco.cli.configuration": [resolve.VARIABLE],
+    "peerdisco.cli.settings": [resolve.VARIABLE],
     "peerdisco.cli.map": SET_FOR_TASKS,
     "peerdisco.client.packages.cache": (),  # those of uv and pip
     "peerdisco.client.packages.requests": (),  # those that a requirements file names

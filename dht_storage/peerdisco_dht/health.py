@@ -53,6 +53,7 @@ class Health:
         replica_sets: ReplicaSets,
     ) -> None:
         self._site = site
+        self._blob_store = blob_store
         self._disk_space = disk_space
         self._repair = repair
         self._counter = InventoryCounter(site, blob_store, replica_sets)
@@ -83,6 +84,16 @@ class Health:
     def condition(self) -> Condition:
         """The condition of this node."""
         return Condition(self._repair.progress(), self._scrub.state, self._disk_space.space)
+
+    @property
+    def stored_bytes(self) -> int:
+        """Of the copies that were written on this node since it started."""
+        return self._blob_store.stored_bytes
+
+    @property
+    def repaired_bytes(self) -> int:
+        """Of the copies that its repair has sent since then."""
+        return self._repair.sent_bytes
 
     async def space(self) -> Space:
         """How full this node's disk is, as measured a moment ago."""

@@ -7,7 +7,6 @@ in `variables.toml`. `tests/test_documents.py` fails when a page is out of date.
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import re
 import tomllib
@@ -21,29 +20,12 @@ import peerdisco
 from peerdisco import functions, util
 from peerdisco.cli.start import peerdisco as root_command
 from peerdisco.client.jobs.records import Records
-from peerdisco.coordination import CoordinationConfig
-from peerdisco.daemon.settings import known_settings
-from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.config import EnvironmentsConfig
+from peerdisco.daemon.settings import describe_settings
 from peerdisco.functions.task import TaskFacts
 from peerdisco.job_options import OPTIONS, Option
-from peerdisco.reuse.sweeper import ReuseConfig
-from peerdisco_dht import PlannerConfig, StorageConfig
-from peerdisco_election import RaftConfig
-from peerdisco_gossip import GossipConfig
 
 FOLDER = Path(__file__).parent
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
-COMPONENTS = {
-    "storage": StorageConfig(),
-    "layout": PlannerConfig(),
-    "coordination": CoordinationConfig(),
-    "execution": ExecutionConfig(),
-    "reuse": ReuseConfig(),
-    "environments": EnvironmentsConfig(),
-    "gossip": GossipConfig(),
-    "raft": RaftConfig(),
-}
 RETURNED = (Records, peerdisco.Cluster)
 """Classes whose objects a program gets, but does not construct."""
 COMMON_MIN = 15
@@ -270,15 +252,13 @@ def settings() -> Blocks:
         "defaults are those of a cluster on a network: on loopback, `layout.join_after_s` and "
         "some times of `gossip` are shorter."
     )
-    sections: dict[str, list[tuple[str, str, str]]] = {name: [] for name in COMPONENTS}
-    for name, default in known_settings().items():
-        component, *path, field = name.split(".")
-        config: object = COMPONENTS[component]
-        for step in path:
-            config = getattr(config, step)
-        assert dataclasses.is_dataclass(config)
-        meaning = _described(name, _entries(_doc(type(config)), "Attributes").get(field))
-        sections[component].append((f"`{name}`", _number(name, default), meaning))
+    first = ("storage", "layout", "coordination", "execution", "reuse", "environments")
+    sections: dict[str, list[tuple[str, str, str]]] = {name: [] for name in first}
+    for setting in describe_settings():
+        name = setting.name.removeprefix("set.")
+        assert isinstance(setting.default, int | float)
+        row = f"`{name}`", _number(name, setting.default), _described(name, setting.meaning)
+        sections.setdefault(name.partition(".")[0], []).append(row)
     for component, rows in sections.items():
         yield from (f"## {component}", _table(("setting", "default", "meaning"), rows))
 

@@ -21,10 +21,12 @@ from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
 from peerdisco.api.items import ItemsApi
 from peerdisco.api.jobs import JobsApi
+from peerdisco.api.metrics import MetricsApi
 from peerdisco.api.nodes import NodesApi
 from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.raft import RaftApi
 from peerdisco.api.rerun import RerunApi
+from peerdisco.api.settings import SettingsApi
 from peerdisco.api.storage import StorageApi
 from peerdisco.api.submissions import Submissions
 from peerdisco.api.tags import TagsApi
@@ -41,6 +43,7 @@ from peerdisco.reuse.entries import Entries
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.slots import Slots
+from peerdisco.status.usage import UsageReader
 from peerdisco_dht import Storage
 from peerdisco_election import Inspector
 from peerdisco_gossip import Membership
@@ -81,6 +84,8 @@ class Api:
         runner: Runner,
         coordination: Coordination,
         loads: Loads,
+        usage: UsageReader,
+        settings: SettingsApi,
         invitations: Issuer,
         name_of: Callable[[str], str],
         access: ClientAccess,
@@ -98,6 +103,8 @@ class Api:
         )
 
         self.cluster = add(cluster)
+        self.metrics = add(MetricsApi(cluster, usage))
+        self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
         self.blobs = add(BlobsApi(storage))

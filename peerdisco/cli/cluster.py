@@ -32,6 +32,18 @@ def status(cluster: Cluster, output: Output) -> None:
 
 @click.command()
 @client_command
+def certificate(cluster: Cluster, output: Output) -> None:
+    """Print the certificate by which other programs verify nodes.
+
+    It is that of the cluster's authority, in PEM, and checked against the client string. Programs
+    such as Prometheus must ask for the server name node.peerdisco.
+    """
+    pem = cluster.certificate()
+    output.value({"certificate": pem}, pem.rstrip())
+
+
+@click.command()
+@client_command
 def list_nodes(cluster: Cluster, output: Output) -> None:
     """List the nodes of the cluster."""
     from peerdisco_webui.present import gpus, memory, size

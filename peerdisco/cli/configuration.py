@@ -1,19 +1,15 @@
-"""Reads a node's options from files and the environment; `peerdisco config` shows them."""
+"""Reads a node's options from files and the environment; `settings.py` shows them."""
 
 from __future__ import annotations
 
 import difflib
-import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import click
-import msgspec
 from click.core import ParameterSource
 
-from peerdisco.addresses import format_address
 from peerdisco.cli.lazy import Failure, LazyGroup
-from peerdisco.cli.output import Output
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.configuration import PEER, SET, Entry, read_configuration
 
@@ -22,38 +18,26 @@ ACTIONS = frozenset({"join", "join-file", "version", "help"})
 """Options that are actions, not settings."""
 
 
-class Setting(msgspec.Struct, frozen=True):
-    """An effective value and its origin.
-
-    Attributes:
-        name: Of the option, without dashes; or `set.` and the name of a `--set` setting.
-        value: As it was given; None where the node decides.
-        origin: The file, the variable, or `default`.
-    """
-
-    name: str
-    value: str | int | float | bool | None
-    origin: str
-
-
 class ConfiguredGroup(LazyGroup):
     """A group whose options can also be set in configuration files and the environment."""
 
     def __init__(self, *args: Any, **settings: Any) -> None:
         super().__init__(*args, **settings)
-        for name, option in _options(self).items():
+        for name, option in options_of(self).items():
             option.envvar = f"PEERDISCO_{name.replace('-', '_').upper()}"
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Use the files for what neither an option nor a variable sets."""
-        options = _options(self)
+        options = options_of(self)
         try:
             entries = _entries(options)
         except (ConfigurationError, OSError) as error:
-            raise Failure.of(error) from error
+            if not ctx.resilient_parsing:  # a shell that completes a word wants no error
+                raise Failure.of(error) from error
+            entries = {}
         ctx.meta[ENTRIES] = entries
         ctx.default_map = {
-            str(options[name].name): entry.value
+            str(options[name].name): _as_typed(entry.value)
             for name, entry in entries.items()
             if name in options
         }
@@ -63,7 +47,7 @@ class ConfiguredGroup(LazyGroup):
             name = str(error.param.name) if error.param is not None else ""
             if ctx.get_parameter_source(name) is not ParameterSource.DEFAULT_MAP:
                 raise
-            message = f"{error.message} It is set in {_file_of(ctx, name)}."
+            message = f"{error.message} It is set in {file_of(ctx, name)}."
             raise click.BadParameter(message, ctx, error.param) from error
 
 
@@ -87,59 +71,9 @@ def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, .
     return (*in_files, *given)
 
 
-@click.command()
-@click.option("--all", "every", is_flag=True, help="Also list every setting that --set accepts.")
-@click.option("--json", is_flag=True, help="Print JSON.")
-@click.pass_context
-def config(ctx: click.Context, /, every: bool, json: bool) -> None:
-    """List the settings of this machine's node and where each comes from."""
-    node = ctx.parent
-    assert node is not None
-    settings = [*_settings(node), _peer(node), *_overrides(node, every=every)]
-    rows = [(each.name, "" if each.value is None else each.value, each.origin) for each in settings]
-    Output(json=json).table(("Name", "Value", "From"), rows, settings)
-
-
-def _settings(node: click.Context) -> Iterator[Setting]:
-    for name, option in _options(node.command).items():
-        if name == SET:
-            continue
-        parameter = str(option.name)
-        source = node.get_parameter_source(parameter)
-        origin = "default"
-        if source is ParameterSource.ENVIRONMENT:
-            origin = str(option.envvar)
-        elif source is ParameterSource.DEFAULT_MAP:
-            origin = _file_of(node, parameter)
-        yield Setting(name, node.params[parameter], origin)
-
-
-def _peer(node: click.Context) -> Setting:
-    """The cluster of commands and programs, without the secret that a client string holds."""
-    from peerdisco.client.resolve import VARIABLE, configured_peer
-    from peerdisco.client.target import parse_target
-
-    text = configured_peer()
-    if not text:
-        return Setting(PEER, None, "default")
-    addresses = ",".join(map(format_address, parse_target(text).addresses))
-    entry = node.meta[ENTRIES].get(PEER)
-    return Setting(PEER, addresses, VARIABLE if VARIABLE in os.environ else entry.file)
-
-
-def _overrides(node: click.Context, *, every: bool) -> Iterator[Setting]:
-    from peerdisco.daemon.settings import known_settings, parse_settings
-
-    chosen = parse_settings(chosen_overrides(node, node.params["settings"]))
-    in_variable = parse_settings(node.params["settings"])
-    for name, default in known_settings().items():
-        full = f"{SET}.{name}"
-        if name in in_variable:
-            yield Setting(full, chosen[name], "PEERDISCO_SET")
-        elif name in chosen:
-            yield Setting(full, chosen[name], node.meta[ENTRIES][full].file)
-        elif every:
-            yield Setting(full, default, "default")
+def _as_typed(value: str | float) -> str:
+    """A value of a file as on the command line: click checks only texts against their type."""
+    return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 
 def _entries(options: Mapping[str, click.Option]) -> Mapping[str, Entry]:
@@ -153,14 +87,15 @@ def _entries(options: Mapping[str, click.Option]) -> Mapping[str, Entry]:
     return entries
 
 
-def _options(command: click.Command) -> Mapping[str, click.Option]:
+def options_of(command: click.Command) -> Mapping[str, click.Option]:
     """The options that are settings, by their names without dashes."""
     options = [each for each in command.params if isinstance(each, click.Option)]
     named = {each.opts[0].removeprefix("--"): each for each in options}
     return {name: option for name, option in named.items() if name not in ACTIONS}
 
 
-def _file_of(ctx: click.Context, parameter: str) -> str:
-    names = {option.name: name for name, option in _options(ctx.command).items()}
+def file_of(ctx: click.Context, parameter: str) -> str:
+    """The file that sets an option."""
+    names = {option.name: name for name, option in options_of(ctx.command).items()}
     entry: Entry = ctx.meta[ENTRIES][names[parameter]]
     return entry.file

@@ -29,9 +29,13 @@ COMMANDS = {
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),
     "token": ("peerdisco.cli.token:token", "Give machines and programs access, and take it back."),
+    "certificate": (
+        "peerdisco.cli.cluster:certificate",
+        "Print the certificate by which other programs verify nodes.",
+    ),
     "demo": ("peerdisco.cli.demo:demo", "Run a job on three nodes and kill one of them."),
     "config": (
-        "peerdisco.cli.configuration:config",
+        "peerdisco.cli.settings:config",
         "List the settings of this node and where each comes from.",
     ),
     "version": ("peerdisco.cli.cluster:version", "Print the version of this program."),
@@ -72,6 +76,12 @@ REPLACED = {
     "master_version": "peerdisco status",
 }
 """Other commands of Disco, and what to use instead."""
+COMPLETION = """\b
+Shell completion, in ~/.bashrc, ~/.zshrc or ~/.config/fish/config.fish:
+  eval "$(_PEERDISCO_COMPLETE=bash_source peerdisco)"
+  eval "$(_PEERDISCO_COMPLETE=zsh_source peerdisco)"
+  _PEERDISCO_COMPLETE=fish_source peerdisco | source
+"""
 
 
 def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | None) -> float | None:
@@ -82,6 +92,7 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 
 @click.group(
     cls=ConfiguredGroup,
+    epilog=COMPLETION,
     lazy=COMMANDS,
     aliases=DISCO,
     replaced=REPLACED,
@@ -207,6 +218,13 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     show_default=True,
     help="Level of the node's log on stderr.",
 )
+@click.option(
+    "--log-format",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    show_default=True,
+    help="Format of that log; json is one object per line.",
+)
 @click.pass_context
 def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     """MapReduce and a replicated file system on a cluster of equal peers.
@@ -219,6 +237,7 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     from peerdisco.daemon.platforms import require_node_platform
 
     require_node_platform("a node")
+    from peerdisco.cli.settings import started_with
     from peerdisco.daemon.daemon import Options, run
 
     if file := options.pop("join_file"):
@@ -228,7 +247,7 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     options["stores"] = not options.pop("no_storage")
     options["has_environments"] = not options.pop("no_environments")
     options["settings"] = chosen_overrides(ctx, options["settings"])
-    sys.exit(run(Options(**options)))
+    sys.exit(run(Options(**options, describe=lambda: started_with(ctx))))
 
 
 def _refuse_node_options(ctx: click.Context) -> None:

@@ -127,6 +127,11 @@ class Cluster:
         """The cluster itself; kept for programs of earlier releases."""
         return self
 
+    def certificate(self) -> str:
+        """The certificate of the cluster's authority in PEM, from a node that serves TLS."""
+        with self.session.stream("GET", "/ca.pem") as response:
+            return response.read().decode("ascii")
+
     def members(self) -> tuple[MemberView, ...]:
         """All members that the responding node remembers."""
         return self.session.call("GET", "/api/v1/members", MemberList).members

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -74,6 +75,7 @@ class _Hosted(JobGroup):
     task: asyncio.Future[None] | None = None
     leaderless_since: float | None = None
     faults: int = 0
+    has_ended: bool = False
 
 
 class JobGroups:
@@ -91,6 +93,8 @@ class JobGroups:
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
         self.on_over: Callable[[str, bool], None] = lambda _job, _may_keep: None
+        self.ended: Counter[str] = Counter()
+        """How many jobs have ended while this node coordinated them, by their phase."""
 
     async def run(self) -> None:
         """Maintain the groups until cancelled."""
@@ -106,6 +110,10 @@ class JobGroups:
         """Leader and voters of a group on this node, if it has the group."""
         hosted = self._hosted.get(job)
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
+
+    def count_active(self) -> int:
+        """How many unfinished jobs this node coordinates."""
+        return sum(1 for one in self._hosted.values() if one.coordinator and not one.has_ended)
 
     # Joining and leaving groups.
 
@@ -164,6 +172,7 @@ class JobGroups:
         assert self._spawn is not None
         doubtful_at = asyncio.get_running_loop().time() + self._config.voters_lost_s
         hosted = self._hosted[job] = _Hosted(job, group, replica, wire, doubtful_at)
+        hosted.has_ended = replica.state.phase is not JobPhase.ACTIVE
         group.subscribe(lambda _change: self._leader_changed(hosted))
         replica.on_change = lambda: self._state_changed(hosted)
         hosted.task = self._spawn(self._lead(hosted))
@@ -354,6 +363,10 @@ class JobGroups:
         hosted.moved.ring()
 
     def _state_changed(self, hosted: _Hosted) -> None:
+        phase = hosted.replica.state.phase
+        if phase is not JobPhase.ACTIVE and not hosted.has_ended:
+            hosted.has_ended = True
+            self.ended[phase] += hosted.coordinator is not None
         if hosted.coordinator is not None:
             hosted.coordinator.state_changed()
 

@@ -35,13 +35,14 @@ from peerdisco.daemon.startup import (
     choose_ports,
     claimed,
     data_directory,
+    expected_name,
     machine_names,
     node_name,
-    set_up_logging,
 )
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.local_tokens import published_token
+from peerdisco.host.logs import set_up_logging
 from peerdisco.host.machine import host_machine
 from peerdisco.host.memory import keep_freed_memory, reduce_gc
 from peerdisco.host.own_address import (
@@ -57,7 +58,7 @@ from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagr
 from peerdisco.joining.identity import KEY_BYTES, load_secret
 from peerdisco.joining.joining import is_for, redeem_token
 from peerdisco.joining.reachability import Reachability
-from peerdisco.machine import Machine
+from peerdisco.machine import Machine, Setting
 from peerdisco.node import UDP_PORTS, Node, run_node
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import (
@@ -110,6 +111,8 @@ class Options:
         worker_user: Runs workers in other languages; empty for the node's own user.
         has_environments: Whether the node builds the environments that jobs bring.
         log_level: Of the log on standard error.
+        log_format: `text` or `json`.
+        describe: Lists these options with their origins.
     """
 
     join: str | None = None
@@ -135,6 +138,8 @@ class Options:
     ephemeral: bool = False
     exit_when_idle: float | None = None
     exit_after: float | None = None
+    log_format: str = "text"
+    describe: Callable[[], Sequence[Setting]] = tuple
 
 
 def run(options: Options) -> int:
@@ -142,19 +147,20 @@ def run(options: Options) -> int:
 
     Raises PeerdiscoError, with nothing started, when the node cannot run.
     """
-    set_up_logging(options.log_level)
+    root = data_directory(options.data)
+    log = set_up_logging(options.log_level, options.log_format, expected_name(root, options.name))
     python, sqlite = platform.python_version(), sqlite3.sqlite_version
     logger.info("starting version=%s python=%s sqlite=%s", __version__, python, sqlite)
     keep_freed_memory()
     setting = setting_lookup(parse_settings(options.settings))
-    root = data_directory(options.data)
     try:
         with claimed(root):
             user = worker_user(options.worker_user, root) if options.worker_user else None
             with host_machine(
                 root, setting, worker_user=user, has_environments=options.has_environments
             ) as machine:
-                return asyncio.run(_serve(machine, root, options))
+                whole = replace(machine, log=log, options=options.describe)
+                return asyncio.run(_serve(whole, root, options))
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."

@@ -7,15 +7,18 @@ Numbers may have the suffix K, M, G or T, powers of 1024.
 from __future__ import annotations
 
 import difflib
-import math
+import functools
+import inspect
+import re
+import sys
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from peerdisco.coordination import CoordinationConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.config import EnvironmentsConfig
-from peerdisco.machine import SettingLookup
+from peerdisco.machine import Setting, SettingLookup
 from peerdisco.overrides import with_overrides
 from peerdisco.reuse.sweeper import ReuseConfig
 from peerdisco.sizes import UNITS, parse_size
@@ -23,11 +26,25 @@ from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig
 
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
 T = TypeVar("T")
 Number = int | float
 RETIRED = frozenset({"execution.logs_max"})
 """Obsolete settings, accepted and ignored."""
 RENAMED = {"execution.task_timeout_s": "coordination.job.timeout_s"}
+COMPONENTS: Mapping[str, DataclassInstance] = {
+    "gossip": GossipConfig(),
+    "raft": RaftConfig(),
+    "storage": StorageConfig(),
+    "layout": PlannerConfig(),
+    "coordination": CoordinationConfig(),
+    "execution": ExecutionConfig(),
+    "environments": EnvironmentsConfig(),
+    "reuse": ReuseConfig(),
+}
+_ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
 
 def known_settings() -> Mapping[str, Number]:
@@ -41,6 +58,28 @@ def known_settings() -> Mapping[str, Number]:
 
     _configure(note)
     return found
+
+
+@functools.cache
+def describe_settings() -> tuple[Setting, ...]:
+    """All settings at their defaults, each with what the docstring of its class says about it."""
+    return tuple(
+        Setting(f"set.{name}", default, "default", default, _meaning(name))
+        for name, default in known_settings().items()
+    )
+
+
+def _meaning(name: str) -> str:
+    component, *path, field = name.split(".")
+    return _attributes(type(functools.reduce(getattr, path, COMPONENTS[component])).__doc__).get(
+        field, ""
+    )
+
+
+@functools.cache
+def _attributes(docstring: str | None) -> Mapping[str, str]:
+    entries = _ATTRIBUTE.findall(inspect.cleandoc(docstring or ""))
+    return {name: " ".join(text.split()) for name, text in entries}
 
 
 def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
@@ -81,14 +120,8 @@ def setting_lookup(chosen: Mapping[str, Number]) -> SettingLookup:
 
 def _configure(setting: SettingLookup) -> None:
     """Build the configurations of all components, as a node does."""
-    with_overrides(setting, "gossip", GossipConfig())
-    with_overrides(setting, "raft", RaftConfig())
-    with_overrides(setting, "storage", StorageConfig())
-    with_overrides(setting, "layout", PlannerConfig())
-    with_overrides(setting, "coordination", CoordinationConfig())
-    with_overrides(setting, "execution", ExecutionConfig())
-    with_overrides(setting, "environments", EnvironmentsConfig())
-    with_overrides(setting, "reuse", ReuseConfig())
+    for component, config in COMPONENTS.items():
+        with_overrides(setting, component, config)
 
 
 def number(name: str, text: str, kind: type) -> Number:
@@ -102,7 +135,7 @@ def number(name: str, text: str, kind: type) -> Number:
     except ValueError:
         what = "a whole number" if kind is int else "a number"
         raise ConfigurationError(f"invalid {name} {text!r}: expected {what}") from None
-    if value < 0 or not math.isfinite(value):
+    if not 0 <= value <= sys.float_info.max:
         raise ConfigurationError(f"invalid {name} {text}: expected a finite number of 0 or more")
     return value
 

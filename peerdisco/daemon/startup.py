@@ -1,27 +1,21 @@
-"""What happens before a node runs: its data directory, its ports, its address, its log.
+"""What happens before a node runs: its data directory, its name, its ports, its address.
 
 Everything here may raise ConfigurationError; no part of the node exists yet at that point.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import fcntl
 import itertools
 import json
-import logging
 import os
 import re
 import socket
 import sys
-import traceback
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TextIO
-
-from aiohttp.http_exceptions import HttpProcessingError
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.config import LOOPBACK
@@ -29,17 +23,12 @@ from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.disk import sync_descriptor, sync_directory
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
-from peerdisco.terminal import escape_line, escape_text
-
-logger = logging.getLogger(__name__)
 
 FORMAT_FILE = "format"
 PORTS_FILE = "ports.json"
 NAME_FILE = "name"
 NEW = ".new"
 """The suffix of a temporary file that will replace another."""
-
-RATE_LIMIT_S = 60.0
 
 NAMES_BYTES_MAX = 400
 """The names and a few numbers have to fit into one metadata value of gossip."""
@@ -168,6 +157,13 @@ def node_name(root: Path, given: str | None) -> str:
     return _readable(socket.gethostname())
 
 
+def expected_name(root: Path, given: str | None) -> str:
+    """What `node_name` will say, before the data directory is checked; for the log."""
+    with contextlib.suppress(OSError):
+        return _readable(given) if given else node_name(root, None)
+    return _readable(socket.gethostname())
+
+
 def machine_names() -> tuple[str, ...]:
     """The machine's name, if a URL can have it. Disco's clients use it by default."""
     name = socket.gethostname()
@@ -269,84 +265,3 @@ def _saved_ports(root: Path) -> tuple[int, int]:
         return int(saved["peer"]), int(saved["http"])
     except (OSError, ValueError, KeyError, TypeError):
         return DEFAULT_PEER_PORT, DEFAULT_HTTP_PORT
-
-
-class LineFormatter(logging.Formatter):
-    """One line for an event: time, level and message; journald adds the time itself."""
-
-    def __init__(self, *, timestamps: bool) -> None:
-        when = "%(asctime)s.%(msecs)03d " if timestamps else ""
-        super().__init__(f"{when}%(levelname)-7s %(name)s %(message)s", "%H:%M:%S")
-
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's name
-        """The line, escaped so that untrusted names cannot forge another one."""
-        return escape_line(super().formatMessage(record))
-
-    def formatException(self, ei: Any) -> str:  # noqa: N802 - logging's name
-        """The lines of a traceback below it."""
-        return escape_text(super().formatException(ei))
-
-
-def set_up_logging(level: str) -> None:
-    """Log to standard error."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(LineFormatter(timestamps=not _is_journal(sys.stderr)))
-    logging.basicConfig(level=level.upper(), handlers=[handler])
-    logging.getLogger("asyncio").setLevel(logging.WARNING)
-    logging.getLogger("asyncio").addFilter(_is_not_a_second_close)
-    logging.getLogger("asyncio").addFilter(RateLimit("socket.accept() out of system resource"))
-    logging.getLogger("aiohttp.server").addFilter(_is_worth_logging)
-
-
-class RateLimit(logging.Filter):
-    """Passes one event with this prefix per `RATE_LIMIT_S`: asyncio logs every retry."""
-
-    def __init__(self, prefix: str) -> None:
-        super().__init__()
-        self._prefix = prefix
-        self._quiet_until = float("-inf")
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        if not record.getMessage().startswith(self._prefix):
-            return True
-        if record.created < self._quiet_until:
-            return False
-        self._quiet_until = record.created + RATE_LIMIT_S
-        return True
-
-
-def _is_journal(stream: TextIO) -> bool:
-    """Whether journald reads the stream.
-
-    Child processes of a service inherit the variable too, so it has to match the stream.
-    """
-    try:
-        about = os.fstat(stream.fileno())
-    except OSError:  # not a file
-        return False
-    return os.environ.get("JOURNAL_STREAM") == f"{about.st_dev}:{about.st_ino}"
-
-
-def _is_not_a_second_close(record: logging.LogRecord) -> bool:
-    """Leave out the second closing of a connection, which is harmless.
-
-    CPython closes a transport twice if a protocol closes it when writing resumes
-    (python/cpython#156512, fixed in versions from autumn 2026 on).
-    """
-    error = record.exc_info[1] if record.exc_info else None
-    if not isinstance(error, AttributeError) or error.obj is not None:
-        return True
-    frames = traceback.walk_tb(error.__traceback__)
-    return all(frame.f_code.co_name != "_call_connection_lost" for frame, _ in frames)
-
-
-def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """Leave out malformed HTTP, which is refused and with which any client could fill the log.
-
-    Also leave out an error of aiohttp 3 itself: while it stops, it completes a future that it has
-    cancelled before. Exceptions of handlers are logged elsewhere.
-    """
-    error = record.exc_info[1] if record.exc_info else None
-    if isinstance(error, asyncio.InvalidStateError):
-        return record.msg != "Unhandled exception"
-    return not isinstance(error, HttpProcessingError)

@@ -47,6 +47,7 @@ from peerdisco.execution.reusing import Attempt, Reuser
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
 from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
+from peerdisco.execution.totals import Totals
 from peerdisco.machine import (
     Disk,
     Environments,
@@ -248,6 +249,7 @@ class Runner:
         reuser: Restores and caches outputs.
         client: Where clients in tasks reach the cluster, if they need no client string.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
+        totals: What they have read and written.
 
     Arguments:
         me: This node.
@@ -297,6 +299,7 @@ class Runner:
         self.installation: Installation = SameInstallation()
         self.client = ""
         self.ended = (0, 0, 0)
+        self.totals = Totals()
 
     @property
     def slots(self) -> int:
@@ -372,6 +375,7 @@ class Runner:
                 downloads = Downloads(spool, spawn, self._config)
                 outcome = await self._restore_or_run(running, downloads, target, work)
             if isinstance(outcome, Finished):
+                self.totals.add(assignment, outcome)
                 is_copied = assignment.final and bool(outcome.outputs)
                 garbage = [target] if is_copied or running.forgotten else []
                 if not garbage and not assignment.final:

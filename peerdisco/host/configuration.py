@@ -60,7 +60,7 @@ def _read(file: str) -> Mapping[str, object]:
         if VARIABLE in os.environ:
             raise
         return {}
-    except ValueError as error:  # neither UTF-8 nor TOML
+    except (ValueError, RecursionError) as error:  # neither UTF-8 nor TOML
         raise ConfigurationError(f"{file} is not valid TOML: {error}") from error
 
 
@@ -72,6 +72,10 @@ def _entries(
         name = prefix + key if prefix else key.lower().replace("_", "-")
         if isinstance(value, dict) and (prefix or name == SET):
             yield from _entries(f"{name}.", value, file)
+        elif name == SET:
+            raise ConfigurationError(f"{file}: {SET} must be a table: [{SET}], then NAME = VALUE")
+        elif isinstance(value, str) and "\0" in value:
+            raise ConfigurationError(f"{file}: {name} must not contain the character NUL")
         elif isinstance(value, str | int | float | bool):
             yield name, value
         elif name == LABELS and isinstance(value, list):

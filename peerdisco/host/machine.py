@@ -16,6 +16,7 @@ from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.environments import HostEnvironments
 from peerdisco.host.installation import HostInstallation
+from peerdisco.host.meter import HostMeter
 from peerdisco.host.own_platform import own_platform
 from peerdisco.host.reserve import Reserve
 from peerdisco.host.store import SqliteStore
@@ -65,6 +66,7 @@ def host_machine(
             environments=environments if has_environments else NoEnvironments(TURNED_OFF),
             platform=own_platform(),
             installation=HostInstallation(root),
+            meter=HostMeter(),
         )
     finally:
         owners.close()

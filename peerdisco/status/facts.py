@@ -164,6 +164,7 @@ def name_of(member: Member) -> str:
     return facts_of(member.metadata.get(FACTS_KEY)).name or member.id[:8]
 
 
+@functools.lru_cache(FACTS_MAX)
 def load_of(value: bytes | None) -> NodeLoad:
     """The load in a metadata value; the defaults if there is none or it is not understood."""
     try:

@@ -14,8 +14,6 @@ from aiohttp.http_exceptions import BadHttpMessage
 
 from peerdisco.daemon.daemon import Options, _configure
 from peerdisco.daemon.startup import (
-    _is_not_a_second_close,
-    _is_worth_logging,
     busy_port,
     check_names,
     choose_ports,
@@ -25,6 +23,7 @@ from peerdisco.daemon.startup import (
 )
 from peerdisco.errors import ConfigurationError
 from peerdisco.host.free_ports import free_ports
+from peerdisco.host.logs import _is_not_a_second_close, _is_worth_logging
 from peerdisco.host.tls import MutualTls
 
 
@@ -157,8 +156,8 @@ async def test_a_connection_that_closes_twice_logs_no_traceback(caplog):
 @pytest.mark.parametrize("is_journal", [True, False])
 def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal):
     program = (
-        "from peerdisco.daemon import startup; "
-        "startup.set_up_logging('info'); startup.logger.info('hello')"
+        "import logging; from peerdisco.host.logs import set_up_logging; "
+        "set_up_logging('info', node='a'); logging.getLogger('part').info('hello')"
     )
     with (tmp_path / "log").open("w+") as log:
         read = os.fstat(log.fileno())
@@ -171,8 +170,8 @@ def test_only_the_journal_gets_lines_without_a_timestamp(tmp_path, *, is_journal
         )
         log.seek(0)
         line = log.read()
-    assert "INFO    peerdisco.daemon.startup hello" in line
-    assert is_journal is (re.match(r"\d\d:\d\d:\d\d", line) is None)
+    assert "INFO    a part hello" in line
+    assert is_journal is (re.match(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", line) is None)
 
 
 def test_a_machine_may_have_any_name(tmp_path, monkeypatch):

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from peerdisco.client.errors import JobError
-from peerdisco.daemon.startup import RATE_LIMIT_S, LineFormatter, RateLimit
+from peerdisco.host.logs import RATE_LIMIT_S, HostLog, RateLimit
 from peerdisco.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
 
 TITLE = "\x1b]0;TITLE\x07"
@@ -40,7 +40,7 @@ def test_an_error_keeps_its_original_message():
 @pytest.mark.parametrize("text", ["two\nlines", TITLE])
 def test_a_log_event_is_one_line(text):
     record = logging.LogRecord("peerdisco", logging.INFO, "", 0, "peer=%s", (text,), None)
-    line = LineFormatter(timestamps=False).format(record)
+    line = HostLog("a").format(record)
     assert line.isprintable()
 
 
@@ -49,7 +49,7 @@ def test_a_traceback_in_the_log_keeps_its_lines():
         raise ValueError(TITLE)
     except ValueError:
         record = logging.LogRecord("peerdisco", 40, "", 0, "broke", (), sys.exc_info())
-    first, *trace = LineFormatter(timestamps=False).format(record).split("\n")
+    first, *trace = HostLog("a").format(record).split("\n")
     assert first.endswith("broke")
     assert trace[-1] == r"ValueError: \x1b]0;TITLE\x07"
 

@@ -102,6 +102,8 @@ class BlobStore:
         self._inline_files: dict[str, str] = {}
         self._lost: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
+        self.stored_bytes = 0
+        """Of all copies that were written since the node started."""
 
     async def clean(self) -> None:
         """Remove the unfinished files of a crash; call before anything else."""
@@ -437,6 +439,7 @@ class BlobStore:
         new = msgspec.structs.replace(new, pins=pins, role=role, replicas=replicas)
         new = self._leases.touch(new, lease)
         await self._site.index.commit([*writes, (ROWS + blob.encode(), encode(new))])
+        self.stored_bytes += new.size
         self._suspects.pop(blob, None)
         return Stored(Copy.HELD, pins)
 

@@ -94,6 +94,8 @@ class Repair:
         self._throttle = throttle
         self._replica_sets = replica_sets
         self._backlog = Backlog()
+        self.sent_bytes = 0
+        """Of all copies that were sent since the node started."""
         self._filled = asyncio.Event()
         self._urgent: dict[str, None] = {}
         self._left_to_others: dict[str, float] = {}
@@ -436,6 +438,7 @@ class Repair:
             sent, failed = stored.copy is Copy.HELD, stored.copy is Copy.FAILED
             now = asyncio.get_running_loop().time()
             self._backlog.finish(transfer, now, sent=sent, failed=failed)
+            self.sent_bytes += transfer.size if sent else 0
             logger.debug(f"event=repaired blob={transfer.blob} node={transfer.node} {stored.copy=}")
             if stored.copy is Copy.FULL:
                 self._send_on(transfer)

@@ -51,6 +51,8 @@ logger = logging.getLogger(__name__)
 class Hub(Protocol):
     """What a group needs from the node: `groups.py`."""
 
+    elections_won: int
+
     def now(self) -> float:
         """The loop's clock."""
 
@@ -472,6 +474,8 @@ class Group:
                 fail(readers, error)
 
     def _announce(self, change: LeaderChanged) -> None:
+        if self.is_leader and self.term > 1:
+            self._hub.elections_won += 1
         self._hub.leadership_changed(self)
         watchers, self._watchers = self._watchers, []
         succeed(watchers, None)

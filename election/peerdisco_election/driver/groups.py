@@ -92,6 +92,8 @@ class Groups:
     ) -> None:
         self.me = me
         self.counters = Counters()
+        self.elections_won = 0
+        """How often this node has become the leader of a group after its first term."""
         self._store = store
         self._network = network
         self._rng = rng

@@ -25,7 +25,7 @@ EXPECTED_ERRORS = re.compile(
 )
 """Errors that may be logged: those caused by a fault, by invalid HTTP from an outside host, or by
 aiohttp's server while it stops. The real daemon filters the last two out of its log
-(`startup._is_worth_logging`)."""
+(`host.logs._is_worth_logging`)."""
 
 HEAP_MAX = 200_000
 INTERVAL_S = 1.0

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+import sys
 
 import pytest
 from click.testing import CliRunner
@@ -128,3 +131,47 @@ def test_a_named_file_replaces_the_default_ones(files, tmp_path, monkeypatch):
     assert (shown()["slots"][0], shown()["zone"][0]) == (None, "x")
     monkeypatch.setenv("PEERDISCO_CONFIG", str(tmp_path / "none.toml"))
     assert "none.toml: No such file" in run("config").output
+
+
+@pytest.mark.parametrize("value", ["0", "1", "2.5", "inf", "nan", "true", '""', '"x"', "9" * 400])
+def test_a_value_of_any_type_is_accepted_or_refused_in_a_sentence(files, started, value):
+    for name in [*shown(), "set", "set.raft.append_bytes_max", "set.storage.hedge_s"]:
+        files.user.write_text(f"{name} = {value}\n")
+        result = run()
+        assert result.exception is None or isinstance(result.exception, SystemExit), name
+        assert result.exit_code == 0 or str(files.user) in result.output, name
+    texts = [(one.data, one.http, one.name, one.zone, one.memory, one.gpus) for one in started]
+    assert {type(text) for some in texts for text in some} <= {str, type(None)}
+
+
+def test_numbers_stand_for_flags_and_names(files):
+    files.user.write_text("no_storage = 1\ntrust_local_users = 0\nslots = 2.0\nzone = 4\n")
+    values = [shown()[name][0] for name in ("no-storage", "trust-local-users", "slots", "zone")]
+    assert values == [True, False, 2, "4"]
+
+
+def test_every_setting_says_what_it_means(files):
+    rows = [line.split("\t") for line in run("config", "--all").output.splitlines()]
+    assert len(rows) > 100
+    assert all(meaning for _, _, _, meaning in rows)
+    assert ["set.storage.call_timeout_s", "2.0", "default", "Timeout of one small call."] in rows
+
+
+@pytest.mark.slow
+@pytest.mark.needs_extra("bash")
+def test_the_line_in_the_help_makes_bash_complete_commands(tmp_path):
+    """Also with a configuration file that every command refuses."""
+    (tmp_path / "broken.toml").write_text("slots 1")
+    line = next(line for line in run("--help").output.splitlines() if "bash_source" in line)
+    complete = "COMP_WORDS=(peerdisco job pur) COMP_CWORD=2; _peerdisco_completion peerdisco"
+    done = subprocess.run(
+        ["bash", "-c", f'{line}; {complete}; echo "${{COMPREPLY[@]}}"'],
+        env={
+            "PATH": os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]]),
+            "PEERDISCO_CONFIG": str(tmp_path / "broken.toml"),
+        },
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert (done.stdout, done.stderr) == ("purge\n", "")

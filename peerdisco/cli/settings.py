@@ -1,0 +1,97 @@
+"""`peerdisco config`: the options and settings of a node, with their origins and meanings."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+
+import click
+from click.core import ParameterSource
+
+from peerdisco.addresses import format_address
+from peerdisco.cli.configuration import ENTRIES, chosen_overrides, file_of, options_of
+from peerdisco.cli.output import Output
+from peerdisco.daemon.settings import RENAMED, describe_settings, parse_settings
+from peerdisco.host.configuration import PEER, SET
+from peerdisco.machine import Setting
+
+PEER_MEANING = "The cluster that commands and programs use."
+
+
+@click.command()
+@click.option(
+    "--all",
+    "every",
+    is_flag=True,
+    help="Also list every setting that --set accepts, and say what each one means.",
+)
+@click.option("--json", is_flag=True, help="Print JSON.")
+@click.pass_context
+def config(ctx: click.Context, /, every: bool, json: bool) -> None:
+    """List the settings of this machine's node and where each comes from."""
+    node = ctx.parent
+    assert node is not None
+    settings = [*_options(node), _peer(node), *_overrides(node, every=every)]
+    columns = ("Name", "Value", "From", "Meaning")[: 4 if every else 3]
+    rows = [
+        (one.name, "" if one.value is None else one.value, one.origin, one.meaning)[: len(columns)]
+        for one in settings
+    ]
+    Output(json=json).table(columns, rows, settings)
+
+
+def started_with(node: click.Context) -> list[Setting]:
+    """The options of a running node, and the settings that were changed."""
+    return [*_options(node), *_overrides(node, every=False)]
+
+
+def _options(node: click.Context) -> Iterator[Setting]:
+    for name, option in options_of(node.command).items():
+        if name != SET:
+            value, default = node.params[str(option.name)], option.to_info_dict()["default"]
+            yield Setting(name, value, _origin(node, option), default, option.help or "")
+
+
+def _origin(node: click.Context, option: click.Option) -> str:
+    match node.get_parameter_source(str(option.name)):
+        case ParameterSource.COMMANDLINE:
+            return "command line"
+        case ParameterSource.ENVIRONMENT:
+            return str(option.envvar)
+        case ParameterSource.DEFAULT_MAP:
+            return file_of(node, str(option.name))
+    return "default"
+
+
+def _peer(node: click.Context) -> Setting:
+    """The cluster of commands and programs, without the secret that a client string holds."""
+    from peerdisco.client.resolve import DISCO_VARIABLE, VARIABLE, configured_peer
+    from peerdisco.client.target import parse_target
+
+    text = configured_peer()
+    if not text:
+        return Setting(PEER, None, "default", meaning=PEER_MEANING)
+    addresses = ",".join(map(format_address, parse_target(text).addresses))
+    entry = node.meta[ENTRIES].get(PEER)
+    origin = VARIABLE if VARIABLE in os.environ else entry.file if entry else DISCO_VARIABLE
+    return Setting(PEER, addresses, origin, meaning=PEER_MEANING)
+
+
+def _overrides(node: click.Context, *, every: bool) -> Iterator[Setting]:
+    given = node.params["settings"]
+    chosen = parse_settings(chosen_overrides(node, given))
+    in_option = {RENAMED.get(name, name) for name, _, _ in (one.partition("=") for one in given)}
+    files = {
+        RENAMED.get(name := key.removeprefix(f"{SET}."), name): entry.file
+        for key, entry in node.meta[ENTRIES].items()
+    }
+    for setting in describe_settings():
+        name = setting.name.removeprefix(f"{SET}.")
+        if name in in_option:
+            origin = _origin(node, options_of(node.command)[SET])
+            yield replace(setting, value=chosen[name], origin=origin)
+        elif name in chosen:
+            yield replace(setting, value=chosen[name], origin=files[name])
+        elif every:
+            yield setting

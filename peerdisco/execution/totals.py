@@ -1,0 +1,32 @@
+"""What the attempts of a node have read and written since it started."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from peerdisco.messages import Assignment, Finished
+
+
+@dataclass(slots=True)
+class Totals:
+    """Bytes, as stored, of the attempts that have succeeded.
+
+    Attributes:
+        shuffled_bytes: Of outputs for later stages.
+        result_bytes: Of outputs of last stages.
+    """
+
+    read_bytes: int = 0
+    shuffled_bytes: int = 0
+    result_bytes: int = 0
+
+    def add(self, assignment: Assignment, finished: Finished) -> None:
+        """Count an attempt, unless it has only restored the outputs of an earlier one."""
+        if finished.made_by:
+            return
+        written = sum(output.size for output in finished.outputs)
+        self.read_bytes += finished.bytes_in
+        if assignment.final:
+            self.result_bytes += written
+        else:
+            self.shuffled_bytes += written

@@ -1,0 +1,57 @@
+"""`/metrics`, the verdict as a status code, and settings; `test_monitoring.py` has Prometheus."""
+
+import re
+from pathlib import Path
+
+import msgspec
+from prometheus_client.parser import text_string_to_metric_families
+
+from peerdisco.api.cluster import ClusterApi
+
+MANUAL = Path(__file__).parents[3] / "docs" / "monitoring.md"
+
+
+async def scrape(web):
+    response = await web.get("/metrics")
+    assert response.content_type == "text/plain"
+    return {
+        (sample.name, *sample.labels.values()): sample.value
+        for family in text_string_to_metric_families(await response.text())
+        for sample in family.samples
+    }
+
+
+async def test_a_scrape_shows_what_was_stored(web):
+    before = await scrape(web)
+    assert (await web.post("/api/v1/blobs", data=b"x" * 1234)).ok
+    after = await scrape(web)
+    assert after["peerdisco_stored_bytes_total",] == before["peerdisco_stored_bytes_total",] + 1234
+    assert after["peerdisco_members", "alive"] == after["peerdisco_verdict", "warning"] == 1
+    assert after["peerdisco_slots",] == 2
+    assert after["peerdisco_cpu_seconds_total", "node"] > 0
+
+
+async def test_the_manual_lists_exactly_the_metrics_that_exist(web):
+    listed = re.findall(r"`(peerdisco_\w+)", MANUAL.read_text())
+    assert {name for name, *_ in await scrape(web)} == set(listed)
+
+
+async def test_health_is_503_only_while_something_is_unavailable(web, monkeypatch):
+    response = await web.get("/api/v1/health")
+    assert (response.status, (await response.json())["level"]) == (200, "warning")
+    status = ClusterApi.status
+    monkeypatch.setattr(
+        ClusterApi, "status", lambda api: msgspec.structs.replace(status(api), stuck=("layout",))
+    )
+    response = await web.get("/api/v1/health")
+    assert response.status == 503
+    assert "no majority" in (await response.json())["headline"]
+    assert (await scrape(web))["peerdisco_verdict", "danger"] == 1
+
+
+async def test_settings_have_the_values_and_defaults_of_this_node(web):
+    listed = await (await web.get("/api/v1/settings")).json()
+    settings = {one["name"]: one for one in listed["settings"]}
+    joining = settings["set.layout.join_after_s"]
+    assert (joining["value"], joining["default"]) == (0, 2)
+    assert all(one["meaning"] for one in settings.values())
