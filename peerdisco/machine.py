@@ -178,6 +178,26 @@ class Processes(Protocol):
         """End all processes."""
 
 
+class Exporter(Protocol):
+    """A process that makes one preview or download; see `export_messages.py`."""
+
+    async def send(self, frame: bytes) -> None:
+        """Hand a frame to it, unless it has ended."""
+
+    async def receive(self) -> bytes | None:
+        """Its next frame, or None once it has ended."""
+
+
+StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
+"""Takes a limit on its memory in bytes. It ends with the block. Raises OSError."""
+
+
+def no_exporter(memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
+    """The `StartExporter` of a machine that has none."""
+    del memory_bytes_max
+    raise OSError("this node makes no previews and downloads")
+
+
 class Installation(Protocol):
     """The libraries that this node's workers have, unless their job has an environment.
 
@@ -423,6 +443,7 @@ class Machine:
         meter: CPU and memory of the node and its tasks.
         log: The node's recent log.
         options: Lists the options that the node was started with, and the changed settings.
+        start_exporter: Starts the processes that make previews and downloads.
     """
 
     disk: Disk
@@ -441,3 +462,4 @@ class Machine:
     meter: Meter = field(default_factory=NoMeter)
     log: Log = field(default_factory=NoLog)
     options: Callable[[], Sequence[Setting]] = tuple
+    start_exporter: StartExporter = no_exporter

@@ -19,6 +19,8 @@ from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
 from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
+from peerdisco.api.exporting import Exporting
+from peerdisco.api.exports import ExportsApi
 from peerdisco.api.items import ItemsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.metrics import MetricsApi
@@ -36,9 +38,11 @@ from peerdisco.client_access import ClientAccess
 from peerdisco.config import NodeConfig
 from peerdisco.coordination import Coordination
 from peerdisco.execution import Runner
+from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine
+from peerdisco.overrides import with_overrides
 from peerdisco.reuse.entries import Entries
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import Pauses
@@ -114,6 +118,11 @@ class Api:
         self.tasks = add(TasksApi(coordination.details, name_of))
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
+        limits = with_overrides(machine.setting, "exports", ExportConfig())
+        exporting = Exporting(
+            machine.start_exporter, limits, self.blobs, self.outputs, runner.read_segment
+        )
+        self.exports = add(ExportsApi(exporting, self.jobs, coordination, self.tags, self.blobs))
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
         self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))

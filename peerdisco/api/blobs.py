@@ -119,11 +119,18 @@ class BlobsApi:
         return await self.send(request, request.match_info["id"], request.query.get("name", ""))
 
     async def send(
-        self, request: web.Request, blob_id: str, filename: str = "", *, lenient: bool = False
+        self,
+        request: web.Request,
+        blob_id: str,
+        filename: str = "",
+        *,
+        lenient: bool = False,
+        shown_as: str = "",
     ) -> web.StreamResponse:
         """Respond with a blob, a range of it, or 304 if the client has it.
 
         With `lenient` a range that cannot be served is ignored, as HTTP allows, not refused.
+        `shown_as` is the media type of a blob that a browser may display.
         """
         blob = await self.stat(blob_id)
         check_match(request.headers, blob.id)
@@ -135,6 +142,9 @@ class BlobsApi:
         response.content_type = "application/octet-stream"
         response.content_length = stop - start
         response.headers.update(_headers(blob, filename))
+        if shown_as:
+            response.content_type = shown_as
+            response.headers[hdrs.CONTENT_DISPOSITION] = "inline"
         if response.status == 206:
             response.headers[hdrs.CONTENT_RANGE] = f"bytes {start}-{stop - 1}/{blob.size}"
         if request.method == hdrs.METH_HEAD or start == stop:
@@ -255,8 +265,15 @@ def _headers(blob: BlobView, filename: str) -> dict[str, str]:
         hdrs.ACCEPT_RANGES: "bytes",
         hdrs.ETAG: f'"{blob.id}"',
         hdrs.CACHE_CONTROL: "private, max-age=31536000, immutable",
-        # Blobs hold anything; a browser must save them, never run them.
-        hdrs.CONTENT_DISPOSITION: f"attachment; {_filename(filename) or _filename(blob.id)}",
+        **download_headers(filename, blob.id),
+    }
+
+
+def download_headers(filename: str, otherwise: str = "download") -> dict[str, str]:
+    """Stored files hold anything; a browser must save them, never run them."""
+    return {
+        hdrs.CONTENT_DISPOSITION: f"attachment; {_filename(filename) or _filename(otherwise)}",
+        "Content-Security-Policy": "default-src 'none'; sandbox",
     }
 
 

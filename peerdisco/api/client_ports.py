@@ -33,7 +33,7 @@ async def client_ports(
     app = make_app(
         api,
         api.routes(),
-        services=[api.blobs.uploads.serve],
+        services=[api.blobs.uploads.serve, api.exports.exporting.serve],
         wall_time=access.wall_time,
         hosts=hosts,
         authorize=access.policy(),

@@ -74,19 +74,21 @@ class OutputsApi:
         path = f"/api/v1/segments?url={quote(place, safe='')}" if place else ""
         return json_response(OutputView(path=path))
 
-    async def locate(self, url: str, offset: int = 0) -> str | None:
-        """The intact segment for an output's URL; None while it is being recomputed.
+    async def locate(self, url: str, offset: int = 0, *, recomputes: bool = True) -> str | None:
+        """The intact segment for an output's URL; None while it is lost.
 
-        `offset` says where a reader continues. Raises BadRequest and NotFound.
+        `offset` says where a reader continues. Without `recomputes` a loss starts no task. Raises
+        BadRequest and NotFound.
         """
         try:
-            place = await self._outputs.locate(url)
+            place = await self._outputs.locate(url, recomputes=recomputes)
             if place is not None:
                 try:
                     await self._check(place.urls[0], place.digest, offset)
                 except OSError as error:
-                    is_gone = isinstance(error, SegmentMissing)
-                    await self._outputs.report(url, place, is_gone=is_gone)
+                    if recomputes:
+                        is_gone = isinstance(error, SegmentMissing)
+                        await self._outputs.report(url, place, is_gone=is_gone)
                     return None
         except ValueError as error:
             raise errors.BadRequest(str(error)) from error

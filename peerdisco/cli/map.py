@@ -24,11 +24,11 @@ from peerdisco.cli.job import given_options, job_flags, resolve_job
 from peerdisco.cli.lazy import Failure
 from peerdisco.cli.output import peer_command, warnings_printed
 from peerdisco.cli.stream import contents
-from peerdisco.cli.values import as_json
 from peerdisco.client.errors import BadInput, JobError, NotFound, PeerdiscoError
 from peerdisco.client.items import mapping
 from peerdisco.client.items.item_job import ITEM_OPTIONS
 from peerdisco.client.resolve import VARIABLE, connect, find
+from peerdisco.dataflow.values.display import as_json
 from peerdisco.jobpack import is_named
 from peerdisco.sizes import parse_size
 from peerdisco.terminal import escape_line

@@ -46,13 +46,13 @@ class Output:
         self, urls: Iterable[Sequence[str]], reader: Reader | None = None, peer: Peer = None
     ) -> None:
         """The records in results or blobs, each on a line; the lines of a text as they are."""
-        from peerdisco.cli.values import as_json, as_line
         from peerdisco.client.results import (
             ExactLine,
             exact_records_or_lines,
             records_or_lines,
             result_iterator,
         )
+        from peerdisco.dataflow.values.display import as_json, as_line
 
         reader = reader or (records_or_lines if self.json else exact_records_or_lines)
         sys.stdout.flush()

@@ -224,7 +224,8 @@ class Coordinator:
     async def outputs(self, request: OutputsRequest) -> KeptOutputs:
         """The outputs that a stage keeps; lost ones are recomputed. Raises Deposed."""
         core = await self._ready()
-        if core.outputs_wanted(request.stage, request.tasks, request.lost) or request.lost:
+        wanted = request.tasks if request.recomputes else ()
+        if core.outputs_wanted(request.stage, wanted, request.lost) or request.lost:
             await self._committed()
         state = self._replica.state
         if state.logged_results and state.is_final(request.stage):

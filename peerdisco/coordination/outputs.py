@@ -93,18 +93,24 @@ class OutputReader:
             await self.report(*known[number], is_gone=number not in outcome.unreached)
         return RECOMPUTING
 
-    async def locate(self, url: str) -> Input | None:
-        """Where an output is now; None while it is being recomputed. Raises LookupError."""
-        places = await self._places([url])
+    async def locate(self, url: str, *, recomputes: bool = True) -> Input | None:
+        """Where an output is now; None while it is lost. Raises LookupError."""
+        places = await self._places([url], recomputes=recomputes)
         if places and len(places) > 1:  # of a job below wire version 3
             raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
         return places[0][1] if places else None
 
     async def outputs(
-        self, job: str, stage: int, tasks: Sequence[int] = (), lost: Sequence[str] = ()
+        self,
+        job: str,
+        stage: int,
+        tasks: Sequence[int] = (),
+        lost: Sequence[str] = (),
+        *,
+        recomputes: bool = True,
     ) -> KeptOutputs:
         """The outputs of a stage. Raises LookupError and JobUnreachable."""
-        found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost)))
+        found = await self._ask(OutputsRequest(job, stage, tuple(tasks), tuple(lost), recomputes))
         listed: dict[int, list[KeptOutput]] = {}
         gone: dict[int, str] = {}
         unreached: list[int] = []
@@ -121,7 +127,7 @@ class OutputReader:
 
         unlisted = [one for one in found.outputs if one.output.count]
         await each(unlisted, read_index)
-        if gone or unreached:
+        if recomputes and (gone or unreached):
             await self._ask(OutputsRequest(job, stage, (*gone, *unreached), tuple(gone.values())))
         outputs = tuple(
             output
@@ -183,7 +189,9 @@ class OutputReader:
             what = "is lost or damaged" if is_gone else "is on a node that cannot be reached"
             raise _lost(address.job, f"{url} {what}", found.ended_by or ended_by(None))
 
-    async def _places(self, urls: Sequence[str]) -> list[tuple[str, Input]] | None:
+    async def _places(
+        self, urls: Sequence[str], *, recomputes: bool = True
+    ) -> list[tuple[str, Input]] | None:
         """Where outputs can be read now, with their URLs; None while one is being recomputed.
 
         Each has its position as its producer number, so that an attempt can report which of them it
@@ -195,7 +203,7 @@ class OutputReader:
             wanted.setdefault(address[:2], {})[url] = address
         places: list[tuple[str, Input]] = []
         for addresses in wanted.values():
-            if (found := await self._find(addresses)) is None:
+            if (found := await self._find(addresses, recomputes=recomputes)) is None:
                 await asyncio.sleep(self._config.pause_max_s)
                 return None
             for url, one in found:
@@ -207,13 +215,13 @@ class OutputReader:
         return places
 
     async def _find(
-        self, addresses: Mapping[str, OutputAddress]
+        self, addresses: Mapping[str, OutputAddress], *, recomputes: bool
     ) -> list[tuple[str, KeptOutput]] | None:
         """The outputs of one stage that these URLs name, in exactly their versions."""
         job, stage, *_ = next(iter(addresses.values()))
         tasks = dict.fromkeys(address.task for address in addresses.values())
         try:
-            found = await self.outputs(job, stage, list(tasks))
+            found = await self.outputs(job, stage, list(tasks), recomputes=recomputes)
         except JobUnreachable:
             return None
         kept: dict[OutputAddress, list[KeptOutput]] = {}

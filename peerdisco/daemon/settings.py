@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 from peerdisco.coordination import CoordinationConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.config import EnvironmentsConfig
+from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
 from peerdisco.machine import Setting, SettingLookup
 from peerdisco.overrides import with_overrides
 from peerdisco.reuse.sweeper import ReuseConfig
@@ -42,6 +42,7 @@ COMPONENTS: Mapping[str, DataclassInstance] = {
     "coordination": CoordinationConfig(),
     "execution": ExecutionConfig(),
     "environments": EnvironmentsConfig(),
+    "exports": ExportConfig(),
     "reuse": ReuseConfig(),
 }
 _ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)

@@ -91,3 +91,31 @@ class EnvironmentsConfig:
             raise ValueError(
                 "environments.builds_max must be 1 or more; --no-environments turns them off"
             )
+
+
+@dataclass(frozen=True, slots=True)
+class ExportConfig:
+    """Limits on the processes that make previews and downloads.
+
+    Attributes:
+        previews_max: Processes for previews at once.
+        downloads_max: Processes for downloads at once.
+        queue_timeout_s: How long a download waits for its turn.
+        memory_bytes_max: Of each process.
+        preview_timeout_s: How long a preview may take.
+        download_timeout_s: How long a download may take.
+        stall_timeout_s: A download ends if its client reads nothing for this time, or if its
+            process neither reads nor writes.
+    """
+
+    previews_max: int = 2
+    downloads_max: int = 4
+    queue_timeout_s: float = 10.0
+    memory_bytes_max: int = 1 << 30
+    preview_timeout_s: float = 30.0
+    download_timeout_s: float = 6 * 3600.0
+    stall_timeout_s: float = 120.0
+
+    def __post_init__(self) -> None:
+        if min(self.previews_max, self.downloads_max) < 1:
+            raise ValueError("previews_max and downloads_max must be at least 1")

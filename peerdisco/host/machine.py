@@ -15,6 +15,7 @@ from peerdisco.disk_space import reserve_of
 from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.environments import HostEnvironments
+from peerdisco.host.exporters import start_exporter
 from peerdisco.host.installation import HostInstallation
 from peerdisco.host.meter import HostMeter
 from peerdisco.host.own_platform import own_platform
@@ -67,6 +68,7 @@ def host_machine(
             platform=own_platform(),
             installation=HostInstallation(root),
             meter=HostMeter(),
+            start_exporter=start_exporter,
         )
     finally:
         owners.close()

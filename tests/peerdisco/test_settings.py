@@ -21,6 +21,7 @@ def test_every_component_has_settings_with_defaults():
         "execution",
         "environments",
         "reuse",
+        "exports",
     }
     assert known["storage.repair_concurrency"] == StorageConfig().repair_concurrency
 

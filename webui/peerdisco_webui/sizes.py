@@ -11,7 +11,13 @@ from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_webui.ports import Blobs, Tags
 from peerdisco_webui.rest.errors import ApiError
-from peerdisco_webui.rest.file_names import FileName, file_name, printable_name
+from peerdisco_webui.rest.file_names import (
+    FileName,
+    file_id,
+    file_name,
+    printable_name,
+    stored_files,
+)
 
 CACHED_MAX = 20_000
 CONCURRENT_MAX = 8
@@ -50,6 +56,18 @@ class UrlRow:
         name = self.file.name if self.file is not None and not self.file.part else ""
         query = f"?name={quote(printable_name(name), safe='')}" if name else ""
         return f"/api/v1/blobs/{quote(self.blob, safe='')}{query}"
+
+
+def chunk_downloads(tag: str, entries: Sequence[Sequence[str]], count: int) -> list[str]:
+    """For the first entries of a tag, the link to the whole file of each that is a chunk."""
+    links: list[str] = []
+    for file in stored_files(entries):
+        if len(links) >= count:
+            break
+        is_chunk = file.name is not None and file.name.part is not None
+        link = f"/api/v1/tags/{tag}/files/{file_id(file)}" if is_chunk else ""
+        links += [link] * len(file.entries)
+    return links
 
 
 class Sizes:

@@ -111,7 +111,8 @@ class Records:
 
         Raises BadInput for another format, and for records that do not fit the columns.
         """
-        from peerdisco.client.jobs.saving import Content, save
+        from peerdisco.client.jobs.saving import save
+        from peerdisco.dataflow.writing.content import Content
 
         content = Content(columns, self, self._tables)
         save(self.cluster, content, target, format, spreadsheet=spreadsheet)

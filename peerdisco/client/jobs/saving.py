@@ -13,13 +13,12 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import import_module
-from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadInput, as_bad_input
@@ -29,15 +28,13 @@ from peerdisco.client.storage.sources import sources_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import istag, parse_tag
 from peerdisco.client.warnings import warn
-from peerdisco.dataflow.writing.cells import chunks_of, with_columns
+from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco_common.urls import FILE, has_scheme
 
 if TYPE_CHECKING:
-    import pyarrow as pa
-
     from peerdisco.client.cluster import Cluster
 
 GZIP_LEVEL = 6
@@ -49,18 +46,6 @@ COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
 }
 """Opens a file for writing, by the last extension of its name."""
 OTHER_COMPRESSIONS = ("7z", "br", "deflate", "gzip", "lz4", "lzma", "snappy", "zip", "zstd")
-
-
-class Content(NamedTuple):
-    """What is to be saved.
-
-    Attributes:
-        tables: Reads it as tables; there are none if it consists of pairs.
-    """
-
-    columns: Sequence[str]
-    records: Iterable[Any]
-    tables: Callable[[], Iterator[pa.Table]]
 
 
 def save(
@@ -99,30 +84,13 @@ def save(
             _save_parquet(content, path)
         else:
             with COMPRESSIONS[compression](path) if compression else path.open("wb") as file:
-                _save_text(content, TextWriter(form, lambda: file, formulas))
+                write_text(content, TextWriter(form, lambda: file, formulas))
     if warning := formulas.warning():
         warn(f"{name}: {warning}")
 
 
-def _save_text(content: Content, writer: TextWriter) -> None:
-    """Tables are read twice: a cell is `1.0` if any of them has floats in its column."""
-    tables = content.tables()
-    if (first := next(tables, None)) is None:
-        for records in chain([[]], chunks_of(content.records)):
-            writer.add_records(records, content.columns)
-    else:
-        from peerdisco.dataflow.writing.parquet import common_shape
-        from peerdisco.dataflow.writing.widening import widened
-
-        shape = common_shape(chain([first], tables))
-        for table in content.tables():
-            writer.add_table(with_columns(widened([shape, table]), content.columns))
-    writer.finish()
-
-
 def _save_parquet(content: Content, path: Path) -> None:
-    from peerdisco.dataflow.columns import ColumnOrder
-    from peerdisco.dataflow.writing.parquet import ParquetWriter, check_keys, encoded, rewrite
+    from peerdisco.dataflow.writing.parquet import ParquetWriter, rewrite
 
     # A pipe cannot be written again.
     beside = None if path.exists() else path.parent
@@ -133,17 +101,10 @@ def _save_parquet(content: Content, path: Path) -> None:
             pieces.append(Path(folder, str(len(pieces))))
             return opened.enter_context(pieces[-1].open("wb"))
 
-        writer, order = ParquetWriter(next_file), ColumnOrder()
+        writer = ParquetWriter(next_file)
         opened.callback(writer.abandon)
-        has_tables = False
-        for table in content.tables():
-            has_tables = True
-            writer.add_table(with_columns(order.table(table, (), ""), content.columns))
-        for records in () if has_tables else chain([[]], chunks_of(content.records)):
-            writer.add_records(records, content.columns)
-        writer.finish()
+        write_parquet(content, writer)
         opened.close()
-        check_keys(encoded(writer.shape))
         if len(pieces) == 1 and beside:
             pieces[0].replace(path)
             return

@@ -29,11 +29,13 @@ class OutputsRequest(JobRequest, frozen=True, array_like=True):
     Attributes:
         tasks: Numbers of the tasks; empty for all.
         lost: URLs of outputs that cannot be read any more.
+        recomputes: Whether lost ones are recomputed. Earlier releases do so regardless.
     """
 
     stage: int
     tasks: tuple[int, ...] = ()
     lost: tuple[str, ...] = ()
+    recomputes: bool = True
 
 
 class KeptOutput(Message, frozen=True, array_like=True):

@@ -38,6 +38,7 @@ class TextWriter:
 
     Attributes:
         counts: The records in each file.
+        errors: How surrogates are encoded. JSON must be UTF-8, and has an escape for them.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class TextWriter:
         self._file: BinaryIO | None = None
         self._size = 0
         self.counts: list[int] = []
+        self.errors = "backslashreplace" if form == "jsonl" else "surrogateescape"
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
         """Write a chunk of records, which may be empty."""
@@ -99,10 +101,7 @@ class TextWriter:
             self.counts.append(0)
             if self._form == "csv":
                 text = _csv([self._cells([name]) for name in columns]) + text
-        # JSON must be UTF-8, and has this escape for the surrogates of undecodable bytes.
-        data = text.encode(
-            errors="backslashreplace" if self._form == "jsonl" else "surrogateescape"
-        )
+        data = text.encode(errors=self.errors)
         self._file.write(data)
         self._size += len(data)
         self.counts[-1] += count

@@ -10,7 +10,7 @@ from peerdisco_webui.http.wire import tag_name
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Views
 from peerdisco_webui.rest.messages import TagPage
-from peerdisco_webui.sizes import Sizes
+from peerdisco_webui.sizes import Sizes, chunk_downloads
 
 TAGS_PER_PAGE = 50
 URLS_PER_PAGE = 200
@@ -55,4 +55,10 @@ class DataPages:
         """One tag: attributes and URLs."""
         tag = await self._views.tags.tag(tag_name(request), stale_ok=True)
         rows = await self._sizes.of_urls(tag.urls[:URLS_PER_PAGE])
-        return Page("tag.html", tag=tag, rows=rows, total=len(tag.urls))
+        return Page(
+            "tag.html",
+            whole_files=chunk_downloads(tag.name, tag.urls, URLS_PER_PAGE),
+            tag=tag,
+            rows=rows,
+            total=len(tag.urls),
+        )

@@ -115,6 +115,13 @@ class Unsatisfiable(ApiError):
     title = "No node fits"
 
 
+class NotConvertible(ApiError):
+    """What is stored cannot be shown or written as it was asked for; retrying will not help."""
+
+    status = 422
+    title = "Cannot be converted"
+
+
 class Unavailable(ApiError):
     """Too few nodes respond at the moment; whether the change happened is unknown."""
 

@@ -18,6 +18,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from hashlib import blake2b
 from urllib.parse import quote, unquote
 
 from peerdisco_webui.rest.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_url, stamp
@@ -111,6 +112,12 @@ def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
         run.append(entry)
     if run:
         yield _stored_file(whole, run)
+
+
+def file_id(file: StoredFile) -> str:
+    """Names a file by its entries, wherever they are in their tag."""
+    urls = "\n".join(" ".join(entry) for entry in file.entries)
+    return blake2b(urls.encode(errors="surrogatepass"), digest_size=12).hexdigest()
 
 
 def _joined(before: FileName | None, after: FileName | None) -> FileName | None:

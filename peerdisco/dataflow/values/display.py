@@ -1,4 +1,4 @@
-"""How commands write the values in records, as text and as JSON.
+"""How commands and previews show the values in records, as text and as JSON.
 
 Both show the contents of a value without the constructor calls of its `repr`: a UUID, a path or a
 numpy number is written with `str`, also inside collections.

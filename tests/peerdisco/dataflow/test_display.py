@@ -21,7 +21,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.cli.values import as_json, as_line, as_text
+from peerdisco.dataflow.values.display import as_json, as_line, as_text
 from peerdisco.dataflow.values.trust import loads_untrusted
 
 MOMENT = dt.datetime(2026, 7, 1, 14, tzinfo=dt.UTC)

@@ -1,0 +1,56 @@
+"""`Content`: records or tables that can be read several times, and how they become one file."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from peerdisco.dataflow.columns import ColumnOrder
+from peerdisco.dataflow.writing.cells import chunks_of, with_columns
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.writing.parquet import ParquetWriter
+    from peerdisco.dataflow.writing.texts import TextWriter
+
+
+class Content(NamedTuple):
+    """What is to be written.
+
+    Attributes:
+        tables: Reads it as tables; there are none if it consists of pairs.
+    """
+
+    columns: Sequence[str]
+    records: Iterable[Any]
+    tables: Callable[[], Iterator[Any]]
+
+
+def write_text(content: Content, writer: TextWriter) -> None:
+    """Tables are read twice: a cell is `1.0` if any of them has floats in its column."""
+    tables = content.tables()
+    if (first := next(tables, None)) is None:
+        for records in chain([[]], chunks_of(content.records)):
+            writer.add_records(records, content.columns)
+    else:
+        from peerdisco.dataflow.writing.parquet import common_shape
+        from peerdisco.dataflow.writing.widening import widened
+
+        shape = common_shape(chain([first], tables))
+        for table in content.tables():
+            writer.add_table(with_columns(widened([shape, table]), content.columns))
+    writer.finish()
+
+
+def write_parquet(content: Content, writer: ParquetWriter) -> None:
+    """The writer begins another file whenever the shape widens. Raises BadRecord."""
+    from peerdisco.dataflow.writing.parquet import check_keys, encoded
+
+    order, has_tables = ColumnOrder(), False
+    for table in content.tables():
+        has_tables = True
+        writer.add_table(with_columns(order.table(table, (), ""), content.columns))
+    for records in () if has_tables else chain([[]], chunks_of(content.records)):
+        writer.add_records(records, content.columns)
+    writer.finish()
+    check_keys(encoded(writer.shape))

@@ -1,0 +1,102 @@
+"""Writes a whole download, with the writers of `Records.save`, and without a file on disk."""
+
+from __future__ import annotations
+
+import io
+from codecs import BOM_UTF8
+from collections.abc import Callable
+from itertools import islice
+from typing import TYPE_CHECKING, BinaryIO, cast
+
+from peerdisco.dataflow import formats
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
+from peerdisco.dataflow.writing.formulas import Formulas
+from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.export_messages import Export, Piece
+from peerdisco.exporter import contents
+from peerdisco.exporter.link import Link, Sources
+from peerdisco.written_output import PARQUET
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+PIECE_BYTES = 1 << 20
+"""Nothing is sent before there is so much, so a smaller download fails with a message."""
+
+
+def download(export: Export, sources: Sources, link: Link) -> None:
+    """Send all pieces. Raises the errors of `dataflow`, and ImportError."""
+    stored = contents.first_format(sources)
+    is_parquet = stored is formats.PARQUET
+    is_one_parquet = is_parquet and export.sources == 1 and not (export.form or export.columns)
+    if is_one_parquet or not contents.is_table(export, stored):
+        if export.form or export.columns:
+            raise BadRecord("it holds no records and no Parquet: leave out `format` and `columns`")
+        sink = _Sink(link.send, "")
+        for block in contents.text_blocks(export, sources):
+            sink.write(block)
+    else:
+        form = export.form or (PARQUET if is_parquet else "csv")
+        sink = _Sink(link.send, form)
+        _write(contents.content(export, sources), form, cast("BinaryIO", sink))
+    sink.finish()
+
+
+def _write(content: Content, form: str, file: BinaryIO) -> None:
+    if form == PARQUET:
+        _write_parquet(content, file)
+        return
+    if form == "csv":
+        file.write(BOM_UTF8)  # without it Excel assumes a code page
+    writer = TextWriter(form, lambda: file, Formulas(as_text=True))
+    writer.errors = "backslashreplace"
+    write_text(content, writer)
+
+
+def _write_parquet(content: Content, file: BinaryIO) -> None:
+    """A trial finds the types that hold all rows, or that none do, before anything is sent."""
+    from peerdisco.dataflow.writing.parquet import ParquetWriter
+
+    trial = ParquetWriter(lambda: cast("BinaryIO", _Sink(lambda _: None, "")))
+    try:
+        write_parquet(content, trial)
+    except BadRecord as error:
+        raise BadRecord(f"{error}. CSV and JSON lines take values of any type") from error
+    files = iter([file])
+
+    def only_file() -> BinaryIO:
+        for one in islice(files, 1):
+            return one
+        raise BadRecord("its columns have no common types in Parquet: choose CSV or JSON lines")
+
+    write_parquet(content, ParquetWriter(only_file, shape=trial.shape))
+
+
+class _Sink(io.RawIOBase):
+    """Only `finish` completes a download, so a writer that cleans up after a failure cannot."""
+
+    def __init__(self, send: Callable[[Piece], None], form: str) -> None:
+        self._send = send
+        self._form = form
+        self._held = bytearray()
+        self._size = 0
+
+    def writable(self) -> bool:
+        return True
+
+    def tell(self) -> int:
+        return self._size
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        view = memoryview(data).cast("B")
+        for start in range(0, len(view), PIECE_BYTES):
+            self._held += view[start : start + PIECE_BYTES]
+            if len(self._held) >= PIECE_BYTES:
+                self._send(Piece(bytes(self._held), self._form))
+                self._held.clear()
+        self._size += len(view)
+        return len(view)
+
+    def finish(self) -> None:
+        self._send(Piece(bytes(self._held), self._form, is_last=True))

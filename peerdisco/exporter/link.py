@@ -1,0 +1,103 @@
+"""The exporter's connection to its node, and the sources behind it as files."""
+
+from __future__ import annotations
+
+import io
+import os
+import socket
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, BinaryIO, cast
+
+from peerdisco.export_messages import LENGTH, READ_BYTES_MAX, FromExporter, Open, Opened, Read
+from peerdisco_common.codec import decode, encode
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+FIRST_READ_BYTES = 256 << 10
+"""Enough for most previews. Reads double from there while they follow each other."""
+
+
+class Link:
+    """Ends the process when the node has hung up."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
+        self._incoming = connection.makefile("rb")
+
+    def send(self, message: FromExporter) -> None:
+        """Blocks while the node's client does not read."""
+        frame = encode(message)
+        try:
+            self._connection.sendall(LENGTH.pack(len(frame)) + frame)
+        except OSError:
+            os._exit(1)
+
+    def receive(self) -> bytes:
+        """The node's next frame."""
+        return self._exactly(*LENGTH.unpack(self._exactly(LENGTH.size)))
+
+    def _exactly(self, size: int) -> bytes:
+        try:
+            data = self._incoming.read(size)
+        except OSError:
+            os._exit(1)
+        if len(data) < size:  # never an error that a reader could take for the end of a file
+            os._exit(1)
+        return data
+
+
+class Sources:
+    """Each source with its content as a seekable file; they can be read again."""
+
+    def __init__(self, link: Link, count: int) -> None:
+        self._link = link
+        self._count = count
+
+    def __iter__(self) -> Iterator[tuple[Opened, BinaryIO]]:
+        for number in range(self._count):
+            self._link.send(Open(number))
+            opened = decode(self._link.receive(), Opened)
+            yield (
+                opened,
+                cast("BinaryIO", io.BufferedReader(_File(self._link, number, opened.size))),
+            )
+
+    def files(self) -> Iterator[BinaryIO]:
+        """Those that are not empty."""
+        return (file for opened, file in self if opened.size)
+
+
+class _File(io.RawIOBase):
+    def __init__(self, link: Link, number: int, size: int) -> None:
+        self._link = link
+        self._number = number
+        self._size = size
+        self._position = 0
+        self._start, self._block = 0, memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        base = {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self._size}[whence]
+        self._position = max(0, base + offset)
+        return self._position
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        if self._position >= self._size:
+            return 0
+        end = self._start + len(self._block)
+        if not self._start <= self._position < end:
+            ahead = 2 * len(self._block) if self._position == end else 0
+            size = min(max(ahead, FIRST_READ_BYTES), READ_BYTES_MAX, self._size - self._position)
+            self._link.send(Read(self._number, self._position, size))
+            self._start, self._block = self._position, memoryview(self._link.receive())
+        view = memoryview(buffer).cast("B")
+        part = self._block[self._position - self._start :][: len(view)]
+        view[: len(part)] = part
+        self._position += len(part)
+        return len(part)

@@ -1,0 +1,157 @@
+"""Makes the preview of sources, from no more of them than it shows."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from importlib.util import find_spec
+from itertools import chain, islice, repeat
+from numbers import Number
+from typing import Any
+
+from msgspec.structs import replace
+
+from peerdisco.dataflow import formats
+from peerdisco.dataflow.errors import BadRow
+from peerdisco.dataflow.texts import compression
+from peerdisco.dataflow.texts.csv_rows import Table
+from peerdisco.dataflow.texts.decoding import utf8
+from peerdisco.dataflow.texts.streams import joined, peek
+from peerdisco.dataflow.values import display
+from peerdisco.dataflow.writing.cells import row_of, with_columns
+from peerdisco.dataflow.writing.content import Content
+from peerdisco.export_messages import IMAGE_BYTES_MAX, Export, image_type
+from peerdisco.exporter import contents
+from peerdisco.exporter.link import Sources
+from peerdisco.written_output import PARQUET
+from peerdisco_webui.rest.exports import Preview, PreviewKind
+
+ROWS_MAX = 50
+COLUMNS_MAX = 40
+CELL_CHARACTERS_MAX = 200
+LINES_MAX, TEXT_CHARACTERS_MAX = 200, 32 << 10
+SAMPLE_BYTES = 1 << 20
+"""How much of a text is read for its first rows."""
+
+_EXTENSION = re.compile(r"[.@_](csv|tsv|jsonl|ndjson)([.@_][a-z0-9]{1,4})?$", re.IGNORECASE)
+_NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
+
+
+def preview(export: Export, sources: Sources) -> Preview:
+    """Raises the errors of `dataflow`, and ImportError."""
+    if contents.is_table(export, contents.first_format(sources)):
+        table = _of_content(contents.content(export, sources, ROWS_MAX + 1))
+        return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
+    head, file = peek(joined(contents.text_blocks(export, sources)))
+    if export.sources == 1 and image_type(head):
+        if next(iter(sources))[0].size > IMAGE_BYTES_MAX:
+            return _none(f"the image has more than {IMAGE_BYTES_MAX >> 20} MiB")
+        return Preview(kind=PreviewKind.IMAGE)
+    if not export.is_text and formats.detect(head, export.name) is formats.COMPRESSED:
+        stored = next(sources.files())  # an archive must be seekable
+        head, file = peek(formats.text_of(stored, export.name))
+    if not compression.is_text(head):
+        return _none("it is no text, table or image")
+    sample = utf8(file).read(SAMPLE_BYTES + 1)
+    is_cut = len(sample) > SAMPLE_BYTES
+    text = sample.decode(errors="backslashreplace")
+    return _of_rows(export.name, text, is_cut=is_cut) or _of_text(text)
+
+
+def _none(message: str) -> Preview:
+    return Preview(kind=PreviewKind.NONE, message=message)
+
+
+def _of_content(content: Content) -> Preview:
+    tables = content.tables()
+    if (first := next(tables, None)) is None:
+        return _table(content.columns, map(row_of, content.records, repeat(content.columns)))
+    from peerdisco.dataflow.columns.arrays import values_of
+    from peerdisco.dataflow.writing.widening import widened
+
+    some: list[Any] = []
+    count = 0
+    for one in chain([first], tables):
+        some = [widened([*some, one.slice(0, ROWS_MAX + 1 - count)])]
+        if (count := some[0].num_rows) > ROWS_MAX:
+            break
+    table = with_columns(some[0], content.columns)
+    columns = map(values_of, table.columns[:COLUMNS_MAX])
+    return _table(table.column_names, zip(*columns, strict=True))
+
+
+def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
+    """The table in a text whose name says that it has one; None if it cannot be read so."""
+    if (extension := _EXTENSION.search(name)) is None or re.match(r"lines (?!1 )\d+ to ", name):
+        return None
+    lines = list(io.StringIO(text, newline=""))[: -1 if is_cut else None]
+    is_json = "json" in extension[1].lower()
+    with suppress(BadRow, csv.Error, ValueError, RecursionError):
+        columns, rows = _json_rows(lines) if is_json else _csv_rows(name, lines)
+        if columns:
+            table = _table(columns, rows, are_texts=not is_json)
+            return replace(table, has_more=table.has_more or is_cut)
+    return None
+
+
+def _csv_rows(name: str, lines: Sequence[str]) -> tuple[list[str], list[list[Any]]]:
+    table = Table(name, lines, None)
+    if not table.begin(0, None):
+        return [], []
+    header, *rows = islice(table.rows(), ROWS_MAX + 2)
+    return header + [""] * (max(map(len, rows), default=0) - len(header)), rows
+
+
+def _json_rows(lines: Sequence[str]) -> tuple[list[str], list[list[Any]]]:
+    records = list(map(json.loads, islice(filter(str.strip, lines), ROWS_MAX + 1)))
+    if not all(isinstance(record, dict) for record in records):
+        return [], []
+    columns = list(dict.fromkeys(chain.from_iterable(records)))
+    return columns, [list(_json_cells(record, columns[:COLUMNS_MAX])) for record in records]
+
+
+def _json_cells(record: dict[str, Any], columns: Sequence[str]) -> Iterator[Any]:
+    for value in map(record.get, columns):
+        is_spelled = isinstance(value, dict | list | bool)
+        yield json.dumps(value, ensure_ascii=False) if is_spelled else value
+
+
+def _table(
+    columns: Sequence[str], given: Iterable[Sequence[Any]], *, are_texts: bool = False
+) -> Preview:
+    width = min(len(columns), COLUMNS_MAX)
+    found = [[*row[:width], *[None] * (width - len(row))] for row in islice(given, ROWS_MAX + 1)]
+    rows = found[:ROWS_MAX]
+    return Preview(
+        kind=PreviewKind.TABLE,
+        columns=tuple(map(_cell, columns[:width])),
+        rows=tuple(tuple(None if one is None else _cell(one) for one in row) for row in rows),
+        numeric=tuple(_are_numbers([row[at] for row in rows], are_texts) for at in range(width)),
+        has_more=len(found) > ROWS_MAX,
+        more_columns=len(columns) - width,
+    )
+
+
+def _are_numbers(values: Sequence[Any], are_texts: bool) -> bool:
+    if are_texts:
+        return any(values) and all(map(_NUMBER.fullmatch, filter(None, values)))
+    present = [one for one in values if one is not None]
+    return bool(present) and all(
+        not isinstance(one, bool) and isinstance(one, Number) for one in present
+    )
+
+
+def _cell(value: Any) -> str:
+    is_bytes = isinstance(value, bytes)
+    text = value.decode(errors="backslashreplace") if is_bytes else display.as_text(value)
+    text = text[: CELL_CHARACTERS_MAX + 1].encode(errors="backslashreplace").decode()
+    return text if len(text) <= CELL_CHARACTERS_MAX else f"{text[: CELL_CHARACTERS_MAX - 1]}…"
+
+
+def _of_text(text: str) -> Preview:
+    shown = "".join(islice(io.StringIO(text[:TEXT_CHARACTERS_MAX], newline=""), LINES_MAX))
+    return Preview(kind=PreviewKind.TEXT, text=shown, has_more=len(shown) < len(text))
