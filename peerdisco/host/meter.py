@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import sys
 import time
 from collections import defaultdict, deque
 from collections.abc import Iterator
@@ -26,6 +27,10 @@ LAG_INTERVAL_S = 1.0
 LAGS_MAX = 60
 FOREIGN_S = 300.0
 """For so long a process is known not to be ours; then it is read again, since ids are reused."""
+STAT_BYTES_MAX = 4096
+
+_TIMES, _RESIDENT = slice(11, 15), 21
+"""Fields of /proc/PID/stat, counted after the program's name."""
 
 
 class HostMeter:
@@ -96,9 +101,9 @@ class ProcessTree:
         cpu_s, memory_bytes, is_complete = mine.children_user + mine.children_system, 0, True
         for process in list(self._own.values()):
             try:
-                cpu_s += sum(process.cpu_times()[:4])
-                memory_bytes += process.memory_info().rss
-            except psutil.Error:
+                seconds, resident_bytes = _use_of(process)
+                cpu_s, memory_bytes = cpu_s + seconds, memory_bytes + resident_bytes
+            except (psutil.Error, OSError):
                 is_complete = False
                 self._own.pop(process.pid, None)
         if is_complete:
@@ -129,3 +134,16 @@ class ProcessTree:
         for parent in (os.getpid(), *own):
             own.update((child.pid, child) for child in below(parent))
         self._own, self._foreign = own, living - own.keys()
+
+
+def _use_of(process: psutil.Process) -> tuple[float, int]:
+    """The CPU time of a process and of the children that it has waited for; its resident bytes.
+
+    On Linux one file has both: reading it takes half of psutil's time, which adds up over hundreds.
+    """
+    if sys.platform != "linux":
+        return sum(process.cpu_times()[:4]), process.memory_info().rss
+    with open(f"/proc/{process.pid}/stat", "rb", buffering=0) as file:
+        fields = file.read(STAT_BYTES_MAX).rpartition(b")")[2].split()
+    seconds = sum(map(int, fields[_TIMES])) / os.sysconf("SC_CLK_TCK")
+    return seconds, int(fields[_RESIDENT]) * os.sysconf("SC_PAGE_SIZE")

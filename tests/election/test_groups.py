@@ -111,6 +111,7 @@ async def test_a_dead_leader_is_noticed_without_a_failure_hint(make_net):
         net.kill("c")
         leader = await net.leader(groups)
         assert 2 == await leader.propose(b"more", timeout=9)
+        assert [0, 0, 1] == sorted(group._hub.elections_won for group in groups.values())
 
 
 async def test_a_false_failure_hint_at_one_voter_does_not_depose_the_leader(make_net):

@@ -68,6 +68,7 @@ class Watched:
         self.nodes: list[DaemonProcess] = []
         self._add("ada", "--log-format", "json", "--set", "storage.hedge_s=0.07")
         self.client = (self.nodes[0].root / "identity/client").read_text().strip()
+        peerdisco("ddfs", "push", "rules", str(RULES), peer=self.client)  # for repair to send
         self._add("bob", join=peerdisco.json("token", "join", peer=self.client)["join"])
         path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
         shell = {"cwd": folder, "env": {**os.environ, "PEERDISCO": self.client, "PATH": path}}
@@ -144,6 +145,7 @@ def watched(tmp_path_factory):
         "sum(peerdisco_shuffle_bytes_total) > 0",
         "sum(peerdisco_result_bytes_total) > 0",
         'sum(peerdisco_cpu_seconds_total{of="tasks"}) > 0.3',
+        f"sum(peerdisco_repair_sent_bytes_total) >= {RULES.stat().st_size}",
         "min(peerdisco_disk_size_bytes) > 0",
     ],
 )
