@@ -94,4 +94,4 @@ asyncio.run(hang())
         [sys.executable, "-c", program], capture_output=True, timeout=30, check=False
     )
     assert 0 == done.returncode
-    assert b"ERROR   peerdisco.daemon.daemon stop_cut_short" in done.stderr
+    assert b"ERROR   - peerdisco.daemon.daemon stop_cut_short" in done.stderr
