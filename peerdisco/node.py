@@ -22,11 +22,12 @@ from peerdisco.client_access import ClientAccess, is_left_open
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
 from peerdisco.coordination.job_records import owner_of
+from peerdisco.coordination.retention import Retention, RetentionConfig
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
-from peerdisco.joining.clocks import Clock
+from peerdisco.joining.clocks import Clock, differing
 from peerdisco.joining.entrance import ClusterMembers, Entrance, LastingMembers, keep_roster
 from peerdisco.joining.ephemeral import Lifetime, check_directory
 from peerdisco.joining.identity import Identity, load_identity
@@ -188,7 +189,9 @@ class Node:
         self.runner = self._make_runner()
         coordination = self._coordination_config()
         self._wire = coordination.wire
-        self.coordination = Coordination(self._coordination_ports(), coordination)
+        ports = self._coordination_ports()
+        self.coordination = Coordination(ports, coordination)
+        self.retention = self._make_retention(ports)
         self._connect_runner()
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
@@ -293,6 +296,14 @@ class Node:
             self.entries, self.storage.collector.is_first, self._machine.wall_time, config
         )
 
+    def _make_retention(self, ports: Ports) -> Retention:
+        def wrong_clocks() -> tuple[str, ...]:
+            return differing([*filter(None, map(self.membership.member, self.membership.alive()))])
+
+        config = self._with_overrides("retention", RetentionConfig())
+        is_first = self.storage.collector.is_first
+        return Retention(ports, self.coordination.jobs, is_first, wrong_clocks, config)
+
     def _coordination_ports(self) -> Ports:
         return Ports(
             me=self.identity.node_id,
@@ -302,6 +313,7 @@ class Node:
             registers=self.storage.registers,
             blobs=self.storage.blobs,
             tags=self.storage.tags,
+            usage=self.storage.usage,
             entries=self.entries,
             execution=self.runner,
             pauses=self.pauses,
@@ -333,6 +345,7 @@ class Node:
             slots=self.slots,
             runner=self.runner,
             coordination=self.coordination,
+            retention=self.retention,
             loads=self.loads,
             usage=self.usage,
             settings=self.settings,
@@ -409,6 +422,7 @@ class Node:
                 self.runner.serve(),
                 self.coordination.run(),
                 self._make_sweeper().run(),
+                self.retention.run(),
             )
         ]
 

@@ -12,7 +12,8 @@ from peerdisco_dht.blobs.replica_sets import check_replicas, durability_of
 from peerdisco_dht.capacity.inventory import Inventory, NodeInventory
 from peerdisco_dht.capacity.quotas import Quota, QuotaKind
 from peerdisco_dht.capacity.space import SpaceState
-from peerdisco_dht.capacity.usage import UsageQuery, Used
+from peerdisco_dht.capacity.tree import TagTree
+from peerdisco_dht.capacity.usage import Usage, UsageQuery, Used
 from peerdisco_dht.collection.messages import CollectionProgress
 from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import (
@@ -65,6 +66,7 @@ __all__ = [
     "RepairProgress", "Resume", "ScrubPass", "SetReplicas", "SetState", "SetVoters", "Site",
     "SpaceState", "Storage", "StorageConfig", "StorageError", "StorageFull", "StorageNode",
     "TAG_OWNER", "Tag", "TagHistory", "TagInfo", "TagPage", "Tags", "TokenKind", "Unavailable",
+    "TagTree", "Usage",
     "UsageQuery", "Used", "check_replicas", "choose_voters", "durability_of", "key_of_blob",
     "key_of_name", "partition_of_key", "plan",
 ]  # fmt: skip

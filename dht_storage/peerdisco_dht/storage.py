@@ -31,6 +31,7 @@ from peerdisco_dht.blobs.service import BlobService
 from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.capacity.quotas import Quotas
 from peerdisco_dht.capacity.space import DiskSpace, WritableMembers
+from peerdisco_dht.capacity.tree import TagTree
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_dht.collection.collector import Collector
 from peerdisco_dht.collection.marker import Marker, References
@@ -121,6 +122,7 @@ class Storage:
         self.tags = Tags(site, router, segments, pinner)
         self.single_copies = Watch(self._rows, router, TAG_PREFIX, _asks_for_one_copy)
         self.usage = Usage(site, self.tags)
+        self.tree = TagTree(self.usage, site.background)
         self.quotas = Quotas(self.registers, self.usage, site.background)
         self._requests = ReplicaRequests(
             site, self._blob_store, replica_sets, self.tags.named, self._repair.check_soon

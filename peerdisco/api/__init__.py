@@ -29,6 +29,7 @@ from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.raft import RaftApi
 from peerdisco.api.rerun import RerunApi
 from peerdisco.api.settings import SettingsApi
+from peerdisco.api.space import SpaceApi
 from peerdisco.api.storage import StorageApi
 from peerdisco.api.submissions import Submissions
 from peerdisco.api.tags import TagsApi
@@ -37,6 +38,7 @@ from peerdisco.api.tokens import Issuer, TokensApi
 from peerdisco.client_access import ClientAccess
 from peerdisco.config import NodeConfig
 from peerdisco.coordination import Coordination
+from peerdisco.coordination.retention import Retention
 from peerdisco.execution import Runner
 from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
@@ -87,6 +89,7 @@ class Api:
         slots: Slots,
         runner: Runner,
         coordination: Coordination,
+        retention: Retention,
         loads: Loads,
         usage: UsageReader,
         settings: SettingsApi,
@@ -115,6 +118,7 @@ class Api:
         self.tags = add(TagsApi(storage, self.blobs))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
+        self.space = add(SpaceApi(storage.tree, retention))
         self.tasks = add(TasksApi(coordination.details, name_of))
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))

@@ -40,6 +40,7 @@ from peerdisco_webui.http.wire import (
 )
 from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.jobs import (
+    STATE_FILTERS,
     AttemptView,
     ErrorView,
     EventList,
@@ -48,9 +49,11 @@ from peerdisco_webui.rest.jobs import (
     JobResults,
     JobState,
     JobView,
+    Outcome,
     ResumableStages,
     StageView,
     Submitted,
+    is_owner,
 )
 from peerdisco_webui.rest.jobs import JobSummary as JobLine
 
@@ -59,12 +62,20 @@ PAGE_TRIES = 3
 """Tries for a page of the archive; one that timed out gets further with each try."""
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
+PAGE_WAIT_S = 0.025
+"""How long a list waits by default for what the node reads in the background."""
 
 STATES = {
     JobPhase.ACTIVE: JobState.ACTIVE,
     JobPhase.READY: JobState.READY,
     JobPhase.DEAD: JobState.DEAD,
     JobPhase.KILLED: JobState.DEAD,
+}
+OUTCOMES = {
+    JobPhase.ACTIVE: Outcome.ACTIVE,
+    JobPhase.READY: Outcome.READY,
+    JobPhase.DEAD: Outcome.FAILED,
+    JobPhase.KILLED: Outcome.KILLED,
 }
 
 _PREDECESSOR = re.compile(r"(?<=^Took over from )\w+")
@@ -119,11 +130,15 @@ class JobsApi:
         return json_response(Submitted(name=job.name), status=201)
 
     async def _list(self, request: web.Request) -> web.Response:
-        """Newest first; `prefix`, `after` and `limit` select."""
+        """Newest first, as far as the query selects."""
         page = await self.list(
             prefix=request.query.get("prefix", ""),
             after=request.query.get("after", ""),
             limit=query_int(request, "limit", 100, least=1, most=LIST_MAX),
+            state=",".join(request.query.getall("state", ())),
+            owner=request.query.get("owner", ""),
+            name=request.query.get("name", ""),
+            wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
         )
         return json_response(page)
 
@@ -180,14 +195,50 @@ class JobsApi:
             await self._directory.purge(request.match_info["name"])
         return web.Response(status=204)
 
-    async def list(self, *, prefix: str, after: str, limit: int) -> JobPage:
-        """Jobs whose name begins with the prefix, newest first, after the job `after`."""
+    async def list(
+        self,
+        *,
+        prefix: str = "",
+        after: str = "",
+        limit: int = 100,
+        state: str = "",
+        owner: str = "",
+        name: str = "",
+        wait_s: float = PAGE_WAIT_S,
+    ) -> JobPage:
+        """Jobs whose name begins with the prefix, newest first, after the job `after`.
+
+        Args:
+            prefix: The beginning of the name.
+            after: The `next` of the page before.
+            limit: Maximum number of jobs.
+            state: Keys of STATE_FILTERS, with commas between.
+            owner: A user, or `user@host`.
+            name: A part of the name, in any case.
+            wait_s: How long to wait for unread jobs, and then for sizes; 0 leaves sizes out.
+        """
+        outcomes, listing = _outcomes(state), self._directory.listing
         if prefix and jobpack.NAME.fullmatch(prefix) is None:
             return JobPage(jobs=())
+
+        def matches(job: JobSummary) -> bool:
+            return OUTCOMES[job.status] in outcomes and is_owner(owner, job.owner)
+
         with translated_jobs():
-            found = await self._directory.list(prefix, after=after, limit=limit)
-        lines = tuple(map(self._line, found.jobs))
-        return JobPage(jobs=lines, next=found.next, incomplete=not found.whole)
+            if state or owner:
+                found = await listing.search(
+                    matches, prefix, text=name, after=after, limit=limit, wait_s=wait_s
+                )
+            else:
+                found = await listing.page(prefix, text=name, after=after, limit=limit)
+        ended = [job.name for job in found.jobs if job.status is not JobPhase.ACTIVE]
+        sizes = await listing.sizes(ended, wait_s=wait_s) if wait_s else {}
+        return JobPage(
+            jobs=tuple(self._line(job, sizes.get(job.name, -1)) for job in found.jobs),
+            next=found.next,
+            incomplete=not found.whole,
+            unsearched=found.unsearched,
+        )
 
     async def active(self) -> Sequence[str]:
         """The names of all active jobs."""
@@ -199,7 +250,7 @@ class JobsApi:
         after = ""
         while True:
             for _ in range(PAGE_TRIES):
-                page = await self.list(prefix="", after=after, limit=LIST_MAX)
+                page = await self.list(prefix="", after=after, limit=LIST_MAX, wait_s=0)
                 if not page.incomplete:
                     break
             else:
@@ -252,7 +303,7 @@ class JobsApi:
     def _name(self, node: str) -> str:
         return self._name_of(node) if node else ""
 
-    def _line(self, job: JobSummary) -> JobLine:
+    def _line(self, job: JobSummary, size: int) -> JobLine:
         return JobLine(
             name=job.name,
             owner=job.owner,
@@ -265,6 +316,9 @@ class JobsApi:
             items=job.items,
             items_done=job.items_done,
             items_failed=job.items_failed,
+            outcome=OUTCOMES[job.status],
+            reason=job.reason,
+            bytes=size,
         )
 
     def _view(self, job: JobStatus) -> JobView:
@@ -308,7 +362,22 @@ class JobsApi:
             items=summary.items,
             items_done=summary.items_done,
             items_failed=summary.items_failed,
+            outcome=OUTCOMES[job.status],
+            reason=summary.reason,
         )
+
+
+def _outcomes(states: str) -> Sequence[Outcome]:
+    """Those that a filter selects; all without one."""
+    try:
+        return (
+            [one for state in states.split(",") for one in STATE_FILTERS[state]]
+            if states
+            else [*Outcome]
+        )
+    except KeyError:
+        known = ", ".join(STATE_FILTERS)
+        raise errors.BadRequest(f"invalid state {states[:40]!r}: use one of {known}") from None
 
 
 def _warnings(job: JobStatus) -> tuple[str, ...]:

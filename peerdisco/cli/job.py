@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from peerdisco.cli.durations import duration
+from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
+from peerdisco.cli.job_purge import Selection, is_pattern, purge_selected, retention
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
@@ -23,9 +26,9 @@ from peerdisco.terminal import escape_line
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.jobs import JobSummary
 
 
+_GIVEN = click.core.ParameterSource.COMMANDLINE
 _PARAMETER = "job_"
 """Goes before the name of a job option among the parameters of `submit`, which has an `output`."""
 
@@ -39,6 +42,8 @@ def job() -> None:
     """
 
 
+job.add_command(list_jobs)
+job.add_command(retention)
 job.add_command(stream)
 
 
@@ -175,50 +180,6 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
         )
     click.echo(f"peerdisco: resuming {which}", err=True)
     return found
-
-
-@job.command("list")
-@click.argument("prefix", default="")
-@click.option(
-    "--limit",
-    type=click.IntRange(1, 1000),
-    default=100,
-    show_default=True,
-    help="Maximum number of jobs.",
-)
-@click.option("-S", is_flag=True, hidden=True, expose_value=False)  # Disco hid the state without it
-@client_command
-def list_jobs(prefix: str, limit: int, cluster: Cluster, output: Output) -> None:
-    """List jobs, newest first."""
-    from peerdisco_webui.present import moment
-
-    page = cluster.jobs(prefix=prefix, limit=limit)
-    jobs = page.jobs
-    rows = [
-        (
-            item.name,
-            item.state.value,
-            moment(item.submitted_at),
-            item.owner,
-            item.coordinator,
-            _done(item),
-        )
-        for item in jobs
-    ]
-    headers = ("Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done")
-    output.table(headers, rows, jobs)
-    if page.incomplete:
-        click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
-    if page.next:
-        click.echo("There are older jobs; raise --limit, or give a PREFIX.", err=True)
-
-
-def _done(job: JobSummary) -> str:
-    """Its tasks that are done; or its items, if it has some."""
-    if not job.items:
-        return f"{job.tasks_done}/{job.tasks}"
-    failed = f", {job.items_failed} failed" if job.items_failed else ""
-    return f"{job.items_done}/{job.items} items{failed}"
 
 
 @job.command()
@@ -483,15 +444,50 @@ def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
 
 
 @job.command()
-@click.argument("names", nargs=-1, required=True)
+@click.argument("names", nargs=-1, metavar="[NAME|PATTERN]...")
+@click.option("--older-than", type=duration, help="Only jobs that ended longer ago, such as 7d.")
+@state_option
+@owner_option
+@click.option("--dry-run", is_flag=True, help="Only list what would be purged.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
 @client_command
-def purge(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
-    """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept."""
-    for name in names:
+def purge(
+    names: tuple[str, ...],
+    older_than: float | None,
+    states: tuple[str, ...],
+    owner: str,
+    dry_run: bool,
+    yes: bool,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept.
+
+    A PATTERN has wildcards as in a shell: 'test-*'. Patterns, --older-than, --state and --owner
+    select many jobs. They spare those that other jobs or tags need, and active ones unless you give
+    --state active.
+    """
+
+    def existing(name: str) -> str:
         found = resolve_job(cluster, name, only_reads=False)
         cluster.job(found)  # a mistyped name must not look purged
-        cluster.purge(found)
-        output.value({"purged": found}, f"purged {found}")
+        return found
+
+    if not owner and click.get_current_context().get_parameter_source("owner") is _GIVEN:
+        raise click.UsageError("--owner is empty")  # an unset variable must not select all jobs
+    if older_than is not None or states or owner or any(map(is_pattern, names)):
+        patterns = [name if is_pattern(name) else existing(name) for name in names]
+        selection = Selection(patterns, states, owner, older_than)
+        purge_selected(selection, cluster, output, dry_run=dry_run, yes=yes)
+        return
+    if not names:
+        raise click.UsageError("specify names, a pattern, --older-than, --state or --owner")
+    for found in map(existing, names):
+        if dry_run:
+            output.value({"would_purge": found}, f"would purge {found}")
+        else:
+            cluster.purge(found)
+            output.value({"purged": found}, f"purged {found}")
 
 
 def _print_urls(urls: list[list[str]], output: Output) -> None:

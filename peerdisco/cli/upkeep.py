@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from peerdisco_webui.rest.upkeep import CollectionView, NodeStorage, PassView, RepairView
 
 GC_POLL_S = 0.2
+COUNT_POLL_S = 1.0
+ROWS_SHOWN = 100
 VERDICTS = {
     "keep": "kept",
     "condemn": "moved to the trash",
@@ -108,11 +111,34 @@ def _pass(scrubbed: PassView | None) -> str:
 @click.command()
 @click.argument("prefix", default="")
 @click.option("--owner", default="", help="Only tags of this owner.")
+@click.option(
+    "-p",
+    "--by-prefix",
+    is_flag=True,
+    help="A row for each tag and each longer prefix, up to its next colon; largest first.",
+)
+@click.option(
+    "--sort", type=click.Choice(["size", "name"]), help="The order of --by-prefix [size]."
+)
+@click.option("--limit", type=click.IntRange(1), help="Maximum rows of --by-prefix [100].")
 @client_command
-def du(prefix: str, owner: str, cluster: Cluster, output: Output) -> None:
+def du(
+    prefix: str,
+    owner: str,
+    by_prefix: bool,
+    sort: str | None,
+    limit: int | None,
+    cluster: Cluster,
+    output: Output,
+) -> None:
     """Show the total size of the tags that begin with PREFIX. Each blob counts once."""
     from peerdisco_webui.present import size
 
+    if by_prefix or sort or limit:
+        if owner:
+            raise click.UsageError("--by-prefix counts the tags of all owners: leave out --owner")
+        _du_by_prefix(prefix, sort or "size", limit or ROWS_SHOWN, cluster, output)
+        return
     used = cluster.usage(prefix, owner)
     row = (size(used.bytes), used.blobs, used.tags, f"{prefix}*")
     output.table(("Bytes", "Blobs", "Tags", "Prefix"), [row], used)
@@ -120,6 +146,35 @@ def du(prefix: str, owner: str, cluster: Cluster, output: Output) -> None:
         click.echo(
             f"{plural(used.unknown, 'blob')} not found, so the total may be higher", err=True
         )
+
+
+def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: Output) -> None:
+    from msgspec.structs import replace
+
+    from peerdisco.cli.job_lists import progress_line
+    from peerdisco.client.errors import Unavailable
+    from peerdisco_webui.present import size
+
+    ask = partial(cluster.tag_tree, prefix, sort=sort, limit=limit)
+    with progress_line() as show:
+        page = ask(refresh=True, wait_s=COUNT_POLL_S)
+        while page.tags_read is not None:
+            show(f"{page.tags_read:,} tags counted")
+            page = ask(wait_s=COUNT_POLL_S)
+    if page.problem:
+        raise Unavailable(f"cannot count the tags: {page.problem}")
+    found = {row.name: row for row in page.rows}  # a newer count may repeat a row
+    while page.next >= 0 and len(found) < limit:
+        page = ask(first=page.next, limit=limit - len(found), wait_s=0)
+        found |= {row.name: row for row in page.rows}
+    rows = [(size(one.bytes), one.tags, one.name + "*" * one.is_folder) for one in found.values()]
+    output.table(("Bytes", "Tags", "Name"), rows, replace(page, rows=tuple(found.values())))
+    if output.json:
+        return
+    if page.next >= 0:
+        click.echo(f"{page.total - len(found):,} more rows; raise --limit", err=True)
+    if page.unknown:
+        click.echo(f"{plural(page.unknown, 'blob')} not found, so sizes may be higher", err=True)
 
 
 @click.group()

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 from urllib.parse import quote
 
+from peerdisco.client.earlier_nodes import filtered, newer_release
 from peerdisco.client.errors import BadInput, BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.names import owner, unique_job_name
 from peerdisco.client.storage.chunks import size_for
@@ -18,7 +19,7 @@ from peerdisco.client.tokens import Tokens
 from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
-from peerdisco.client.transport.session import Session
+from peerdisco.client.transport.session import RESPONSE_TIMEOUT_S, Session
 from peerdisco.messages import Block
 from peerdisco_webui.rest.cache import CacheList, Dropped
 from peerdisco_webui.rest.jobs import (
@@ -56,6 +57,13 @@ from peerdisco_webui.rest.messages import (
     TokenValue,
 )
 from peerdisco_webui.rest.raft import GroupDetail, GroupList, GroupView, Recover, Recovery
+from peerdisco_webui.rest.space import (
+    JobNames,
+    NeededJobs,
+    RetentionPolicy,
+    RetentionView,
+    TreePage,
+)
 from peerdisco_webui.rest.tasks import JobTimeline, TaskList
 from peerdisco_webui.rest.upkeep import (
     CollectionAction,
@@ -185,10 +193,34 @@ class Cluster:
             raise
         return response.name
 
-    def jobs(self, *, prefix: str = "", after: str = "", limit: int = 100) -> JobPage:
-        """One page of jobs, newest first."""
-        query = {"prefix": prefix, "after": after, "limit": limit}
-        return self.session.call("GET", "/api/v1/jobs", JobPage, query=query)
+    def jobs(
+        self,
+        *,
+        prefix: str = "",
+        after: str = "",
+        limit: int = 100,
+        state: str = "",
+        owner: str = "",
+        name: str = "",
+        wait_s: float = 0.0,
+    ) -> JobPage:
+        """One page of jobs, newest first. With a filter it may be short although `next` is set.
+
+        Args:
+            prefix: The beginning of the name.
+            after: The `next` of the page before.
+            limit: Maximum number of jobs.
+            state: `active`, `ready`, `failed`, `killed` or `dead`, or several with commas between.
+            owner: A user, or `user@host`.
+            name: A part of the name, in any case.
+            wait_s: How long the node may take to search, and again to count sizes; with 0 it
+                searches the jobs that it has read before, and leaves sizes out.
+        """
+        query = {"prefix": prefix, "after": after, "limit": limit, "wait_s": wait_s}
+        query |= {"state": state, "owner": owner, "name": name}
+        timeout_s = RESPONSE_TIMEOUT_S + 2 * wait_s
+        page = self.session.call("GET", "/api/v1/jobs", JobPage, query=query, timeout_s=timeout_s)
+        return filtered(page, state, owner, name)
 
     def all_jobs(self, prefix: str = "") -> Iterator[JobSummary]:
         """All jobs, newest first. Raises Unavailable if some may be missing; see `job_pages`."""
@@ -341,6 +373,25 @@ class Cluster:
         """Stop a job, and delete it and its results."""
         self.session.command("DELETE", _job_path(name))
 
+    def needed_jobs(self, names: Sequence[str]) -> dict[str, str]:
+        """Those of some jobs that tags or other jobs need, each with the reason."""
+        path, jobs = "/api/v1/retention/needed", JobNames(jobs=tuple(names))
+        needed = self.session.call("POST", path, NeededJobs, value=jobs, timeout_s=COUNT_TIMEOUT_S)
+        return needed.reasons
+
+    def retention(self) -> RetentionView:
+        """When ended jobs are purged automatically, and what the latest check did."""
+        with newer_release("retention"):
+            return self.session.call("GET", "/api/v1/retention", RetentionView)
+
+    def set_retention(
+        self, *, max_age_s: float | None = None, max_jobs: int | None = None
+    ) -> RetentionView:
+        """Have ended jobs purged when they exceed either limit; without limits, never."""
+        policy = RetentionPolicy(max_age_s=max_age_s, max_jobs=max_jobs)
+        with newer_release("retention"):
+            return self.session.call("PUT", "/api/v1/retention", RetentionView, value=policy)
+
     def collection(self) -> CollectionView:
         """The newest garbage collection."""
         return self.session.call("GET", "/api/v1/gc", CollectionView)
@@ -381,6 +432,26 @@ class Cluster:
         query = {"prefix": prefix, "owner": owner}
         path = "/api/v1/usage"
         return self.session.call("GET", path, UsageView, query=query, timeout_s=COUNT_TIMEOUT_S)
+
+    def tag_tree(
+        self,
+        prefix: str = "",
+        *,
+        sort: str = "size",
+        first: int = 0,
+        limit: int = 100,
+        wait_s: float = 5.0,
+        refresh: bool = False,
+    ) -> TreePage:
+        """The tags and longer prefixes below a prefix, by `size` or `name`, from a cached count.
+
+        It waits for a new count up to `wait_s`; `tags_read` is None unless that is still running.
+        """
+        query = {"prefix": prefix, "sort": sort, "first": first, "limit": limit}
+        query |= {"wait_s": wait_s, "refresh": int(refresh)}
+        path, timeout_s = "/api/v1/usage/tree", RESPONSE_TIMEOUT_S + wait_s
+        with newer_release("sizes by prefix"):
+            return self.session.call("GET", path, TreePage, query=query, timeout_s=timeout_s)
 
     def quotas(self) -> tuple[QuotaView, ...]:
         """All quotas and their current use."""

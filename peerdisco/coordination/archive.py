@@ -178,6 +178,16 @@ class Archive:
         await each([url for url in urls if url.startswith(BLOB)], release)
 
 
+def named_at(job: str) -> float:
+    """The wall time in a job's name, by the clock of its client; 0 if it has none."""
+    _, parts, _ = newest_first(job)
+    return (
+        float(-parts[0] * 10**6 - parts[1])
+        if len(parts) == 3 and min(parts[:2]) > -(10**6)
+        else 0.0
+    )
+
+
 @functools.lru_cache(ORDERED_MAX)  # the same names are sorted for every list
 def newest_first(job: str) -> tuple[bool, tuple[int, ...], str]:
     """Sort key for names of jobs: newest first by their `@<hex>:<hex>:<hex>`, other names last."""

@@ -9,18 +9,16 @@ and leads to the same job. Ended jobs are read from the archive.
 from __future__ import annotations
 
 import asyncio
-import bisect
 import contextlib
 import hashlib
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 
 import msgspec
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.archive import Archive, newest_first
+from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.errors import (
     JobLost,
     JobOver,
@@ -33,6 +31,7 @@ from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
+from peerdisco.coordination.listing import LIST_MAX, JobList, Listing
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.giving_up import abandoned
@@ -44,8 +43,6 @@ from peerdisco.coordination.state.messages import (
     JobRecord,
     JobRequest,
     JobStatus,
-    JobSummaries,
-    JobSummary,
     Over,
     RecordState,
     ResponseCode,
@@ -53,7 +50,6 @@ from peerdisco.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.coordination.state.placement import needs_of, refusal
-from peerdisco.coordination.state.view import job_summary
 from peerdisco.coordination.state.wire_versions import (
     SMALL_JOBS_WIRE,
     common_wire,
@@ -63,31 +59,13 @@ from peerdisco.coordination.state.wire_versions import (
 from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
-from peerdisco_common.background import Spawn, background, both, each, outliving
-from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.background import Spawn, background, both, outliving
 from peerdisco_common.codec import BadMessage
-from peerdisco_dht.calls import NOTHING
 
 logger = logging.getLogger(__name__)
 
-LIST_MAX = 1000
 LOGGED = "log:"
 """Precedes the id of a pack that is no blob: it is in its job's log, and later in the archive."""
-
-
-@dataclass(frozen=True, slots=True)
-class JobList:
-    """A list of jobs, or one page of it.
-
-    Attributes:
-        jobs: Newest first.
-        whole: Whether all nodes responded and the archive could be read; else jobs may be missing.
-        next: The name of the job after which the next page begins; empty on the last one.
-    """
-
-    jobs: Sequence[JobSummary]
-    whole: bool
-    next: str = ""
 
 
 class Jobs:
@@ -105,7 +83,7 @@ class Jobs:
         self._job_records = groups.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._finished = FinishedWork(ports, self._job_records)
-        self._summaries: BoundedDict[str, JobSummary] = BoundedDict(config.summaries_cached_max)
+        self.listing = Listing(ports, self._archive, config)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
 
@@ -113,7 +91,7 @@ class Jobs:
         """Run the tasks that outlive a call, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
-            await asyncio.get_running_loop().create_future()
+            await self.listing.run()
 
     # Submission.
 
@@ -357,30 +335,12 @@ class Jobs:
         return pack
 
     async def list(self, prefix: str = "", *, after: str = "", limit: int = LIST_MAX) -> JobList:
-        """Jobs whose names begin with the prefix, active and archived ones, newest first.
-
-        The times in the names decide which jobs are on a page, so that only these are read from the
-        archive. Within a page, jobs are ordered by the time of their acceptance.
-        """
-        live, whole = await self._live()
-        found = {job.name: job for job in live if job.name.startswith(prefix)}
-        # In this order: a job that ends meanwhile is in one of the two.
-        ended, all_named = await self._ended(prefix)
-        names = sorted({*found, *ended}, key=newest_first)
-        if after:
-            names = names[bisect.bisect_right(names, newest_first(after), key=newest_first) :]
-        page = names[:limit]
-        archived = [name for name in page if name in ended]
-        read = await self._summaries_of(archived)
-        found.update(read)
-        jobs = [found[name] for name in page if name in found]
-        jobs.sort(key=lambda job: (-job.submitted, job.name))
-        whole = whole and all_named and len(read) == len(archived)
-        return JobList(jobs, whole, page[-1] if len(page) < len(names) else "")
+        """Jobs whose names begin with the prefix, active and archived ones, newest first."""
+        return await self.listing.page(prefix, after=after, limit=limit)
 
     async def active(self) -> Sequence[str]:
         """The names of the active jobs that the responding nodes know, however old they are."""
-        live, _ = await self._live()
+        live, _ = await self.listing.live()
         return [job.name for job in live if job.status is JobPhase.ACTIVE]
 
     async def archived(self, name: str) -> ArchivedJob:
@@ -391,67 +351,6 @@ class Jobs:
             raise NoSuchJob(name) from None
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read the job archive: {error}") from None
-
-    async def _live(self) -> tuple[Sequence[JobSummary], bool]:
-        """The jobs that are not archived, and whether the list is complete.
-
-        Voters report jobs that have no coordinator; after a restart they may lack the start time.
-        Jobs whose voters are down are reported by the nodes that have their records.
-        """
-        rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
-        summaries: dict[str, JobSummaries] = {}
-
-        async def ask(node: str) -> None:
-            try:
-                summaries[node] = await calls.call(rpc, node, calls.LIST, NOTHING, timeout_s)
-            except (OSError, BadMessage) as error:
-                logger.debug("event=list_failed node=%s error=%s", node, error)
-
-        nodes = self._ports.members.lasting()
-        await each(nodes, ask)
-        responses = [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
-        found = [job for response in responses for job in response.jobs]
-        found.sort(key=_completeness)
-        known = {job.name: job for job in found}.values()
-        is_whole = all(response.whole for response in responses) and all(
-            job.coordinator or job.submitted or job.is_voterless for job in known
-        )
-        return list(known), is_whole
-
-    async def _ended(self, prefix: str) -> tuple[frozenset[str], bool]:
-        """Names of archived jobs, and whether those are all."""
-        try:
-            names, whole = await self._archive.names(prefix)
-        except STORAGE_ERRORS as error:
-            logger.info("event=archive_unreadable error=%s", error)
-            return frozenset(), False
-        return frozenset(names), whole
-
-    async def _summaries_of(self, names: Sequence[str]) -> dict[str, JobSummary]:
-        """Those of the archived jobs that can be read within `list_timeout_s`."""
-        # Kept here as well: new ones may evict others of the same list from the cache.
-        known = {name: self._summaries[name] for name in names if name in self._summaries}
-
-        async def summarise(name: str) -> None:
-            if (summary := await self._summarise(name)) is not None:
-                known[name] = summary
-
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._config.list_timeout_s):
-                await each([name for name in names if name not in known], summarise)
-        return known
-
-    async def _summarise(self, name: str) -> JobSummary | None:
-        try:
-            job = await self._archive.read(name)
-        except (LookupError, BadMessage) as error:
-            logger.warning("event=archived_job_missing job=%s error=%s", name, error)
-            return None
-        except STORAGE_ERRORS as error:
-            logger.debug("event=archived_job_unavailable job=%s error=%s", name, error)
-            return None
-        summary = self._summaries[name] = job_summary(job.status)
-        return summary
 
     # Ending.
 
@@ -498,7 +397,7 @@ class Jobs:
             await self._job_records.finish(name, RecordState.PURGED)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
-        self._summaries.pop(name, None)
+        self.listing.forget(name)
 
     async def _drop_finished(self, name: str) -> None:
         """Delete the finished tasks of an archived job. Nodes that miss the notice have a sweep."""
@@ -546,8 +445,3 @@ class Jobs:
         """Where a job's coordinator is, as far as this node knows."""
         known = self._groups.route(name)
         return Route() if known is None else Route(*known)
-
-
-def _completeness(job: JobSummary) -> tuple[bool, bool, bool]:
-    """Sort key for the reports of one job: the best last."""
-    return job.coordinator != "", job.tasks > 0, job.submitted > 0 or job.is_voterless

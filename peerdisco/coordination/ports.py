@@ -12,7 +12,7 @@ from peerdisco.messages import JobSpec
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.status.pauses import Pauses
-from peerdisco_dht import Blobs, Registers, StorageError, Tags
+from peerdisco_dht import Blobs, Registers, StorageError, Tags, Usage
 from peerdisco_election import Groups, RaftError
 
 RAFT_ERRORS = (RaftError, OSError)
@@ -41,6 +41,7 @@ class Ports:
     registers: Registers
     blobs: Blobs
     tags: Tags
+    usage: Usage
     entries: Entries
     execution: Runner
     pauses: Pauses

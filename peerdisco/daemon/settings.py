@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from peerdisco.coordination import CoordinationConfig
+from peerdisco.coordination.retention import RetentionConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
@@ -44,6 +45,7 @@ COMPONENTS: Mapping[str, DataclassInstance] = {
     "environments": EnvironmentsConfig(),
     "exports": ExportConfig(),
     "reuse": ReuseConfig(),
+    "retention": RetentionConfig(),
 }
 _ATTRIBUTE = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
 

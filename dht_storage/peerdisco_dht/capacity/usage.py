@@ -7,6 +7,7 @@ number of distinct blobs.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
@@ -27,6 +28,8 @@ BLOBS_MAX = 2_000_000
 TAGS_AT_A_TIME = 32
 PAGE = 1000
 """Maximum number of names in a request."""
+PAGE_BLOBS = 100_000
+"""A page of tags ends early once they name more blobs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,41 +100,43 @@ class Usage:
         seen: dict[str, None] = {}
         after: str | None = ""
         while after is not None:
-            page = await self._tags.list(prefix, after=after, limit=PAGE)
-            if page.missing:
-                raise Unavailable(
-                    f"partition {page.missing[0]} of the tags is not readable at the moment"
-                )
-            for start in range(0, len(page.names), TAGS_AT_A_TIME):
-                await self._read(page.names[start : start + TAGS_AT_A_TIME], tallies, seen)
-            after = page.next
+            tags, after = await self.page(prefix, after)
+            await _tally(tags, tallies, seen)
         sizes = await self.sizes(list(seen))
         return [await tally.used(sizes) for tally in tallies]
 
-    async def _read(
-        self, names: Sequence[str], tallies: Sequence[_UsageTally], seen: dict[str, None]
-    ) -> None:
+    async def page(
+        self, prefix: str, after: str
+    ) -> tuple[dict[str, tuple[str, Sequence[str]]], str | None]:
+        """The owner and the blobs of the next tags, in order, and the name to continue after.
+
+        Raises Unavailable when one cannot be read.
+        """
+        page = await self._tags.list(prefix, after=after, limit=PAGE)
+        if page.missing:
+            raise Unavailable(
+                f"partition {page.missing[0]} of the tags is not readable at the moment"
+            )
+
         async def read(name: str) -> tuple[str, Sequence[str]] | None:
             try:
                 return await self._tags.contents(name)
             except StorageError as error:
                 raise ConnectionError(f"tag {name}: {error}") from error
 
-        for name, contents in (await ask_all(names, read)).items():
-            if isinstance(contents, Exception):
-                raise Unavailable(str(contents))
-            if contents is None:
-                continue
-            owner, blobs = contents
-            covering = [tally for tally in tallies if tally.query.covers(name, owner)]
-            for tally in covering:
-                tally.tags += 1
-            async for blob in in_steps(blobs if covering else ()):
-                seen[blob] = None
-                for tally in covering:
-                    tally.blobs[blob] = None
-        if len(seen) > BLOBS_MAX:
-            raise Limit(f"too many blobs to count (more than {BLOBS_MAX}): use a narrower prefix")
+        tags: dict[str, tuple[str, Sequence[str]]] = {}
+        named = 0
+        for start in range(0, len(page.names), TAGS_AT_A_TIME):
+            some = page.names[start : start + TAGS_AT_A_TIME]
+            for name, contents in (await ask_all(some, read)).items():
+                if isinstance(contents, Exception):
+                    raise Unavailable(str(contents))
+                if contents is not None:
+                    tags[name] = contents
+                    named += len(contents[1])
+            if named > PAGE_BLOBS:
+                return tags, some[-1]
+        return tags, page.next
 
     async def sizes(self, blobs: Sequence[str]) -> dict[str, int]:
         """Sizes, as far as known: asks the first live replica of each blob, then the next."""
@@ -161,6 +166,24 @@ class Usage:
             found = zip(some, complete(node, response.sizes, some), strict=True)
             sizes |= {blob: size for blob, size in found if size >= 0}
         return sizes
+
+
+async def _tally(
+    tags: Mapping[str, tuple[str, Sequence[str]]],
+    tallies: Sequence[_UsageTally],
+    seen: dict[str, None],
+) -> None:
+    for name, (owner, blobs) in tags.items():
+        covering = [tally for tally in tallies if tally.query.covers(name, owner)]
+        for tally in covering:
+            tally.tags += 1
+        async for blob in in_steps(blobs if covering else ()):
+            seen[blob] = None
+            for tally in covering:
+                tally.blobs[blob] = None
+        await asyncio.sleep(0)
+    if len(seen) > BLOBS_MAX:
+        raise Limit(f"too many blobs to count (more than {BLOBS_MAX}): use a narrower prefix")
 
 
 def _common_prefix(texts: Sequence[str]) -> str:

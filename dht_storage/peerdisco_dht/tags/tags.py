@@ -449,6 +449,14 @@ class Tags:
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.named(head)) if head is not None else None
 
+    async def links(self, name: str) -> Sequence[str]:
+        """The URLs of a tag's entries that have no blob, for internal use without tokens."""
+        _, head = await self._head(name, stale_ok=False)
+        urls: list[str] = []
+        async for entry in in_steps(await self._expand(head.items) if head is not None else ()):
+            urls += () if ids_in(entry) else entry
+        return urls
+
     async def _append_unique(
         self, name: str, entries: Sequence[Urls], base: Append, op_id: OpId | None
     ) -> TagInfo:

@@ -123,7 +123,7 @@ class CoordinationConfig:
         sum_timeout_s: After how long the outputs of a node that does not sum them are recomputed.
         archive_pause_s: Pause between attempts to archive a job while DDFS is unavailable.
         records_cached_max: Archived jobs that a node caches.
-        summaries_cached_max: Summaries of archived jobs that a node caches.
+        summaries_cached_max: Summaries and sizes of archived jobs that a node caches.
         listen_s: Interval of collecting the lines that a job's tasks print.
         wire: The highest wire version that this node supports.
     """
@@ -174,7 +174,7 @@ class CoordinationConfig:
     sum_timeout_s: float = 30.0
     archive_pause_s: float = 0.5
     records_cached_max: int = 128
-    summaries_cached_max: int = 10_000
+    summaries_cached_max: int = 20_000
     listen_s: float = 1.0
     wire: int = WIRE
 

@@ -523,7 +523,11 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
 
 
 class JobSummary(Message, frozen=True, array_like=True):
-    """One line in a list of jobs. That of a voterless job has only what its record says."""
+    """One line in a list of jobs. That of a voterless job has only what its record says.
+
+    Attributes:
+        reason: The beginning of its error.
+    """
 
     name: str
     owner: str
@@ -537,6 +541,7 @@ class JobSummary(Message, frozen=True, array_like=True):
     items: int = 0
     items_done: int = 0
     items_failed: int = 0
+    reason: str = ""
 
 
 class JobSummaries(Message, frozen=True, array_like=True):

@@ -25,6 +25,7 @@ from peerdisco.sampling import STAGE_NAMES
 
 RUNNING_SHOWN_MAX = 100
 BATCHES_SHOWN_MAX = 1000
+REASON_CHARACTERS_MAX = 200
 
 
 def job_status(
@@ -115,6 +116,7 @@ def job_summary(status: JobStatus) -> JobSummary:
         items=status.items if has_items else 0,
         items_done=status.records if has_items else 0,
         items_failed=status.records - status.stages[0].records_out if has_items else 0,
+        reason=status.error.message[:REASON_CHARACTERS_MAX] if status.error else "",
     )
 
 

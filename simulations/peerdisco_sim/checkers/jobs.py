@@ -15,7 +15,7 @@ from peerdisco.coordination import JobPhase, NoSuchJob
 from peerdisco.coordination.coordinator import FIRST_TERM
 from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.job_records import PREFIX
-from peerdisco.coordination.jobs import JobList
+from peerdisco.coordination.listing import JobList
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.items import may_be_of_item
 from peerdisco.coordination.state.log_events import (

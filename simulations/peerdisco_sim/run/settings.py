@@ -99,7 +99,7 @@ RANGES: Mapping[str, Range] = {
     "storage.scrub_period_s": Range(5.0, 14 * 86400.0),
     "storage.scrub_bytes_per_s": Range(1 << 18, 1 << 30),
     "coordination.records_cached_max": Range(1, 128),
-    "coordination.summaries_cached_max": Range(1, 10_000),
+    "coordination.summaries_cached_max": Range(1, 20_000),
 }
 """Nodes look up each of these at boot, which a test verifies: other names would have no effect."""
 

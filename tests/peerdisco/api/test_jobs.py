@@ -10,7 +10,7 @@ from peerdisco import jobpack
 from peerdisco.api.jobs import JobsApi
 from peerdisco.client.names import unique_job_name
 from peerdisco.coordination import JobPhase, JobStatus, JobSummary
-from peerdisco.coordination.jobs import JobList
+from peerdisco.coordination.listing import JobList
 from peerdisco.coordination.state.messages import Event
 from peerdisco.messages import Grouping, JobSpec, Stage
 
@@ -142,7 +142,14 @@ class FakeDirectory:
         events = (Event(1.0, "", "hello"), Event(2.0, "n2", "Took over from n1"))
         return JobStatus(name, "me", JobPhase.ACTIVE, 1, events=events, events_total=2)
 
-    async def list(self, prefix, *, after, limit):
+    @property
+    def listing(self):
+        return self
+
+    async def sizes(self, names, *, wait_s):
+        return {}
+
+    async def page(self, prefix, *, text, after, limit):
         job = JobSummary(f"{prefix}@{after}", "me", JobPhase.KILLED, 1.0, coordinator="n1")
         return JobList([job][:limit], self.whole, job.name)
 

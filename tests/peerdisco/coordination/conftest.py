@@ -639,6 +639,7 @@ class Node:
             registers=world.registers,
             blobs=world.blobs,
             tags=world.tags,
+            usage=None,
             entries=NoEntries(),
             execution=self.execution,
             pauses=self.pauses,

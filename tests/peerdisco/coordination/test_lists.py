@@ -83,3 +83,38 @@ async def test_a_list_does_not_wait_for_ended_jobs_that_nobody_can_read(world, p
     async with asyncio.timeout(5):
         found = await world.nodes["n0"].jobs.list()
     assert [["job@1:1:0"], False] == [[job.name for job in found.jobs], found.whole]
+
+
+async def test_a_search_that_ends_early_goes_on_without_a_gap(world, pack):
+    """Also on a node that remembers few jobs; one that cannot be read is skipped, and said."""
+    world.config = replace(world.config, summaries_cached_max=3)
+    await world.start("n0")
+    names = [f"job@1:{number:x}:0" for number in range(12)]
+    for name in names:
+        await submit(world, "n0", pack(name))
+        await world.ended("n0", name)
+    await world.until(lambda: len(world.tags.urls) == len(names))
+    world.tags.urls["disco:job:job@1:5:1"] = (("blob:lost",),)
+    search = world.nodes["n0"].jobs.listing.search
+    for wait_s in (0, 5):
+        pages = [await search(lambda job: job.name in names[::2], wait_s=wait_s)]
+        assert (wait_s == 0) == (pages[0].unsearched > 0)
+        while after := pages[-1].next:
+            pages.append(await search(lambda job: job.name in names[::2], after=after, wait_s=0))
+        assert names[-2::-2] == [job.name for page in pages for job in page.jobs]
+        assert not all(page.whole for page in pages)
+
+
+async def test_a_purged_job_is_not_listed_though_a_node_still_reports_it(world, pack, monkeypatch):
+    await world.start("n0")
+    await submit(world, "n0", pack())
+    await world.ended("n0", "job@1")
+    jobs = world.nodes["n0"].jobs
+    before = (await jobs.list()).jobs
+    await jobs.purge("job@1")
+
+    async def outdated():
+        return before, True
+
+    monkeypatch.setattr(jobs.listing, "live", outdated)
+    assert [] == (await jobs.list()).jobs

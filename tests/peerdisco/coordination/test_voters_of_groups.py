@@ -110,6 +110,7 @@ class Site:
             registers=self.registers,
             blobs=cast("Any", None),
             tags=cast("Any", None),
+            usage=cast("Any", None),
             entries=cast("Any", None),
             execution=cast("Any", None),
             pauses=cast("Any", None),

@@ -21,6 +21,27 @@ class JobState(enum.StrEnum):
         return self in (JobState.READY, JobState.DEAD)
 
 
+class Outcome(enum.StrEnum):
+    """The state of a job for people, which tells the two kinds of dead jobs apart."""
+
+    ACTIVE = "active"
+    READY = "ready"
+    FAILED = "failed"
+    KILLED = "killed"
+
+
+STATE_FILTERS = {
+    **{outcome.value: (outcome,) for outcome in Outcome},
+    "dead": (Outcome.FAILED, Outcome.KILLED),
+}
+"""The outcomes that each value of `state` selects in a list."""
+
+
+def is_owner(wanted: str, owner: str) -> bool:
+    """Whether a filter selects an owner: it is empty, the user, or all of `user@host`."""
+    return wanted in ("", owner, owner.partition("@")[0])
+
+
 class StageView(View, frozen=True, kw_only=True):
     """How many tasks of one stage are in which state.
 
@@ -110,6 +131,10 @@ class JobSummary(View, frozen=True, kw_only=True):
         items: How many a job over items has; 0 for other jobs.
         items_done: How many of them have a result.
         items_failed: How many of these results are errors.
+        outcome: Null from nodes of earlier releases.
+        reason: The beginning of the error of a job that has failed.
+        bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
+            functions and its record. -1 if that is unknown, or not counted yet.
     """
 
     name: str
@@ -124,6 +149,9 @@ class JobSummary(View, frozen=True, kw_only=True):
     items: int = 0
     items_done: int = 0
     items_failed: int = 0
+    outcome: Outcome | None = None
+    reason: str = ""
+    bytes: int = -1
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):
@@ -242,11 +270,14 @@ class JobPage(View, frozen=True, kw_only=True):
     Attributes:
         next: Pass as `after` for the next page; empty at the end.
         incomplete: Jobs may be missing, because not all nodes responded.
+        unsearched: With `state` or `owner`: the page ended early, perhaps empty, before so many
+            jobs that the node has yet to read. Follow `next`, or ask again in a moment.
     """
 
     jobs: tuple[JobSummary, ...]
     next: str = ""
     incomplete: bool = False
+    unsearched: int = 0
 
 
 class Submitted(View, frozen=True, kw_only=True):

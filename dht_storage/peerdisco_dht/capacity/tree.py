@@ -1,0 +1,256 @@
+"""`TagTree`: tags as folders, split at `:`, with the size of each. A blob counts once per folder.
+
+Sizes need every tag to be read, which takes long in a large cluster. So a count runs in the
+background, and keeps all levels below its prefix. It begins only when somebody asks, and is given
+up when nobody has asked for a while. Quotas do not use these counts; see `usage.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from peerdisco_dht.capacity.usage import BLOBS_MAX, Usage
+from peerdisco_dht.errors import Limit, StorageError, Unavailable
+from peerdisco_dht.pacing import STEP, in_steps
+from peerdisco_dht.site import Background
+from peerdisco_dht.tags.head import check_name
+
+SEPARATOR = ":"
+ROWS_MAX = 1_000_000
+"""Tags and folders of one count."""
+COUNTS_MAX = 8
+"""Prefixes whose counts a node keeps; the smallest makes room for another."""
+FRESH_S = 2.0
+FRESH_SHARE = 20
+"""A count is fresh for FRESH_S, or for this multiple of its duration if that is longer."""
+UNWATCHED_S = 30.0
+"""A count that nobody has asked for during this time is given up."""
+KEPT_S = 3600.0
+"""A finished one is dropped after this time."""
+
+
+class Child(msgspec.Struct, frozen=True, gc=False):  # there may be a million
+    """A tag, or a folder: all tags that begin with its name.
+
+    Attributes:
+        unknown: Blobs whose size is unknown, and missing in `bytes`.
+    """
+
+    name: str
+    is_folder: bool
+    tags: int
+    bytes: int
+    unknown: int
+
+
+@dataclass(frozen=True, slots=True)
+class Level:
+    """A folder and what is directly in it."""
+
+    total: Child
+    by_name: Sequence[Child] = ()
+    largest_first: Sequence[Child] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Counted:
+    """What is known of a level.
+
+    Attributes:
+        level: None until the first count has ended.
+        age_s: Since that count began.
+        tags_read: By the count that runs now; None if none does.
+        problem: Why the latest count failed; empty if it did not.
+    """
+
+    level: Level | None
+    age_s: float
+    tags_read: int | None
+    problem: str
+
+
+@dataclass(slots=True)
+class _Count:
+    """The latest result for a prefix, and the count that is to replace it."""
+
+    levels: Mapping[str, Level] = field(default_factory=dict)
+    began: float = 0.0
+    fresh_until: float = 0.0
+    asked_at: float = 0.0
+    running: asyncio.Task[None] | None = None
+    tags_read: int = 0
+    error: StorageError | None = None
+    expiry: asyncio.TimerHandle | None = None
+
+
+class TagTree:
+    """The levels of the tree, from any node."""
+
+    def __init__(self, usage: Usage, background: Background) -> None:
+        self._usage = usage
+        self._background = background
+        self._counts: dict[str, _Count] = {}
+
+    async def level(self, prefix: str, *, wait_s: float, refresh: bool = False) -> Counted:
+        """The level below a prefix; waits so long for a count that is due, or that `refresh` asks.
+
+        Raises BadName. Without any result, it raises why the count has failed.
+        """
+        if prefix:
+            check_name(prefix)
+        loop = asyncio.get_running_loop()
+        known, own = self._newest(prefix), self._counts.get(prefix)
+        fresh_until = max((one.fresh_until for one in (known, own) if one), default=0.0)
+        if (refresh or loop.time() >= fresh_until) and not (own and own.running):
+            own = self._begin(prefix)
+        if own is not None and own.running is not None:
+            own.asked_at = loop.time() + wait_s
+            await asyncio.wait([own.running], timeout=wait_s)
+        known, error = self._newest(prefix), own.error if own else None
+        tags_read = own.tags_read if own and own.running else None
+        if known is None:
+            if error is not None:
+                raise error.with_traceback(None)
+            return Counted(None, 0.0, tags_read or 0, "")
+        level = known.levels.get(prefix) or Level(Child(prefix, True, 0, 0, 0))
+        return Counted(level, loop.time() - known.began, tags_read, str(error or ""))
+
+    def _newest(self, prefix: str) -> _Count | None:
+        """Of the finished counts that include the level."""
+        covering = [
+            count
+            for root, count in self._counts.items()
+            if count.levels
+            and (root == prefix or (prefix.startswith(root) and prefix.endswith(SEPARATOR)))
+        ]
+        return max(covering, key=lambda count: count.began, default=None)
+
+    def _begin(self, prefix: str) -> _Count:
+        if prefix not in self._counts and len(self._counts) >= COUNTS_MAX:
+            idle = [root for root, count in self._counts.items() if count.running is None]
+            if not idle:
+                raise Unavailable(f"this node is counting {COUNTS_MAX} prefixes already; retry")
+            self._drop(min(idle, key=lambda root: self._counts[root].tags_read))
+        count = self._counts.setdefault(prefix, _Count())
+        count.running = self._background.start(self._count(prefix, count))
+        count.tags_read, count.error = 0, None
+        if count.expiry is not None:
+            count.expiry.cancel()
+        return count
+
+    def _drop(self, prefix: str) -> None:
+        if (expiry := self._counts.pop(prefix).expiry) is not None:
+            expiry.cancel()
+
+    async def _count(self, prefix: str, count: _Count) -> None:
+        loop = asyncio.get_running_loop()
+        began, builder = loop.time(), _Builder(prefix)
+        after: str | None = ""
+        try:
+            while after is not None:
+                if loop.time() > count.asked_at + UNWATCHED_S:
+                    return
+                tags, after = await self._usage.page(prefix, after)
+                await builder.add(tags, self._usage)
+                count.tags_read += len(tags)
+            count.levels, count.began = await builder.finish(), began
+        except StorageError as error:
+            count.error = error
+        finally:
+            count.running = None
+            count.expiry = loop.call_later(KEPT_S, self._drop, prefix)
+        share = 1 if count.error else FRESH_SHARE
+        count.fresh_until = loop.time() + max(FRESH_S, share * (loop.time() - began))
+
+
+@dataclass(slots=True)
+class _Folder:
+    """A folder, or a tag, whose sums are still growing."""
+
+    name: str
+    tags: int = 0
+    bytes: int = 0
+    unknown: int = 0
+    blobs: dict[str, None] = field(default_factory=dict)
+    children: list[Child] = field(default_factory=list)
+
+    def add(self, blob: str, size: int) -> None:
+        if blob not in self.blobs:
+            self.blobs[blob] = None
+            self.bytes += max(size, 0)
+            self.unknown += size < 0
+
+    def child(self, *, is_folder: bool) -> Child:
+        return Child(self.name, is_folder, self.tags, self.bytes, self.unknown)
+
+
+class _Builder:
+    """Makes levels of tags that come in order: those of a folder follow each other then."""
+
+    def __init__(self, prefix: str) -> None:
+        self._open = [_Folder(prefix)]
+        self._levels: dict[str, Level] = {}
+        self._rows = 0
+        self._steps = 0
+
+    async def add(self, tags: Mapping[str, tuple[str, Sequence[str]]], usage: Usage) -> None:
+        """Add the next tags, each with its owner and blobs."""
+        named: dict[str, None] = {}
+        async for blob in in_steps(blob for _, blobs in tags.values() for blob in blobs):
+            named[blob] = None
+        sizes = await usage.sizes(list(named))
+        for name, (_, blobs) in tags.items():
+            await self._enter(name)
+            tag = _Folder(name)
+            for folder in (*self._open, tag):
+                folder.tags += 1
+                for blob in blobs:
+                    folder.add(blob, sizes.get(blob, -1))
+                    self._steps += 1
+                    if self._steps % STEP == 0:
+                        await asyncio.sleep(0)
+            self._open[-1].children.append(tag.child(is_folder=False))
+            self._rows += 1
+        if self._rows > ROWS_MAX or len(self._open[0].blobs) > BLOBS_MAX:
+            raise Limit("too many tags or blobs to count: use a narrower prefix")
+
+    async def finish(self) -> Mapping[str, Level]:
+        """All levels, by prefix."""
+        while self._open:
+            await self._close()
+        return self._levels
+
+    async def _enter(self, tag: str) -> None:
+        """Make the folders of a tag the open ones."""
+        while not tag.startswith(self._open[-1].name):
+            await self._close()
+        while end := tag.find(SEPARATOR, len(self._open[-1].name)) + 1:
+            self._open.append(_Folder(tag[:end]))
+            self._rows += 1
+
+    async def _close(self) -> None:
+        folder = self._open.pop()
+        total, children = folder.child(is_folder=True), tuple(folder.children)
+        self._levels[folder.name] = Level(total, children, await _largest_first(children))
+        if self._open:
+            self._open[-1].children.append(total)
+
+
+async def _largest_first(children: Sequence[Child]) -> Sequence[Child]:
+    """Sorted in pieces, so that a large folder does not block the event loop."""
+
+    def key(child: Child) -> int:
+        return -child.bytes
+
+    if len(children) <= STEP:
+        return tuple(sorted(children, key=key))
+    runs = []
+    for start in range(0, len(children), STEP):
+        runs.append(sorted(children[start : start + STEP], key=key))
+        await asyncio.sleep(0)
+    return tuple([child async for child in in_steps(heapq.merge(*runs, key=key))])

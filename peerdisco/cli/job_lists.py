@@ -1,0 +1,155 @@
+"""Commands about many jobs: `job list`, and the selection that `job purge` shares with it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+import click
+
+from peerdisco.cli.output import client_command
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from peerdisco.cli.output import Output
+    from peerdisco.client.cluster import Cluster
+    from peerdisco_webui.rest.jobs import JobPage, JobSummary
+
+WAIT_S = 3.0
+"""How long a node may read jobs and their sizes for one page."""
+PAGE_MAX = 1000
+REASON_CHARACTERS_MAX = 60
+"""On a terminal, without `--long`."""
+
+state_option = click.option(
+    "--state",
+    "states",
+    type=click.Choice(["active", "ready", "failed", "killed", "dead"]),
+    multiple=True,
+    help="Only jobs in this state; repeatable. A dead job has failed or was killed.",
+)
+owner_option = click.option(
+    "--owner", default="", metavar="USER[@HOST]", help="Only jobs of this owner."
+)
+
+
+@click.command("list")
+@click.argument("prefix", default="")
+@state_option
+@owner_option
+@click.option("--name", default="", metavar="TEXT", help="Only jobs whose name contains TEXT.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, PAGE_MAX),
+    default=100,
+    show_default=True,
+    help="Maximum number of jobs.",
+)
+@click.option(
+    "-l", "--long", is_flag=True, help="Also in a pipe: sizes, failed or killed, and reasons."
+)
+@click.option("-S", is_flag=True, hidden=True, expose_value=False)  # Disco hid the state without it
+@client_command
+def list_jobs(
+    prefix: str,
+    states: tuple[str, ...],
+    owner: str,
+    name: str,
+    limit: int,
+    long: bool,
+    cluster: Cluster,
+    output: Output,
+) -> None:
+    """List jobs, newest first.
+
+    The size is what an ended job holds in DDFS, without copies: its results, uploaded inputs and
+    functions.
+    """
+    from peerdisco_webui.present import moment, size
+
+    page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
+    headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]
+    rows = [
+        [job.name, job.state, moment(job.submitted_at), job.owner, job.coordinator, _done(job)]
+        for job in page.jobs
+    ]
+    if long or sys.stdout.isatty():  # scripts rely on the columns and states that a pipe gets
+        has_reasons = long or any(job.reason for job in page.jobs)
+        headers += ["Size", *["Reason"] * has_reasons]
+        for row, job in zip(rows, page.jobs, strict=True):
+            row[1] = job.outcome or job.state
+            row += [size(job.bytes), *[job.reason if long else _short(job.reason)] * has_reasons]
+    output.table(headers, rows, page.jobs)
+    if page.incomplete:
+        click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
+    if page.next:
+        are = "may be" if states or owner else "are"
+        click.echo(f"There {are} older jobs; raise --limit, or give a PREFIX.", err=True)
+
+
+def find_jobs(
+    cluster: Cluster,
+    prefix: str = "",
+    *,
+    states: Sequence[str] = (),
+    owner: str = "",
+    name: str = "",
+    limit: int = sys.maxsize,
+    with_sizes: bool = True,
+) -> JobPage:
+    """The newest jobs that match, from as many pages as that takes."""
+    from peerdisco_webui.rest.jobs import JobPage
+
+    jobs: list[JobSummary] = []
+    after, incomplete, is_search = "", False, bool(states or owner)
+    with progress_line() as show:
+        while True:
+            page = cluster.jobs(
+                prefix=prefix,
+                after=after,
+                limit=min(limit - len(jobs), PAGE_MAX),
+                state=",".join(states),
+                owner=owner,
+                name=name,
+                wait_s=WAIT_S if with_sizes or is_search else 0,
+            )
+            jobs += page.jobs
+            after, incomplete = page.next, incomplete or page.incomplete
+            is_one_page = limit <= PAGE_MAX and not (is_search or name)
+            if not after or len(jobs) >= limit or is_one_page:
+                return JobPage(jobs=tuple(jobs), next=after, incomplete=incomplete)
+            left = f", {page.unsearched:,} to search" if page.unsearched else ""
+            show(f"{len(jobs):,} jobs found{left}")
+
+
+@contextmanager
+def progress_line() -> Iterator[Callable[[str], None]]:
+    """Yields a function that replaces a line on a terminal; the line is gone after the block."""
+    width = 0
+
+    def show(text: str) -> None:
+        nonlocal width
+        if sys.stderr.isatty() and (text or width):
+            click.echo(f"\r{'':{width}}\r{text}", nl=False, err=True)
+            width = len(text)
+
+    try:
+        yield show
+    finally:
+        show("")
+
+
+def _short(reason: str) -> str:
+    is_long = len(reason) > REASON_CHARACTERS_MAX
+    return reason[: REASON_CHARACTERS_MAX - 3] + "..." if is_long else reason
+
+
+def _done(job: JobSummary) -> str:
+    """Its tasks that are done; or its items, if it has some."""
+    if not job.items:
+        return f"{job.tasks_done}/{job.tasks}"
+    failed = f", {job.items_failed} failed" if job.items_failed else ""
+    return f"{job.items_done}/{job.items} items{failed}"

@@ -1,0 +1,193 @@
+"""Purging many jobs: now, by `job purge`, or from now on, by `job retention`."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING
+
+import click
+
+from peerdisco.cli.durations import duration
+from peerdisco.cli.job_lists import find_jobs, progress_line
+from peerdisco.cli.lazy import Group
+from peerdisco.cli.output import client_command
+from peerdisco.terminal import escape_line
+from peerdisco_common.plural import plural
+
+if TYPE_CHECKING:
+    from peerdisco.cli.output import Output
+    from peerdisco.client.cluster import Cluster
+    from peerdisco_webui.rest.jobs import JobSummary
+    from peerdisco_webui.rest.space import RetentionView
+
+SHOWN_MAX = 10
+"""Jobs that the question before a purge names."""
+_WILDCARD = re.compile(r"[*?\[]")
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Jobs that match any of the patterns, and everything else that is given."""
+
+    patterns: Sequence[str]
+    states: Sequence[str]
+    owner: str
+    older_than_s: float | None
+
+    def has(self, job: JobSummary, now: float) -> bool:
+        """Whether name and age match. A pattern may leave out the name's part from `@` on."""
+        since = max(job.finished_at, job.submitted_at)
+        if self.older_than_s is not None and not 0 < since < now - self.older_than_s:
+            return False
+        names = job.name, job.name.partition("@")[0]
+        return not self.patterns or any(
+            fnmatchcase(name, pattern) if is_pattern(pattern) else job.name == pattern
+            for pattern in self.patterns
+            for name in names
+        )
+
+
+def is_pattern(name: str) -> bool:
+    """Whether it has a wildcard, which no job's name has; `@?TEXT` stands for one job."""
+    return not name.startswith("@?") and _WILDCARD.search(name) is not None
+
+
+def purge_selected(
+    selection: Selection, cluster: Cluster, output: Output, *, dry_run: bool, yes: bool
+) -> None:
+    """Purge the selected jobs, except those that others need."""
+    asks = not yes and not dry_run and sys.stdin.isatty()
+    jobs = _without_needed(_selected(selection, cluster, with_sizes=asks or dry_run), cluster)
+    if not jobs:
+        click.echo("No jobs to purge.", err=True)
+    elif dry_run:
+        for job in jobs:
+            output.value({"would_purge": job.name}, f"would purge {job.name}")
+        click.echo(f"Would purge {_amount(jobs)}; nothing was changed.", err=True)
+    else:
+        if asks:
+            _confirm(jobs)
+        with progress_line() as show:
+            for done, job in enumerate(jobs):
+                show(f"{done:,} of {len(jobs):,} jobs purged")
+                cluster.purge(job.name)
+                show("")
+                output.value({"purged": job.name}, f"purged {job.name}")
+
+
+def _selected(selection: Selection, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:
+    from peerdisco.client.errors import Unavailable
+
+    prefix = _WILDCARD.split(selection.patterns[0])[0] if len(selection.patterns) == 1 else ""
+    page = find_jobs(
+        cluster, prefix, states=selection.states, owner=selection.owner, with_sizes=with_sizes
+    )
+    if page.incomplete:
+        raise Unavailable(
+            "cannot list all jobs, so none was purged: see `peerdisco status` and try again, or "
+            "give full names"
+        )
+    now = time.time_ns() / 1e9
+    jobs = [job for job in page.jobs if selection.has(job, now)]
+    chosen = [job for job in jobs if job.state.is_final or "active" in selection.states]
+    if active := len(jobs) - len(chosen):
+        click.echo(f"Keeping {plural(active, 'active job')}; see --state active.", err=True)
+    return chosen
+
+
+def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary]:
+    if not jobs:
+        return jobs
+    if jobs[0].outcome is None:
+        click.echo(
+            "warning: this node is of an earlier release, and cannot tell whether other jobs or "
+            "tags need these jobs",
+            err=True,
+        )
+        return jobs
+    with progress_line() as show:
+        show("checking which jobs are still needed")
+        needed = cluster.needed_jobs([job.name for job in jobs])
+    for name, reason in needed.items():
+        click.echo(escape_line(f"Keeping {name}: {reason}. Its name alone purges it."), err=True)
+    return [job for job in jobs if job.name not in needed]
+
+
+def _confirm(jobs: Sequence[JobSummary]) -> None:
+    for job in jobs[:SHOWN_MAX]:
+        click.echo(escape_line(f"  {job.name}  {job.outcome or job.state}  {job.owner}"), err=True)
+    if len(jobs) > SHOWN_MAX:
+        click.echo(f"  and {len(jobs) - SHOWN_MAX:,} older ones; --dry-run lists all", err=True)
+    click.confirm(f"Purge {_amount(jobs)}? This cannot be undone.", abort=True, err=True)
+
+
+def _amount(jobs: Sequence[JobSummary]) -> str:
+    from peerdisco_webui.present import size
+
+    known = [job.bytes for job in jobs if job.bytes >= 0]
+    at_least = "" if len(known) == len(jobs) else "at least "
+    return plural(len(jobs), "job") + (f" with {at_least}{size(sum(known))}" if known else "")
+
+
+@click.group(cls=Group)
+def retention() -> None:
+    """Purge ended jobs automatically, by their age or their number.
+
+    It applies to the whole cluster, and is off until it is set. Saved results stay, and so do jobs
+    that other jobs or tags need.
+    """
+
+
+@retention.command("show")
+@client_command
+def show_retention(cluster: Cluster, output: Output) -> None:
+    """Show the limits, and what the latest check has purged."""
+    from peerdisco_webui.present import moment
+
+    view = cluster.retention()
+    lines = [_policy(view)]
+    if view.swept_at:
+        done = f"{plural(view.purged, 'job')} purged, {view.spared} kept because others need them"
+        lines.append(f"last check at {moment(view.swept_at)} UTC: {done}")
+    elif view.max_age_s or view.max_jobs:
+        lines.append("not checked yet: that takes a few minutes, and all nodes of this release")
+    if view.problem:
+        lines.append(f"postponed: {view.problem}")
+    output.value(view, "\n".join(lines))
+
+
+@retention.command("set")
+@click.option("--max-age", type=duration, help="Purge jobs that ended longer ago, such as 30d.")
+@click.option("--max-jobs", type=click.IntRange(1), help="Purge all but so many ended jobs.")
+@client_command
+def set_retention(
+    max_age: float | None, max_jobs: int | None, cluster: Cluster, output: Output
+) -> None:
+    """Replace the limits. A job is purged when it exceeds either of them."""
+    if max_age is None and max_jobs is None:
+        raise click.UsageError("specify --max-age, --max-jobs, or both")
+    view = cluster.set_retention(max_age_s=max_age, max_jobs=max_jobs)
+    output.value(view, f"{_policy(view)}, beginning within a few minutes")
+
+
+@retention.command()
+@client_command
+def off(cluster: Cluster, output: Output) -> None:
+    """Keep all jobs until they are purged by hand."""
+    view = cluster.set_retention()
+    output.value(view, _policy(view))
+
+
+def _policy(view: RetentionView) -> str:
+    from peerdisco_webui.present import span
+
+    limits = [f"{span(view.max_age_s)} after their end"] if view.max_age_s else []
+    limits += [f"when {view.max_jobs:,} newer ones have ended"] if view.max_jobs else []
+    if not limits:
+        return "retention is off: jobs stay until they are purged"
+    return f"jobs are purged {', or '.join(limits)}"

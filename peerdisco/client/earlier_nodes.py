@@ -1,0 +1,43 @@
+"""What the client does in place of a node of an earlier release, or says that it cannot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec.structs import replace
+
+from peerdisco.client.errors import NotFound, Refused
+from peerdisco_webui.rest.jobs import JobPage, JobState, is_owner
+
+_REMEDY = "upgrade it, or ask an upgraded node"
+
+
+@contextmanager
+def newer_release(feature: str) -> Iterator[None]:
+    """Explain the 404 of a route that earlier releases lack, and that has no other 404."""
+    try:
+        yield
+    except NotFound:
+        raise NotFound(404, f"the release of this node has no {feature}: {_REMEDY}") from None
+
+
+def filtered(page: JobPage, state: str, owner: str, name: str) -> JobPage:
+    """Apply the filters of a list, if its node has ignored them."""
+    if not page.jobs or page.jobs[0].outcome is not None:
+        return page
+    states = set(state.split(",") if state else JobState)
+    if {"failed", "killed"} <= states:
+        states.add(JobState.DEAD)
+    if JobState.DEAD not in states and states & {"failed", "killed"}:
+        raise Refused(
+            400,
+            "the release of this node cannot tell failed jobs from killed ones: use the state "
+            f"dead, {_REMEDY}",
+        )
+    jobs = [
+        job
+        for job in page.jobs
+        if job.state in states and is_owner(owner, job.owner) and name.lower() in job.name.lower()
+    ]
+    return replace(page, jobs=tuple(jobs))

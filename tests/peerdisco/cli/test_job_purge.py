@@ -1,0 +1,293 @@
+"""Finding what fills the disks, and purging many jobs: by hand and by retention."""
+
+import json
+import logging
+import os
+import pty
+import subprocess
+import sys
+import time
+from dataclasses import replace
+from io import BytesIO
+
+import msgspec
+import pytest
+
+from peerdisco import DDFS, Job, JobError, connect, result_iterator
+from peerdisco.api.jobs import JobsApi
+from peerdisco.coordination import JobPhase, JobSummary
+from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.retention import Limits, expired
+from peerdisco.status.facts import CLOCK_KEY, NodeClock
+from peerdisco_common.codec import encode
+
+pytestmark = pytest.mark.slow
+DAY_S = 86400
+
+
+def echo(line, params):
+    yield line, 1
+
+
+def broken(line, params):
+    raise ValueError("no such column")
+
+
+def waiting(line, params):
+    while not os.path.exists(params):
+        time.sleep(0.02)
+    yield line, 1
+
+
+class Jobs:
+    """Makes jobs on two nodes."""
+
+    def __init__(self, nodes):
+        self.node, self.cluster = nodes[0], connect(nodes[0].address)
+        self.retention = self.node.node.retention
+
+    def start(self, name, inputs=None, **options):
+        options = {"input": inputs or [f"raw://{name}"], "map": echo, **options}
+        return Job(name, self.cluster).run(**options)
+
+    def archived(self, job):
+        self.node.do(self.node.node.coordination.jobs._until_over, job.name)
+        return job.name
+
+    def ready(self, name, **options):
+        job = self.start(name, **options)
+        job.wait(show=False)
+        return self.archived(job)
+
+    def names(self):
+        return sorted(job.name.partition("@")[0] for job in self.cluster.all_jobs())
+
+    def sweep(self):
+        self.node.do(self.retention.sweep)
+        return self.cluster.retention()
+
+
+@pytest.fixture
+def jobs(nodes):
+    made = Jobs(nodes)
+    yield made
+    made.cluster.set_retention()
+
+
+@pytest.fixture
+def mixed(jobs, tmp_path):
+    """A job in each state."""
+    text = tmp_path / "text"
+    text.write_text(os.urandom(50_000).hex())
+    jobs.ready("etl-good", input=[str(text)], owner="ann@desk")
+    failed = jobs.start("etl-bad", map=broken, owner="bob@desk")
+    with pytest.raises(JobError):
+        failed.wait(show=False)
+    killed = jobs.start("stopped", map=waiting, params=str(tmp_path / "never"))
+    killed.kill()
+    jobs.archived(failed)
+    jobs.archived(killed)
+    jobs.start("etl-busy", map=waiting, params=str(tmp_path / "never"))
+
+
+def plain(result):
+    assert 0 == result.exit_code, result.output
+    return sorted(line.partition("@")[0].split()[-1] for line in result.stdout.splitlines())
+
+
+@pytest.mark.usefixtures("mixed")
+def test_jobs_are_found_by_state_owner_and_name_with_sizes_and_reasons(run):
+    assert ["etl-bad"] == plain(run("job", "list", "--state", "failed"))
+    assert ["stopped"] == plain(run("job", "list", "--state", "killed"))
+    assert ["etl-bad", "stopped"] == plain(run("job", "list", "--state", "dead"))
+    assert ["etl-busy", "etl-good"] == plain(run("job", "list", "--state=active", "--state=ready"))
+    assert ["etl-good"] == plain(run("job", "list", "--owner", "ann"))
+    assert [] == plain(run("job", "list", "--owner", "an"))
+    assert ["etl-bad", "etl-busy"] == plain(run("job", "list", "--name", "L-B"))
+    assert ["etl-bad"] == plain(run("job", "list", "etl", "--state", "dead", "--limit", "1"))
+    short = run("job", "list", "etl-bad").stdout.rstrip("\n").split("\t")
+    assert ("dead", 6) == (short[1], len(short))
+    long = run("job", "list", "etl-bad", "--long").stdout.split("\t")
+    assert "failed" == long[1]
+    assert "no such column" in long[7]
+    [good] = json.loads(run("job", "list", "etl-good", "--json").stdout)
+    tags = [f"disco:{kind}:{good['name']}" for kind in ("job", "input")]
+    held = [json.loads(run("ddfs", "du", tag, "--json").stdout)["bytes"] for tag in tags]
+    assert min(held) > 50_000
+    assert sum(held) == good["bytes"]
+
+
+@pytest.mark.usefixtures("mixed")
+def test_many_jobs_are_purged_but_active_ones_only_on_request(run, jobs):
+    everything = jobs.names()
+    dry = run("job", "purge", "etl-*", "--dry-run")
+    assert ["etl-bad", "etl-good"] == plain(dry)
+    assert "Keeping 1 active job" in dry.stderr
+    assert ["etl-busy"] == plain(run("job", "purge", "@", "--dry-run"))
+    assert [] == plain(run("job", "purge", "--older-than", "1h"))
+    for wrong in ([], ["--owner", ""], ["*", "--owner", ""], ["--older-than", "7"], ["x@1", "*"]):
+        assert run("job", "purge", *wrong).exit_code != 0
+    assert everything == jobs.names()
+    assert ["etl-bad"] == plain(run("job", "purge", "--state", "failed"))
+    assert ["etl-good"] == plain(run("job", "purge", "etl-g??d", "--older-than", "0s"))
+    assert ["stopped"] == plain(run("job", "purge", "*"))
+    assert ["etl-busy"] == plain(run("job", "purge", "*", "--state", "active"))
+    assert [] == jobs.names()
+
+
+def test_a_terminal_is_asked_first(jobs):
+    name = jobs.ready("old")
+    for answer, left in ((b"\n", ["old"]), (b"y\n", [])):
+        ours, theirs = pty.openpty()
+        os.write(ours, answer)
+        command = [sys.executable, "-m", "peerdisco", "job", "purge", "o*"]
+        done = subprocess.run(
+            [*command, "--peer", jobs.node.address],
+            stdin=theirs,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        os.close(ours)
+        os.close(theirs)
+        assert name in done.stderr
+        assert "Purge 1 job with" in done.stderr
+        assert left == jobs.names()
+
+
+@pytest.mark.usefixtures("mixed")
+def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
+    """A node of an earlier release lists all jobs, and they would all have been purged."""
+    whole = JobsApi.list
+
+    async def earlier(api, *, prefix, after, limit, **_):
+        page = await whole(api, prefix=prefix, after=after, limit=limit)
+        rows = tuple(msgspec.structs.replace(job, outcome=None) for job in page.jobs)
+        return msgspec.structs.replace(page, jobs=rows)
+
+    monkeypatch.setattr(JobsApi, "list", earlier)
+    assert "cannot tell failed jobs from killed" in run("job", "purge", "--state", "failed").stderr
+    done = run("job", "purge", "--state", "dead", "--owner", "bob")
+    assert ["etl-bad"] == plain(done)
+    assert "earlier release" in done.stderr
+    assert ["etl-busy", "etl-good", "stopped"] == jobs.names()
+
+
+def test_retention_is_off_until_set_and_keeps_what_was_saved(run, jobs, nodes, monkeypatch, caplog):
+    saved, tagged = jobs.ready("saved", save=True), jobs.ready("tagged")
+    DDFS(jobs.cluster).tag("mine", jobs.cluster.job(tagged).results)
+    jobs.ready("newest")
+    jobs.sweep()
+    assert "retention is off" in run("job", "retention", "show").stdout
+    assert 2 == run("job", "retention", "set").exit_code
+    assert "above 0" in run("job", "retention", "set", "--max-age", "0s").stderr
+    assert 0 == run("job", "retention", "set", "--max-age", "1h", "--max-jobs", "1").exit_code
+    assert 3600 == connect(nodes[1].address).retention().max_age_s
+    assert 0 == jobs.sweep().purged, "their clients may still be reading"
+    monkeypatch.setattr(jobs.retention, "_config", replace(jobs.retention._config, grace_s=0))
+    with caplog.at_level(logging.INFO):
+        jobs.sweep()
+    assert ["newest"] == jobs.names()
+    assert f"job_purged job={saved}" in caplog.text
+    assert "2 jobs purged" in run("job", "retention", "show").stdout
+    for tag, word in ((f"disco:results:{saved}", "saved"), ("mine", "tagged")):
+        assert [(word, 1)] == list(result_iterator([f"tag://{tag}"], peer=jobs.cluster))
+    assert "retention is off" in run("job", "retention", "off").stdout
+
+
+def test_what_jobs_and_tags_need_is_spared_until_they_do_not(run, jobs, tmp_path):
+    gate, ddfs = tmp_path / "gate", DDFS(jobs.cluster)
+    stored = jobs.cluster.job(jobs.ready("stored")).results
+    kept = jobs.start("temporary", temporary=True).wait(show=False)
+    ddfs.tag("link", [[f"tag://disco:job:{jobs.ready('linked')}"]])
+    jobs.ready("unused")
+    reader = jobs.start("reader", [*stored, *kept], map=waiting, params=str(gate))
+    dry = run("job", "purge", "*", "--dry-run")
+    assert ["unused"] == plain(dry)
+    assert f"job {reader.name} needs it" in dry.stderr
+    assert "the tag link links to it" in dry.stderr
+    jobs.cluster.set_retention(max_age_s=1e-3)
+    assert 3 == jobs.sweep().spared
+    assert ["linked", "reader", "stored", "temporary"] == jobs.names()
+    gate.touch()
+    assert 2 == len(list(result_iterator(reader.wait(show=False), peer=jobs.cluster)))
+    jobs.archived(reader)
+    ddfs.delete("link")
+    jobs.sweep()
+    assert [] == jobs.names()
+
+
+def test_a_job_that_is_being_resumed_is_spared(jobs, tmp_path):
+    gate, inputs = tmp_path / "gate", ["raw://a", "raw://b"]
+
+    def reduce(pairs, params):
+        yield from waiting("done", params)
+
+    first = jobs.start("first", inputs, reduce=reduce, params=str(gate))
+    while jobs.cluster.job(first.name).stages[0].done < len(inputs):
+        time.sleep(0.02)
+    first.kill()
+    jobs.archived(first)
+    jobs.start("second", inputs, reduce=reduce, params=str(gate), resume=first.name)
+    jobs.cluster.set_retention(max_age_s=1e-3)
+    assert 1 == jobs.sweep().spared
+    assert ["first", "second"] == jobs.names()
+
+
+def test_nothing_is_purged_on_an_incomplete_list_or_a_wrong_clock(run, jobs, monkeypatch):
+    jobs.ready("old")
+    jobs.cluster.set_retention(max_age_s=1e-3)
+    names, membership = Archive.names, jobs.node.node.membership
+
+    async def some(archive, prefix):
+        return (await names(archive, prefix))[0], False
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Archive, "names", some)
+        assert "cannot list all jobs" in jobs.sweep().problem
+        assert "none was purged" in run("job", "purge", "*").stderr
+    jobs.node.do(membership.set_metadata, CLOCK_KEY, encode(NodeClock(900)))
+    problem = jobs.sweep().problem
+    jobs.node.do(membership.set_metadata, CLOCK_KEY, encode(NodeClock(0)))
+    assert "Clocks are out of sync" in problem
+    with monkeypatch.context() as patched:
+        ahead = replace(jobs.retention._ports, wall_time=lambda: time.time() + 365 * DAY_S)
+        patched.setattr(jobs.retention, "_ports", ahead)
+        for _ in range(2):
+            assert "jumped ahead" in jobs.sweep().problem
+    assert ["old"] == jobs.names()
+    assert 1 == jobs.sweep().purged, "the clock is right again"
+
+
+def test_a_job_is_old_only_by_the_clocks_of_its_coordinator_and_its_client():
+    now = 0x705 * 10**6
+    ended = [JobSummary(name, "", JobPhase.READY, 1.0, 2.0) for name in ("a@705:0:0", "b@1:0:0")]
+    assert ["b@1:0:0"] == list(expired(ended, Limits(DAY_S), now, 0))
+
+
+def test_du_ranks_prefixes_and_counts_a_blob_once_in_each(run, jobs):
+    ddfs = DDFS(jobs.cluster)
+    sizes = {"a": 1, "a:x": 10, "a:y:1": 300, "a:y:2": 300, "a-b": 20, "b:z": 300, "c:": 400}
+    for tag, size in sizes.items():
+        ddfs.push(tag, [(BytesIO(bytes(size)), "file")])
+
+    def du(*arguments):
+        return [line.split("\t") for line in run("ddfs", "du", *arguments).stdout.splitlines()]
+
+    assert [
+        ["400 B", "1", "c:*"],
+        ["310 B", "3", "a:*"],
+        ["300 B", "1", "b:*"],
+        ["20 B", "1", "a-b"],
+        ["1 B", "1", "a"],
+    ] == du("--by-prefix")
+    assert [["10 B", "1", "a:x"], ["300 B", "2", "a:y:*"]] == du("-p", "a:", "--sort", "name")
+    assert [["310 B", "3", "a:*"]] == du("-p", "a", "--limit", "1")
+    assert [] == du("-p", "none:")
+    assert [["731 B", "5", "7", "*"]] == du()
+    ddfs.delete("c:")
+    assert "a:*" == du("-p")[0][2], "the command counts anew"
+    page = jobs.cluster.tag_tree(sort="name", first=1, limit=2)
+    assert (["a-b", "a:"], 3, 4) == ([row.name for row in page.rows], page.next, page.total)
+    assert (331, 6) == (page.bytes, page.tags)
+    assert run("ddfs", "du", "-p", "no/name").exit_code != 0
