@@ -193,7 +193,8 @@ class Exporting:
                     raise errors.Unavailable(message) from None
                 raise
             is_bug = not isinstance(error, OSError | errors.ApiError)
-            log.warning(f"download_broken what={subject.what!r} error={error!r}", exc_info=is_bug)
+            level = logging.DEBUG if isinstance(error, ConnectionError) else logging.WARNING
+            log.log(level, f"download_broken of={subject.what!r} error={error!r}", exc_info=is_bug)
             _break(request)
         return response
 

@@ -41,9 +41,17 @@ def first_format(sources: Sources) -> FileFormat:
     return next((identify(file)[0] for file in sources.files()), formats.PLAIN)
 
 
-def is_table(export: Export, form: FileFormat) -> bool:
-    """Whether sources of this format have a `content`."""
-    return not export.name or form is formats.PARQUET or (form.has_records and not export.is_text)
+def is_table(export: Export, sources: Sources, form: FileFormat) -> bool:
+    """Whether sources of this format have a `content`, rather than `text_blocks`."""
+    if not export.name or form is formats.PARQUET:
+        return True
+    if export.is_text or not form.has_records:
+        return False
+    if export.form or export.columns or form is not formats.DISCO_STREAM:
+        return True
+    # Disco's clients store texts as records, and do not say so.
+    first = next(_records(sources.files()), None)
+    return not (isinstance(first, str) and first.endswith("\n"))
 
 
 def content(export: Export, sources: Sources, most: int | None = None) -> Content:
@@ -186,12 +194,13 @@ def _plain(value: Any) -> Any:
 
 
 def text_blocks(export: Export, sources: Sources) -> Iterator[bytes]:
-    """The text in chunks, and the bytes of other sources. Parts of CSV have one header."""
+    """The text in chunks, or the bytes of one other source. Parts of CSV have one header."""
     has_headers = is_part(export.name) and export.name.endswith(".csv")
     lacks_newline = False
     for number, file in enumerate(sources.files()):
         form, _ = identify(file)
-        text = form.text(file, ReadOptions(name=export.name)) if form.is_chunk else file
+        is_stored = export.sources == 1 and not form.is_chunk
+        text = file if is_stored else formats.text_of(file, export.name)
         if number and has_headers:
             _skip_row(text)
         block = b""

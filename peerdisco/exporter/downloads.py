@@ -30,7 +30,7 @@ def download(export: Export, sources: Sources, link: Link) -> None:
     stored = contents.first_format(sources)
     is_parquet = stored is formats.PARQUET
     is_one_parquet = is_parquet and export.sources == 1 and not (export.form or export.columns)
-    if is_one_parquet or not contents.is_table(export, stored):
+    if is_one_parquet or not contents.is_table(export, sources, stored):
         if export.form or export.columns:
             raise BadRecord("it holds no records and no Parquet: leave out `format` and `columns`")
         sink = _Sink(link.send, "")

@@ -43,7 +43,7 @@ _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
 
 def preview(export: Export, sources: Sources) -> Preview:
     """Raises the errors of `dataflow`, and ImportError."""
-    if contents.is_table(export, contents.first_format(sources)):
+    if contents.is_table(export, sources, contents.first_format(sources)):
         table = _of_content(contents.content(export, sources, ROWS_MAX + 1))
         return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
     head, file = peek(joined(contents.text_blocks(export, sources)))

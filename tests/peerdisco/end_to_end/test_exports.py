@@ -228,6 +228,13 @@ def test_chunks_download_as_the_file_that_was_stored(cluster, web, tmp_path):
         assert files["notes.csv.gz"] in response.read().decode()
 
 
+def test_unnamed_blobs_are_joined_as_the_text_that_a_job_reads(web):
+    for data in (b"c\n", gzip.compress(b"a\nb\n")):
+        url = f"http://{web.node.http}/api/v1/tags/shown:posted/chunks"
+        urlopen(Request(url, data, {"X-Peerdisco": "1"}), timeout=60).close()
+    assert b"a\nb\nc\n" == web.get("tags/shown:posted/download")
+
+
 def test_records_of_a_tag_get_the_columns_of_all(cluster, web, tmp_path):
     (tmp_path / "events.log").write_text('{"a": 1}\n' * 60 + '{"b": "x"}\n')
     read = lambda file, *_: map(json.loads, file)  # noqa: E731
