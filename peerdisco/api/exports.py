@@ -14,6 +14,7 @@ from typing import NamedTuple
 from aiohttp import hdrs, web
 from msgspec.structs import replace
 
+from peerdisco import jobpack
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.exporting import Exporting, Subject
 from peerdisco.api.jobs import WAIT_S_MAX, JobsApi, translated_jobs
@@ -252,13 +253,13 @@ class ExportsApi:
     async def _results(self, job: JobView) -> Subject:
         sources: list[str | tuple[int, str]] = [_source(urls) for urls in job.results if urls]
         output = ""
-        with translated_jobs():
-            if job.items_failed:  # an item whose worker was lost is in no result
+        if job.items_failed:  # an item whose worker was lost is in no result
+            with translated_jobs():
                 batches = sorted(await self._batches(job.name), key=lambda one: one.first)
-                sources = [(b.first, b.error.message) if b.error else b.url for b in batches]
-            if job.stages and job.stages[-1].name == COMMIT:
-                spec = (await self._coordination.jobs.archived(job.name)).spec
-                output = spec.output if spec else ""
+            sources = [(b.first, b.error.message) if b.error else b.url for b in batches]
+        if job.stages and job.stages[-1].name == COMMIT:
+            # A job is ready before it is archived. Its spec has the output without credentials.
+            output = jobpack.parse(await self._jobs.pack(job.name), python=None).spec.output
         columns = PART_COLUMNS if output else ()
         export = Export(len(sources), columns=columns, has_items=job.items > 0)
         stem = _stem(job.name) + ("-parts" if output else "")
