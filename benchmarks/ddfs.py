@@ -39,9 +39,9 @@ from ddfs_parts.rebuild import NODES as REBUILD_NODES
 from ddfs_parts.rebuild import measure_rebuild
 
 from peerdisco.client import Cluster
-from peerdisco.daemon.daemon import CLIENT_PATH
 from peerdisco.demo.nodes import HOST, DaemonProcess, daemons
 from peerdisco.host.free_ports import free_ports
+from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco_dht.layout.movement import shares_of
 from peerdisco_dht.layout.placement import Candidate, place
 

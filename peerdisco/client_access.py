@@ -9,6 +9,7 @@ from __future__ import annotations
 import hmac
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -22,12 +23,14 @@ from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import (
     CLIENT_PREFIX,
+    DEFAULT_HTTP_PORT,
     STRICT_MARK,
     BadToken,
     Grant,
     Token,
     grant_in,
     make_grant,
+    parse_address,
     read_grant,
 )
 from peerdisco.status.facts import FACTS_KEY, facts_of, name_of
@@ -43,6 +46,7 @@ READ_PURPOSE = "api/read"
 """Earlier releases do not know it, so they refuse a read-only token."""
 ACCESS = {PURPOSE: Access.ADMIN, READ_PURPOSE: Access.READ}
 CLIENT_GRANT_LIFE_S = 30 * 86400.0
+SPARE_ADDRESSES_MAX = 2
 LOCAL_USERS_PATH = "local-users"
 
 
@@ -104,15 +108,22 @@ class ClientAccess:
                 )
         return None
 
-    def client_string(self, address: Address, grant: str = "") -> str:
-        """A value for PEERDISCO; by default with a fresh grant, if one is needed."""
+    def client_string(
+        self, address: Address, grant: str = "", others: Sequence[Member] = ()
+    ) -> str:
+        """A value for PEERDISCO; by default with a fresh grant, if one is needed.
+
+        A node may refuse a strict grant for a while, so its string names some `others` too.
+        """
         if self.is_open and not grant:
             return format_address(address)
         grant = grant or self.issue(TokenKind.CLIENT, CLIENT_GRANT_LIFE_S)[0]
         if is_loopback(self._config.http_host):
             return f"http://:{grant}@{format_address(address)}"
         authority = fingerprint(authority_certificate(self._secret).public_bytes(Encoding.DER))
-        return str(Token(CLIENT_PREFIX, authority, grant, (address,)))
+        found, _ = self._read(grant)
+        spares = _open_ports(others)[:SPARE_ADDRESSES_MAX] if found and found.is_strict else []
+        return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirmed(self, token: str) -> str:
         """The grant in a valid token, after a look at the list; else empty.
@@ -146,6 +157,16 @@ class ClientAccess:
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 return grant, access
         return None, Access.PUBLIC
+
+
+def _open_ports(members: Sequence[Member]) -> list[Address]:
+    """The client ports beyond loopback of those members that know the list of tokens."""
+    facts = [facts_of(one.metadata.get(FACTS_KEY)) for one in members]
+    found = []
+    for one in facts:
+        with suppress(BadToken):
+            found += [parse_address(one.http, DEFAULT_HTTP_PORT)] if one.revokes else []
+    return [address for address in found if not is_loopback(address[0])]
 
 
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:

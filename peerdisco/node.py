@@ -62,6 +62,7 @@ from peerdisco_gossip import (
     Datagrams,
     GossipConfig,
     KeyRing,
+    Member,
     MemberChanged,
     Membership,
     MemberState,
@@ -475,7 +476,7 @@ class Node:
 
     def client_string(self, grant: str = "") -> str:
         """A value for PEERDISCO; by default with a fresh grant."""
-        return self.access.client_string(self.http_address, grant)
+        return self.access.client_string(self.http_address, grant, self._others())
 
     def _pythons(self) -> list[str]:
         living = filter(None, map(self.membership.member, self.membership.alive()))
@@ -549,14 +550,18 @@ class Node:
     def _address_of(self, node: str) -> Address | None:
         return self.membership.address_of(node)
 
-    def _seed_addresses(self) -> tuple[Address, ...]:
-        """Those of the living nodes that last, this one first."""
+    def _others(self) -> list[Member]:
+        """The other living nodes that last."""
         me = self.identity.node_id
-        others = [
-            member.address
+        return [
+            member
             for member in self.membership.members()
             if member.state is MemberState.ALIVE and member.id != me and not member.is_ephemeral
         ]
+
+    def _seed_addresses(self) -> tuple[Address, ...]:
+        """Those of the living nodes that last, this one first."""
+        others = [member.address for member in self._others()]
         return tuple(others) if others and self.config.is_ephemeral else (self._address, *others)
 
 

@@ -104,6 +104,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/__init__.py",
     "peerdisco/__main__.py",
     "peerdisco/daemon/capacity.py",
+    "peerdisco/daemon/client_file.py",
     "peerdisco/daemon/daemon.py",
     "peerdisco/daemon/startup.py",
     "peerdisco/cli/**/*.py",

@@ -57,6 +57,12 @@ _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")
 
 
+def lists_code(tag: str) -> bool:
+    """Whether a tag may list a job's pack, its items or its wheels."""
+    is_beside = tag.startswith((OOB_TAG, DISCO_RESULTS_TAG))
+    return tag.startswith((JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG)) and not is_beside
+
+
 def has_scheme(text: str) -> bool:
     """Whether a name is a URL, and not a path or the bare name of a tag."""
     return text.startswith(BLOB + "b3-") or _SCHEME.match(text) is not None

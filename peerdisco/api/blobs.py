@@ -18,6 +18,7 @@ from urllib.parse import quote
 from aiohttp import hdrs, web
 
 from peerdisco.api.failures import translated
+from peerdisco.api.packs import has_pack
 from peerdisco.api.uploads import Uploads
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
@@ -25,7 +26,7 @@ from peerdisco.dataflow.texts.streams import blocks_of_lines
 from peerdisco_dht import TAG_OWNER, Durability, Storage
 from peerdisco_webui.http.conditions import byte_range, check_match, not_modified, range_holds
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.security import Access, may_write, refuse_read_only
 from peerdisco_webui.http.wire import (
     ANONYMOUS,
     Caller,
@@ -133,6 +134,11 @@ class BlobsApi:
         `shown_as` is the media type of a blob that a browser may display.
         """
         blob = await self.stat(blob_id)
+        if not may_write(request):
+            with translated(f"the blob {blob.id}"):
+                is_secret = await has_pack(self._storage, blob.id, blob.size)
+            if is_secret:
+                refuse_read_only(request)
         check_match(request.headers, blob.id)
         if not_modified(request.headers, blob.id):
             return web.Response(status=304, headers=_headers(blob, filename))

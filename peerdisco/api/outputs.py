@@ -1,7 +1,8 @@
 """REST of the outputs of a job's stages.
 
 The URL of a kept output identifies it but has no location: `/api/v1/outputs` locates and verifies
-it. It has the same bytes wherever it is found, so a broken download can be resumed.
+it. It has the same bytes wherever it is found, so a broken download can be resumed. Asking
+for a lost one makes its task run again, so a read-only token may not ask.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ class OutputsApi:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._list, Access.READ),
-            Route("GET", "/api/v1/outputs", self._find, Access.READ),
+            Route("GET", "/api/v1/jobs/{name}/stages/{stage}", self._list, Access.WRITE),
+            Route("GET", "/api/v1/outputs", self._find, Access.WRITE),
             Route("GET", "/api/v1/segments", self._send, Access.READ),
         )
 

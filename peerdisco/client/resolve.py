@@ -2,12 +2,15 @@
 
 `peer=`, else the environment variable PEERDISCO, else `peer` in a configuration file, else Disco's
 variable DISCO_MASTER, else this machine's node on 127.0.0.1:8989, else an embedded one-node cluster
-that ends with this process. Equal values share one `Cluster`.
+that ends with this process. Equal values share one `Cluster`. A node of this machine with an open
+port needs a token: its own user finds one in `identity/client`.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING
 
@@ -15,11 +18,17 @@ import msgspec
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.client.cluster import Cluster
-from peerdisco.client.errors import NoCluster
-from peerdisco.client.target import LOCAL, Target, parse_target
-from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, unchecked_context
+from peerdisco.client.errors import NoCluster, WrongCluster
+from peerdisco.client.target import LOCAL, BadPeer, Target, parse_target
+from peerdisco.client.transport.connection import (
+    NETWORK_ERRORS,
+    Connection,
+    pinned_context,
+    unchecked_context,
+)
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.transport.session import Session
+from peerdisco.host import own_client
 from peerdisco.host.configuration import PEER, read_configuration
 from peerdisco.host.streams import open_standard_streams
 
@@ -52,7 +61,7 @@ def connect(peer: Peer = None) -> Cluster:
     open_standard_streams()  # before a socket takes the descriptor of a closed stream
     text = (peer or configured_peer()).strip()
     with _starting:
-        find_one = partial(_cluster, parse_target(text)) if text else _default
+        find_one = partial(_cluster, _with_own_token(parse_target(text))) if text else _default
         if find_one().session.is_replaced:
             # Objects of the old cluster keep failing; new ones use the cluster that is there now.
             _cluster.cache_clear()
@@ -66,7 +75,12 @@ def find(peer: Peer = None) -> Cluster:
     if isinstance(peer, Cluster):
         return peer
     text = (peer or configured_peer()).strip()
-    return _cluster(parse_target(text) if text else Target((LOCAL,)))
+    if text:
+        return _cluster(_with_own_token(parse_target(text)))
+    with suppress(TimeoutError):
+        if (own := _own_node()) and not is_node(LOCAL):
+            return _cluster(own)
+    return _cluster(Target((LOCAL,)))
 
 
 def configured_peer() -> str:
@@ -96,11 +110,56 @@ def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
         connection.close()
 
 
+def _with_own_token(target: Target) -> Target:
+    """The target; with this user's token if it begins with such a node of this machine."""
+    first = target.addresses[0]
+    for own in () if target.token else _saved(first[1]):
+        with suppress(TimeoutError):
+            if own.addresses[0][1] == first[1] and _runs_at(first, own):
+                return replace(own, addresses=target.addresses)
+    return target
+
+
+def _own_node() -> Target | None:
+    """A running node for which this user has a client string. Raises TimeoutError."""
+    for own in _saved(LOCAL[1]):
+        named = own.addresses[0]
+        for address in ((LOCAL[0], named[1]), named):
+            if _runs_at(address, own):
+                return replace(own, addresses=(address,))
+    return None
+
+
+def _saved(port: int) -> list[Target]:
+    found = []
+    for text in own_client.saved(port):
+        with suppress(BadPeer):
+            found.append(parse_target(text))
+    return [one for one in found if one.fingerprint]
+
+
+def _runs_at(address: Address, own: Target) -> bool:
+    """Whether the cluster of a client string is at an address of this machine."""
+    try:
+        return _meet(address, own.fingerprint)
+    except TimeoutError:
+        raise
+    except (WrongCluster, *NETWORK_ERRORS):
+        return False
+
+
+@lru_cache(maxsize=CLUSTERS_MAX)  # which keeps no exceptions: the node may start later
+def _meet(address: Address, fingerprint: str) -> bool:
+    return own_client.is_this_machine(address[0]) and bool(pinned_context(address, fingerprint))
+
+
 @lru_cache(maxsize=1)
 def _default() -> Cluster:
     try:
         if is_node(LOCAL):
             return _cluster(Target((LOCAL,)))
+        if own := _own_node():
+            return _cluster(own)
         wants_client_string = is_node(LOCAL, unchecked_context())
     except TimeoutError as error:
         raise NoCluster(
@@ -111,7 +170,8 @@ def _default() -> Cluster:
     if wants_client_string:
         raise NoCluster(
             "this machine's node requires TLS, so clients need a client string: set "
-            "PEERDISCO to the value that the node printed after `Use:` when it started"
+            "PEERDISCO to the value that the node printed after `Use:` when it started, which "
+            "is also in `identity/client` in its data directory"
         )
     from peerdisco.client.embedded import start
 

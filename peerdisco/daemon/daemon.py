@@ -29,17 +29,18 @@ from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
 from peerdisco.daemon.capacity import embedded_options, with_capacity
+from peerdisco.daemon.client_file import client_file
 from peerdisco.daemon.settings import parse_settings, setting_lookup
 from peerdisco.daemon.startup import (
     check_names,
     choose_ports,
     claimed,
-    data_directory,
     expected_name,
     machine_names,
     node_name,
 )
 from peerdisco.errors import ConfigurationError, PeerdiscoError
+from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.local_tokens import published_token
 from peerdisco.host.logs import set_up_logging
@@ -52,6 +53,7 @@ from peerdisco.host.own_address import (
     own_host,
     wait_for_route,
 )
+from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import adopt, finish_adoption
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
@@ -76,7 +78,6 @@ from peerdisco_gossip import Datagrams, KeyRing, Seal
 
 logger = logging.getLogger(__name__)
 
-CLIENT_PATH = "identity/client"
 """Stores the client string if there is no terminal to print it on."""
 
 LOCAL_TOKEN_BYTES = 32
@@ -171,6 +172,7 @@ async def _serve(machine: Machine, root: Path, options: Options) -> int:
     token = _token(options.join)
 
     def announce(node: Node) -> None:
+        keep_client_file(node)
         _print(_welcome(node, root))
         reduce_gc()
 
@@ -185,7 +187,8 @@ async def _serve(machine: Machine, root: Path, options: Options) -> int:
             await _join(machine, config, token)
         if _finds_address(options) and not config.local:
             machine = replace(machine, own_host=own_host)
-        await _run_node(machine, config, announce)
+        with client_file(root) as keep_client_file:
+            await _run_node(machine, config, announce)
     except asyncio.CancelledError:
         if not stop_signals.asked:
             raise
@@ -369,7 +372,7 @@ def _welcome(node: Node, root: Path) -> str:
         client = node.client_string()
     if not sys.stdout.isatty():
         if not is_private:
-            client = _save_client_string(root / CLIENT_PATH, client)
+            client = f"$(cat {shlex.quote(str(root / CLIENT_PATH))})"
         join = f"run `PEERDISCO={client} peerdisco token join`"
     alive, holders = node.membership.alive(), node.storage.layout.nodes
     silent = sum(one.state is not NodeState.GONE and one.id not in alive for one in holders)
@@ -383,13 +386,6 @@ def _welcome(node: Node, root: Path) -> str:
         f"  Join:    {join}\n"
         f"  Use:     PEERDISCO={client} python your_job.py"
     )
-
-
-def _save_client_string(path: Path, client: str) -> str:
-    """Save a client string in a private file; returns a shell expression that reads it."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-        file.write(client + "\n")
-    return f"$(cat {shlex.quote(str(path))})"
 
 
 class _StopSignals:

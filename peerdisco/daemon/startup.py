@@ -13,7 +13,6 @@ import json
 import os
 import re
 import socket
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -35,26 +34,6 @@ NAMES_BYTES_MAX = 400
 
 PORT_TRIES = 50
 PORT_STEP = 10
-
-
-def data_directory(option: str | None) -> Path:
-    """The node's data directory: from the option, the environment, or the system's convention.
-
-    Raises ConfigurationError for a user without a home directory, as many containers have.
-    """
-    given = option or os.environ.get("PEERDISCO_DATA")
-    if not given and os.environ.get("STATE_DIRECTORY"):  # given by systemd
-        return Path(os.environ["STATE_DIRECTORY"].split(":")[0])
-    if not given and os.geteuid() == 0 and sys.platform.startswith("linux"):
-        return Path("/var/lib/peerdisco")
-    state = os.environ.get("XDG_STATE_HOME") or "~/.local/state"
-    try:
-        return Path(given or f"{state}/peerdisco").expanduser().absolute()
-    except RuntimeError:
-        raise ConfigurationError(
-            f"cannot resolve {given or 'the default data directory'}: this user has no home "
-            "directory. Set the data directory with --data or PEERDISCO_DATA."
-        ) from None
 
 
 @contextlib.contextmanager

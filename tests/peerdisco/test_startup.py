@@ -18,10 +18,10 @@ from peerdisco.daemon.startup import (
     check_names,
     choose_ports,
     claimed,
-    data_directory,
     node_name,
 )
 from peerdisco.errors import ConfigurationError
+from peerdisco.host.data_directory import data_directory
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.logs import _is_not_a_second_close, _is_worth_logging
 from peerdisco.host.tls import MutualTls

@@ -36,7 +36,7 @@ from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.security import Access, may_write
 from peerdisco_webui.http.wire import json_response, offload, query_int, read_body
 from peerdisco_webui.rest.disco_urls import calendar
 from peerdisco_webui.rest.errors import ApiError, RangeNotSatisfiable
@@ -100,7 +100,7 @@ class DiscoJobs:
             Route("GET", f"{control}/parameters", self.pack, Access.WRITE),
             Route("GET", f"{control}/rawevents", self.raw_events, Access.READ),
             Route("GET", f"{control}/jobevents", self.events, Access.READ),
-            Route("GET", f"{control}/get_stageresults", self.stage_results, Access.READ),
+            Route("GET", f"{control}/get_stageresults", self.stage_results, Access.WRITE),
             Route("POST", f"{control}/get_results", self.results, Access.WRITE),
             Route("GET", f"{control}/get_settings", self.settings, Access.READ),
             Route("POST", f"{control}/save_settings", self.save_settings, Access.ADMIN),
@@ -164,12 +164,11 @@ class DiscoJobs:
         view = await self._views.status(status.name)
         inputs: list[str] = []
         worker = ""
-        with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
-            spec = await self._spec(status)
-            inputs, worker = (
-                [url for urls in spec.inputs for url in urls],
-                spec.worker or PYTHON_WORKER,
-            )
+        if may_write(request):  # both are parts of the pack
+            with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
+                spec = await self._spec(status)
+                inputs = [url for urls in spec.inputs for url in urls]
+                worker = spec.worker or PYTHON_WORKER
         results = await self._results(request, status)
         return json_response(
             {
@@ -291,7 +290,8 @@ class DiscoJobs:
     async def _results(self, request: web.Request, status: JobStatus) -> list[str | list[str]]:
         """The results of a job; of one without stages they are its inputs."""
         names = [stage.name for stage in status.stages]
-        if names == [INPUT_STAGE] and _state_name(status) == JobState.READY.value:
+        is_ready = _state_name(status) == JobState.READY.value
+        if names == [INPUT_STAGE] and is_ready and may_write(request):
             data = _disco_pack(await self._views.pack(status.name))
             if data and not (pack := await offload(len(data), parse_disco, data)).stages:
                 return [list(one.urls) for one in pack.inputs]

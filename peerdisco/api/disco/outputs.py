@@ -38,7 +38,7 @@ from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RESULTS_TAG, blob_id, t
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.security import Access, refuse_read_only
 from peerdisco_webui.rest import errors
 from peerdisco_webui.rest.disco_urls import NO_NAME, disco_blob_url, without_port
 
@@ -97,7 +97,7 @@ class DiscoOutputs:
 
     def routes(self) -> tuple[Route, ...]:
         return (
-            Route("GET", "/disco/{host}/{hash}/{job}/.disco/{index}", self.index, Access.READ),
+            Route("GET", "/disco/{host}/{hash}/{job}/.disco/{index}", self.index, Access.WRITE),
             Route("GET", "/disco/{node}/{hash}/{job}/{attempt}/{label}", self.output, Access.READ),
         )
 
@@ -124,6 +124,7 @@ class DiscoOutputs:
 
     async def _locate(self, request: web.Request, kept: re.Match[str]) -> str:
         """The segment of an output. Disco's clients read it range by range."""
+        refuse_read_only(request)  # a lost one would be recomputed
         part = request.match_info
         try:
             numbers = int(kept["stage"]), int(kept["task"]), int(part["label"])

@@ -30,10 +30,10 @@ from peerdisco.api.tags import (
     TagsApi,
     checked_entries,
 )
-from peerdisco_common.urls import unwrap_text, wrap_text
+from peerdisco_common.urls import lists_code, unwrap_text, wrap_text
 from peerdisco_webui.disco_errors import Refused, existing_tag
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access, is_program
+from peerdisco_webui.http.security import Access, is_program, refuse_read_only
 from peerdisco_webui.http.wire import Caller, caller_of, json_response, offload, read_items
 from peerdisco_webui.rest.disco_urls import (
     as_disco,
@@ -156,6 +156,7 @@ class DiscoTags:
         """An attribute; null for a token that is not set."""
         name, attribute = _name_of(request), request.match_info["attribute"]
         if attribute in TOKENS:
+            refuse_read_only(request)
             with existing_tag():
                 token = await self._tags.token(name, TOKENS[attribute], self.who(request))
             return json_response(token)
@@ -246,6 +247,8 @@ class DiscoTags:
         return json_response([node.name for node in leaving if node.leaving_blobs == 0])
 
     async def _tag(self, request: web.Request, name: str, *, brief: bool = False) -> TagView:
+        if lists_code(name):
+            refuse_read_only(request)
         with existing_tag():
             return await self._tags.tag(name, stale_ok=False, brief=brief, caller=self.who(request))
 

@@ -303,7 +303,10 @@ class Session:
         # `strerror` omits the error number.
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         if isinstance(error, http.client.RemoteDisconnected) and not self.target.fingerprint:
-            reason = "closed the connection; if that node uses TLS, use its client string"
+            reason = (
+                "closed the connection; if that node uses TLS, use its client string, which is "
+                "in `identity/client` in its data directory"
+            )
         return f"{format_address(address)}: {reason}"
 
     def _attempt(self, address: Address, request: Request) -> tuple[Connection, HTTPResponse]:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco import DDFS, Job, NoCluster, Refused, result_iterator
+from peerdisco import DDFS, Job, NoCluster, Refused, connect, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.target import parse_target
@@ -45,8 +45,9 @@ def session(client_string):
 
 
 @pytest.fixture
-def open_node(nodes, until):
+def open_node(nodes, until, monkeypatch, tmp_path):
     """A node whose client port is reachable from the network."""
+    monkeypatch.setenv("HOME", str(tmp_path))
     node = DaemonProcess(nodes.root, "open")
     port = node.http_port
     started = nodes(
@@ -109,6 +110,26 @@ def test_beyond_loopback_the_api_needs_a_token_over_pinned_tls(open_node, peerdi
         connection.request("GET", path)
         assert status == connection.getresponse().status, path
         connection.close()
+
+
+def test_the_nodes_own_user_needs_no_client_string(open_node, peerdisco, monkeypatch, tmp_path):
+    """Commands and programs read `identity/client`; whoever cannot is told about it."""
+    address = f"{HOST}:{open_node.http_port}"
+    assert "reported by open" in peerdisco("status", peer=address).stdout
+    assert ["open"] == [member.name for member in connect(address).members()]
+    monkeypatch.setenv("HOME", str(tmp_path / "another"))
+    assert "identity/client" in peerdisco("status", peer=address, code=4).stderr
+    configuration = tmp_path / "another" / "peerdisco" / "config.toml"
+    configuration.parent.mkdir(parents=True)
+    configuration.write_text(f'data = "{open_node.root}"')
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "another"))
+    assert "reported by open" in peerdisco("status", peer=address).stdout
+    token = peerdisco("token", "create", "--read-only", "--name", "look", peer=address).stdout
+
+    assert "read-only" in peerdisco("token", "list", peer=token, code=1).stderr
+    assert "\tlook\tclient\tread-only\t" in peerdisco("token", "list", peer=address).stdout
+    assert "Revoked" in peerdisco("token", "revoke", "-", peer=address, stdin=token).stdout
+    assert "has been revoked" in peerdisco("status", peer=token, code=1).stderr
 
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6 loopback")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from peerdisco.daemon.daemon import CLIENT_PATH
+from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco_sim.real.abilities import find_abilities
 from peerdisco_sim.real.namespaces import PREFIX, Switch
 from tests.browser import Browser

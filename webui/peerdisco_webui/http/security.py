@@ -202,7 +202,7 @@ class Guard:
         granted = request[GRANTED] = self.authorize(request)
         if granted < needed:
             if token_of(request) and granted is not Access.PUBLIC:
-                raise lacking(granted, needed)
+                raise _lacking(granted, needed)
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
 
     async def _confirm(self, request: web.Request) -> None:
@@ -259,7 +259,19 @@ class Guard:
             )
 
 
-def lacking(granted: Access, needed: Access) -> Forbidden:
+def may_write(request: web.Request) -> bool:
+    """Whether the caller of an admitted request has more than read-only access."""
+    granted: Access = request.get(GRANTED, Access.PUBLIC)
+    return granted >= Access.WRITE
+
+
+def refuse_read_only(request: web.Request) -> None:
+    """For the cases in which a route that reads would show a secret, or make something run."""
+    if not may_write(request):
+        raise _lacking(Access.READ, Access.WRITE)
+
+
+def _lacking(granted: Access, needed: Access) -> Forbidden:
     """The refusal of a token that allows too little."""
     has = "read-only" if granted is Access.READ else granted.name.lower()
     return Forbidden(

@@ -22,6 +22,8 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
+from peerdisco_common.urls import lists_code
+from peerdisco_webui.http.security import refuse_read_only
 from peerdisco_webui.rest.errors import (
     ApiError,
     BadRequest,
@@ -304,10 +306,12 @@ def query_flag(request: web.Request, name: str) -> bool:
 
 
 def tag_name(request: web.Request) -> str:
-    """The checked name of the tag in the path."""
+    """The checked name of the tag in the path. Raises Forbidden if the caller may not see it."""
     name = request.match_info["name"]
     if _TAG_NAME.fullmatch(name) is None:
         raise BadRequest("invalid tag name: use 1-511 characters from A-Z a-z 0-9 _ - @ :")
+    if lists_code(name):
+        refuse_read_only(request)
     return name
 
 
