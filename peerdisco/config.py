@@ -57,6 +57,7 @@ class NodeConfig:
         zone: Failure domain; empty when none is configured.
         capacity: Share of the data relative to other nodes.
         seeds: Addresses of nodes to find the cluster through.
+        may_found: Whether the cluster of the seeds may not exist yet; see `joining/founding.py`.
         local: Timings for a cluster on one machine instead of a network.
         task_memory_bytes: What one task may hold before it spills to disk.
         record_memory_bytes: What all tasks together may hold, if the slots are raised at run time.
@@ -98,6 +99,7 @@ class NodeConfig:
     is_ephemeral: bool = False
     exit_when_idle_s: float | None = None
     exit_after_s: float | None = None
+    may_found: bool = False
 
     @property
     def udp_host(self) -> str:

@@ -30,6 +30,7 @@ from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import Clock, differing
 from peerdisco.joining.entrance import ClusterMembers, Entrance, LastingMembers, keep_roster
 from peerdisco.joining.ephemeral import Lifetime, check_directory
+from peerdisco.joining.founding import Founding
 from peerdisco.joining.identity import Identity, load_identity
 from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
 from peerdisco.joining.reachability import Reachability
@@ -166,6 +167,7 @@ class Node:
         self._members = ClusterMembers(self.membership, lambda: self.storage.layout)
         self._name_of = self._members.name_of
         self.reachability = Reachability(datagrams)
+        self._founding = Founding(me, self.peers, self.reachability, lambda: self.storage.layout)
 
         self.groups = self._make_groups(log, datagrams)
         self.storage = self._make_storage(log, index, datagrams)
@@ -411,6 +413,9 @@ class Node:
         """
         await self.storage.wait_started()
         reopened = self.layout_group.reopen()
+        may_found = self.config.may_found and not reopened
+        if may_found and await self._founding.is_my_task(self.config.seeds):
+            await self.layout_group.found()
         await self.entrance.enter(self.config.seeds)
         if not reopened and not self.entrance.knows_others and self.storage.layout.epoch == 0:
             await self.layout_group.found()

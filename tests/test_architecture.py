@@ -106,6 +106,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/daemon/capacity.py",
     "peerdisco/daemon/client_file.py",
     "peerdisco/daemon/daemon.py",
+    "peerdisco/daemon/invitation.py",
     "peerdisco/daemon/startup.py",
     "peerdisco/cli/**/*.py",
     "peerdisco/client/**/*.py",

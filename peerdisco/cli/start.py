@@ -107,9 +107,20 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
 )
 @click.option(
     "--join-file",
-    type=click.File(errors="replace"),
+    type=click.Path(readable=False, allow_dash=True),
     metavar="FILE",
     help="Join the cluster of the token in this file.",
+)
+@click.option(
+    "--secret-file",
+    metavar="FILE",
+    help="Instead of a token: the cluster secret, as from `openssl rand -hex 32`; needs --seeds.",
+)
+@click.option(
+    "--seeds",
+    metavar="HOST[:PORT],...",
+    help="Where to look for the cluster; a name may have many addresses. With --secret-file, the "
+    "first one founds it if all respond and none has one.",
 )
 @click.option(
     "--listen", metavar="HOST[:PORT]", help="Address for other nodes, UDP and TCP [all, 8990]."
@@ -240,10 +251,8 @@ def peerdisco(ctx: click.Context, /, **options: Any) -> None:
     from peerdisco.cli.settings import started_with
     from peerdisco.daemon.daemon import Options, run
 
-    if file := options.pop("join_file"):
-        if options["join"] is not None:
-            raise click.UsageError("use either --join or --join-file, not both")
-        options["join"] = file.readline()
+    if options["join"] is not None and options["join_file"] is not None:
+        raise click.UsageError("use either --join or --join-file, not both")
     options["stores"] = not options.pop("no_storage")
     options["has_environments"] = not options.pop("no_environments")
     options["settings"] = chosen_overrides(ctx, options["settings"])

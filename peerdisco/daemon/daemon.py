@@ -30,6 +30,7 @@ from peerdisco.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
 from peerdisco.daemon.capacity import embedded_options, with_capacity
 from peerdisco.daemon.client_file import client_file
+from peerdisco.daemon.invitation import Invitation, accept, read_invitation
 from peerdisco.daemon.settings import parse_settings, setting_lookup
 from peerdisco.daemon.startup import (
     check_names,
@@ -54,27 +55,20 @@ from peerdisco.host.own_address import (
     wait_for_route,
 )
 from peerdisco.host.own_client import CLIENT_PATH
+from peerdisco.host.service_manager import ServiceManager
 from peerdisco.host.worker_user import worker_user
-from peerdisco.joining.adoption import adopt, finish_adoption
-from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
-from peerdisco.joining.identity import KEY_BYTES, load_secret
-from peerdisco.joining.joining import is_for, redeem_token
-from peerdisco.joining.reachability import Reachability
+from peerdisco.joining.adoption import finish_adoption
+from peerdisco.joining.entrance import known_addresses
 from peerdisco.machine import Machine, Setting
-from peerdisco.node import UDP_PORTS, Node, run_node
-from peerdisco.security.secrets import ClusterSecret, node_id_of_private
+from peerdisco.node import Node, run_node
 from peerdisco.security.tokens import (
     DEFAULT_HTTP_PORT,
     DEFAULT_PEER_PORT,
-    JOIN_PREFIX,
     BadToken,
-    Token,
     parse_address,
-    parse_token,
 )
 from peerdisco.socket_owner import kernel_reports_users
 from peerdisco_dht import NodeState
-from peerdisco_gossip import Datagrams, KeyRing, Seal
 
 logger = logging.getLogger(__name__)
 
@@ -95,6 +89,9 @@ class Options:
 
     Attributes:
         join: A join token, or `-` to read it from standard input.
+        join_file: A file that holds one.
+        secret_file: A file that holds the cluster secret.
+        seeds: `HOST[:PORT],...` of nodes of the cluster.
         listen: `HOST[:PORT]` of the peer port.
         advertise: `HOST[:PORT]` where other nodes reach this one.
         http: `HOST[:PORT]` of the client port.
@@ -141,6 +138,9 @@ class Options:
     exit_after: float | None = None
     log_format: str = "text"
     describe: Callable[[], Sequence[Setting]] = tuple
+    join_file: str | None = None
+    secret_file: str | None = None
+    seeds: str | None = None
 
 
 def run(options: Options) -> int:
@@ -153,6 +153,7 @@ def run(options: Options) -> int:
     python, sqlite = platform.python_version(), sqlite3.sqlite_version
     logger.info("starting version=%s python=%s sqlite=%s", __version__, python, sqlite)
     keep_freed_memory()
+    manager = ServiceManager()
     setting = setting_lookup(parse_settings(options.settings))
     try:
         with claimed(root):
@@ -161,30 +162,32 @@ def run(options: Options) -> int:
                 root, setting, worker_user=user, has_environments=options.has_environments
             ) as machine:
                 whole = replace(machine, log=log, options=options.describe)
-                return asyncio.run(_serve(whole, root, options))
+                return asyncio.run(_serve(whole, root, options, manager))
     except OSError as error:
         raise PeerdiscoError(
             f"cannot start the node with data directory {root}: {error.strerror or error}."
         ) from error
 
 
-async def _serve(machine: Machine, root: Path, options: Options) -> int:
-    token = _token(options.join)
+async def _serve(machine: Machine, root: Path, options: Options, manager: ServiceManager) -> int:
+    await finish_adoption(machine)
+    invitation = await read_invitation(
+        machine.disk, options.join, options.join_file, options.secret_file, options.seeds
+    )
 
     def announce(node: Node) -> None:
         keep_client_file(node)
         _print(_welcome(node, root))
+        manager.notify("READY=1")
         reduce_gc()
 
     stop_signals = _StopSignals(_this_task().cancel)
     try:
         users = await local_users(machine.disk, options.trust_local_users)
         _check_worker_user(options, users)
-        await finish_adoption(machine)
-        others = await _network(machine, options, token)
-        config = replace(_configure(root, options, token, others), local_users=users)
-        if token is not None:
-            await _join(machine, config, token)
+        others = await _network(machine, options, invitation)
+        config = replace(_configure(root, options, invitation, others), local_users=users)
+        await accept(invitation, machine, config)
         if _finds_address(options) and not config.local:
             machine = replace(machine, own_host=own_host)
         with client_file(root) as keep_client_file:
@@ -228,14 +231,14 @@ def _this_task() -> asyncio.Task[object]:
     return task
 
 
-async def _network(machine: Machine, options: Options, token: Token | None) -> list[Address]:
+async def _network(machine: Machine, options: Options, invitation: Invitation) -> list[Address]:
     """Wait for the network if this node needs it to find its address; returns those of other nodes.
 
     A node that started earlier would announce a loopback address to members on other machines.
     """
     if not _finds_address(options):
         return []
-    others = [*(token.addresses if token else ()), *await known_addresses(machine.disk)]
+    others = [*invitation.addresses, *await known_addresses(machine.disk)]
     if not all(is_loopback(host) for host, _ in others):
         await wait_for_route(others)
     return others
@@ -247,46 +250,8 @@ def _finds_address(options: Options) -> bool:
     return not options.advertise and (listen is None or listen[0] in ALL_INTERFACES)
 
 
-async def _join(machine: Machine, config: NodeConfig, token: Token) -> None:
-    """Redeem a join token, and make the data directory belong to the token's cluster.
-
-    Nothing on disk changes before the cluster has responded by TCP and by UDP. A node that belongs
-    to it already has nothing to redeem, so the token may stay in its command line indefinitely.
-    """
-    known = await load_secret(machine.disk)
-    if known is not None and is_for(token, known):
-        return
-    secret = await redeem_token(token, machine.wall_time)
-    if not await _udp_works(machine, config, secret, token.addresses):
-        raise no_datagrams(token.addresses)
-    await adopt(machine, secret, token.addresses)
-
-
-async def _udp_works(
-    machine: Machine, config: NodeConfig, secret: ClusterSecret, addresses: tuple[Address, ...]
-) -> bool:
-    sender = node_id_of_private(machine.entropy(KEY_BYTES))  # a temporary identity for this check
-    seal = Seal(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
-    open_port = UDP_PORTS[config.udp]
-    datagrams = await Datagrams.open(sender, seal, config.udp_host, config.peer_port, open_port)
-    try:
-        return await Reachability(datagrams).reach(list(addresses), timeout=UDP_TIMEOUT_S)
-    finally:
-        await datagrams.aclose()
-
-
-def _token(option: str | None) -> Token | None:
-    if option is None:
-        return None
-    try:
-        return parse_token(sys.stdin.readline() if option == "-" else option, JOIN_PREFIX)
-    except (BadToken, OSError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise ConfigurationError(f"--join: {reason}") from None
-
-
 def _configure(
-    root: Path, options: Options, token: Token | None, others: Sequence[Address] = ()
+    root: Path, options: Options, invitation: Invitation, others: Sequence[Address] = ()
 ) -> NodeConfig:
     listen = _address(options.listen, "--listen", DEFAULT_PEER_PORT)
     http = _address(options.http, "--http", DEFAULT_HTTP_PORT)
@@ -304,7 +269,7 @@ def _configure(
         advertise=advertise,
         listen_host=listen_host,
         peer_port=peer_port,
-        names=(*advertised, *machine_names()),
+        names=(*advertised, *machine_names(), *(host for host, _ in invitation.seeds)),
         http_host=http[0] if http else LOOPBACK,
         http_port=http_port,
         policy=options.policy,
@@ -313,7 +278,8 @@ def _configure(
         exit_when_idle_s=options.exit_when_idle,
         exit_after_s=options.exit_after,
         zone=options.zone,
-        seeds=token.addresses if token else (),
+        seeds=invitation.addresses,
+        may_found=invitation.secret is not None and not is_ephemeral,
         local=is_loopback(advertise[0]),
         udp=UdpLibrary(options.udp),
         disco_clients=_disco_clients(options, http),

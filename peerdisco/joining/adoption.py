@@ -12,11 +12,14 @@ from peerdisco.addresses import Address
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
-from peerdisco.machine import Machine, Store
+from peerdisco.machine import Disk, Machine, Store
 from peerdisco.security.secrets import ClusterSecret
+from peerdisco.security.tokens import Token
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 INTENT_PATH = "identity/adopting"
+JOINED_PATH = "identity/joined"
+"""The fingerprint in the token that the node joined by; it outlives a change of the secret."""
 STORES = ("log", "index")
 BATCH_ROWS = 1000
 END = b"\xff"
@@ -65,12 +68,25 @@ async def finish_adoption(machine: Machine) -> None:
         finally:
             await store.close()
     await disk.remove(ROSTER_PATH)
+    await disk.remove(JOINED_PATH)
     # Machines cloned from one image would otherwise all have the same node id.
     await disk.remove(KEY_PATH)
     await disk.remove(GENERATION_PATH)
     await disk.write(SEEDS_PATH, encode(Seeds(intent.seeds)))
     await save_secret(disk, ClusterSecret(intent.secret))
     await disk.remove(INTENT_PATH)
+
+
+async def has_joined_by(disk: Disk, token: Token) -> bool:
+    """Whether the token is from this node's cluster, be it under an earlier secret."""
+    if await disk.size(JOINED_PATH) is None or await load_secret(disk) is None:
+        return False
+    return await disk.read(JOINED_PATH) == token.fingerprint.encode()
+
+
+async def note_joined_by(disk: Disk, token: Token) -> None:
+    """Remember that the token is from this node's cluster."""
+    await disk.write(JOINED_PATH, token.fingerprint.encode())
 
 
 async def holds_data(machine: Machine) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from peerdisco.addresses import Address, format_address
 from peerdisco.errors import JoinFailed
 from peerdisco.joining.joining import JOIN_TIMEOUT_S
+from peerdisco.joining.names import is_name, resolve_all
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
 from peerdisco.messages import Capacity
@@ -34,7 +35,8 @@ RETRY_ALONE_S = 2.0
 """How often an isolated node retries the addresses through which it joined."""
 MISSING_INTERVAL_S = 300.0
 """How often other nodes retry seeds at which no living member is known: a partition may have lasted
-longer than its sides remember each other."""
+longer than its sides remember each other. Names are retried sooner after the start: when all nodes
+restart at new addresses, DNS learns of them one by one."""
 
 AWAY_S = 600.0
 """Nodes that are down for longer are not counted as members, unless they store data."""
@@ -75,12 +77,15 @@ class Entrance:
     async def run(self) -> None:
         """Reconnect to the cluster, or to the other side of a partition."""
         loop = asyncio.get_running_loop()
-        missed_at = loop.time()
+        started_at = missed_at = loop.time()
         while True:
             await asyncio.sleep(RETRY_ALONE_S)
+            interval_s = MISSING_INTERVAL_S
+            if any(is_name(host) for host, _ in self._seeds):
+                interval_s = min(interval_s, missed_at - started_at)
             if len(self._membership.alive()) == 1:
                 await self._try(list(self._seeds))
-            elif loop.time() - missed_at >= MISSING_INTERVAL_S:
+            elif loop.time() - missed_at >= interval_s:
                 missed_at = loop.time()
                 await self._try([seed for seed in self._seeds if not self._has_living_member(seed)])
 
@@ -105,7 +110,7 @@ class Entrance:
         if not addresses:
             return None
         try:
-            await self._membership.join(addresses)
+            await self._contact(addresses)
         except OSError as error:
             level = logging.DEBUG if self._failed else logging.INFO
             logger.log(level, "join_failed error=%s", error)
@@ -113,6 +118,33 @@ class Entrance:
             return error
         self._failed = False
         return None
+
+    async def _contact(self, seeds: list[Address]) -> None:
+        """Exchange views with a seed. Raises OSError if none responds.
+
+        The addresses of names are tried all at once: some may be stale, and others may belong to
+        nodes that have not found each other.
+        """
+        if not any(is_name(host) for host, _ in seeds):
+            await self._membership.join(seeds)
+            return
+        addresses = await resolve_all(seeds)
+        if not addresses:
+            raise OSError(f"cannot resolve {', '.join(dict.fromkeys(host for host, _ in seeds))}")
+        unmet = [address for address in addresses if not self._has_living_member(address)]
+        failures: list[str] = []
+
+        async def contact(address: Address) -> None:
+            try:
+                await self._membership.join([address])
+            except OSError as error:
+                failures.append(str(error))
+
+        async with asyncio.TaskGroup() as tasks:
+            for address in unmet:
+                tasks.create_task(contact(address))
+        if len(failures) == len(unmet) and len(self._membership.alive()) == 1:
+            raise OSError("; ".join(failures) or "the seeds name only this node")
 
     async def _restore(self) -> bool:
         """Restore the members known before the restart; False if there were none."""

@@ -9,21 +9,31 @@ fingerprint; a joiner with a stale grant learns nothing at all.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import ssl
 from collections.abc import Awaitable, Callable
 
 import aiohttp
 from aiohttp import web
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.addresses import Address, format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.errors import JoinFailed, JoinRefused
+from peerdisco.joining.names import resolve
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE, fingerprint
 from peerdisco.security.secrets import ClusterSecret
-from peerdisco.security.tokens import JOIN_PREFIX, Grant, Token, check_grant, make_grant
+from peerdisco.security.tokens import (
+    DEFAULT_PEER_PORT,
+    JOIN_PREFIX,
+    Grant,
+    Token,
+    check_grant,
+    make_grant,
+)
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 JOIN_PURPOSE = "join"
@@ -33,6 +43,9 @@ JOIN_TIMEOUT_S = 15.0
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0
 """For all addresses of a token together; what is left of `JOIN_TIMEOUT_S` is for UDP."""
+
+HEAD_START_S = 0.25
+"""Of an address before the next one, so that one that is silent does not use up the time."""
 
 CLOCKS_DIFFER_S = 60.0
 """The smallest difference between two machines' clocks that is reported."""
@@ -75,7 +88,7 @@ def join_routes(
     `check` raises BadToken for a revoked grant, and OSError if it cannot tell.
     """
     routes = web.RouteTableDef()
-    certificate = authority_certificate(secret).public_bytes(Encoding.DER)
+    certificate = _authority_of(secret)
 
     @routes.get("/join/authority")
     async def authority(_: web.Request) -> web.Response:
@@ -105,49 +118,26 @@ def join_token(
 
 def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, ...]) -> str:
     """The join token for a grant."""
-    certificate = authority_certificate(secret).public_bytes(Encoding.DER)
+    certificate = _authority_of(secret)
     return str(Token(JOIN_PREFIX, fingerprint(certificate), grant, addresses))
 
 
-async def redeem_token(token: Token, wall_time: Callable[[], float]) -> ClusterSecret:
+async def redeem_token(
+    token: Token, wall_time: Callable[[], float], own: ClusterSecret | None = None
+) -> ClusterSecret:
     """The secret of the cluster that issued the token; takes `REDEEM_TIMEOUT_S` at most.
+
+    That is `own` if its cluster is at the token's address: the secret has changed since.
 
     Raises JoinRefused when the cluster does not accept the token, and otherwise JoinFailed that
     names each address and what happened there.
     """
-    failures: list[str] = []
-    refused = False
-    timeout_s = min(TCP_TIMEOUT_S, REDEEM_TIMEOUT_S / len(token.addresses))
-    for address in token.addresses:
-        where = format_address(address)
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await _redeem_at(address, token, wall_time)
-        except TimeoutError:
-            failures.append(f"{where}: no TCP response within {timeout_s:.0f} s")
-        except _Undecided:
-            failures.append(f"{where}: reaches no majority to confirm that the token is valid")
-        except _Impostor:
-            refused = True
-            failures.append(
-                f"{where}: belongs to another cluster than the token (its certificate authority "
-                "has a different fingerprint); the token was not sent"
-            )
-        except (OSError, aiohttp.ClientError, ValueError) as error:
-            failures.append(f"{where}: no TCP connection ({reason_of(error)})")
-    tried = "could not join: " + "; ".join(failures) + ". "
-    if refused:
-        raise JoinRefused(
-            tried + "Copy a new token from a node of the cluster that you want to join."
-        )
-    raise JoinFailed(
-        tried + "Check that peerdisco runs there and that the firewall allows its peer port."
-    )
+    return await _Redemption(token, wall_time, own).run()
 
 
 def is_for(token: Token, secret: ClusterSecret) -> bool:
     """Whether the cluster of the secret issued the token; it may have expired long ago."""
-    certificate = authority_certificate(secret).public_bytes(Encoding.DER)
+    certificate = _authority_of(secret)
     return token.fingerprint == fingerprint(certificate)
 
 
@@ -159,25 +149,140 @@ class _Impostor(Exception):
     """Another cluster is at the address."""
 
 
-async def _redeem_at(
-    address: Address, token: Token, wall_time: Callable[[], float]
-) -> ClusterSecret:
-    base = f"https://{format_address(address)}"
-    async with aiohttp.ClientSession(auto_decompress=False) as session:
-        async with session.get(f"{base}/join/authority", ssl=False) as response:
+class _WrongPort(Exception):
+    """Something else than the peer port of a node is at the address."""
+
+
+class _Redemption:
+    """The attempts at all addresses of a token; the first response of its cluster decides."""
+
+    def __init__(
+        self, token: Token, wall_time: Callable[[], float], own: ClusterSecret | None
+    ) -> None:
+        self._token = token
+        self._wall_time = wall_time
+        self._own = own
+        self._decision: ClusterSecret | JoinFailed | None = None
+        self._failures: dict[str, Exception] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def run(self) -> ClusterSecret:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(REDEEM_TIMEOUT_S), asyncio.TaskGroup() as tasks:
+                self._tasks = [
+                    tasks.create_task(self._at_seed(seed, number * HEAD_START_S))
+                    for number, seed in enumerate(self._token.addresses)
+                ]
+        if isinstance(self._decision, ClusterSecret):
+            return self._decision
+        raise self._decision or _not_joined(self._failures)
+
+    async def _at_seed(self, seed: Address, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+        try:
+            addresses = await resolve(seed)
+        except OSError as error:
+            self._failures[format_address(seed)] = error
+            return
+        async with asyncio.TaskGroup() as tasks:
+            for number, address in enumerate(addresses):
+                where = format_address(seed) + ("" if address == seed else f" at {address[0]}")
+                tasks.create_task(self._attempt(address, where, number * HEAD_START_S))
+
+    async def _attempt(self, address: Address, where: str, delay_s: float) -> None:
+        self._failures[where] = TimeoutError()
+        await asyncio.sleep(delay_s)
+        try:
+            async with asyncio.timeout(TCP_TIMEOUT_S):
+                self._decision = await self._redeem_at(address)
+        except JoinFailed as error:
+            self._decision = self._decision or error
+        except (
+            _Undecided,
+            _Impostor,
+            _WrongPort,
+            OSError,
+            aiohttp.ClientError,
+            ValueError,
+        ) as error:
+            self._failures[where] = error
+            return
+        for task in self._tasks:
+            task.cancel()
+
+    async def _redeem_at(self, address: Address) -> ClusterSecret:
+        base = f"https://{format_address(address)}"
+        async with aiohttp.ClientSession(auto_decompress=False) as session:
+            certificate = await _authority_at(session, base)
+            if fingerprint(certificate) != self._token.fingerprint:
+                if self._own is not None and certificate == _authority_of(self._own):
+                    return self._own
+                raise _Impostor
+            async with session.post(
+                f"{base}/join/redeem",
+                data=self._token.grant.encode(),
+                ssl=_trusting(certificate),
+                server_hostname=ANY_NODE,
+            ) as response:
+                body = await _whole(response.content)
+                if response.status == 503:
+                    raise _Undecided
+                return _admitted(body, response.status, self._wall_time())
+
+
+async def _authority_at(session: aiohttp.ClientSession, base: str) -> bytes:
+    """The certificate that a peer port shows. Raises _WrongPort for any other response."""
+    try:
+        url = f"{base}/join/authority"
+        async with session.get(url, ssl=False, allow_redirects=False) as response:
             certificate = await _whole(response.content)
-        if fingerprint(certificate) != token.fingerprint:
-            raise _Impostor
-        async with session.post(
-            f"{base}/join/redeem",
-            data=token.grant.encode(),
-            ssl=_trusting(certificate),
-            server_hostname=ANY_NODE,
-        ) as response:
-            body = await _whole(response.content)
-            if response.status == 503:
-                raise _Undecided
-            return _admitted(body, response.status, wall_time())
+        x509.load_der_x509_certificate(certificate)
+    except (aiohttp.ClientSSLError, aiohttp.ClientResponseError, ValueError):
+        raise _WrongPort from None
+    return certificate
+
+
+def _authority_of(secret: ClusterSecret) -> bytes:
+    return authority_certificate(secret).public_bytes(Encoding.DER)
+
+
+def _not_joined(failures: dict[str, Exception]) -> JoinFailed:
+    """The error for what happened at each address."""
+    tried = "; ".join(f"{where}: {_described(error)}" for where, error in failures.items())
+    tried = f"could not join: {tried}. "
+    if any(isinstance(error, _Impostor) for error in failures.values()):
+        return JoinRefused(
+            tried + "Copy a new token from a node of the cluster that you want to join; a new "
+            "cluster secret also ends all earlier tokens."
+        )
+    if all(isinstance(error, _WrongPort) for error in failures.values()):
+        return JoinRefused(
+            tried + f"A join token must name the port of --listen ({DEFAULT_PEER_PORT} by "
+            "default), as `peerdisco token join` prints it."
+        )
+    return JoinFailed(
+        tried + "Check that peerdisco runs there and that the firewall allows its peer port."
+    )
+
+
+def _described(failure: Exception) -> str:
+    match failure:
+        case _Impostor():
+            return (
+                "belongs to another cluster than the token (its certificate authority has a "
+                "different fingerprint); the token was not sent"
+            )
+        case _WrongPort():
+            return (
+                "is not the peer port of a node, but perhaps its client port or another "
+                "program; the token was not sent"
+            )
+        case _Undecided():
+            return "reaches no majority to confirm that the token is valid"
+        case TimeoutError():
+            return f"no TCP response within {TCP_TIMEOUT_S:.0f} s"
+        case _:
+            return f"no TCP connection ({reason_of(failure)})"
 
 
 def _admitted(body: bytes, status: int, now: float) -> ClusterSecret:

@@ -7,12 +7,11 @@ declared dead, so a joining node checks UDP first and can name the problem.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ipaddress
 from collections.abc import Callable
 from typing import Protocol
 
 from peerdisco.addresses import Address
+from peerdisco.joining.names import resolve_all
 
 CHANNEL = 3
 PING, PONG = b"?", b"!"
@@ -42,7 +41,7 @@ class Reachability:
         self._responded.clear()
         try:
             async with asyncio.timeout(timeout):
-                numeric = await _resolve(addresses)
+                numeric = await resolve_all(addresses)
                 while not self._responded.is_set():
                     for address in numeric:
                         self._datagrams.send(address, CHANNEL, PING)
@@ -56,18 +55,3 @@ class Reachability:
             self._datagrams.send(address, CHANNEL, PONG)
         elif payload == PONG:
             self._responded.set()
-
-
-async def _resolve(addresses: list[Address]) -> list[Address]:
-    """Resolve names to all their addresses; unknown names are skipped."""
-    numeric: list[Address] = []
-    for host, port in addresses:
-        try:
-            numeric.append((str(ipaddress.ip_address(host)), port))
-            continue
-        except ValueError:
-            pass
-        with contextlib.suppress(OSError):
-            found = await asyncio.get_running_loop().getaddrinfo(host, port)
-            numeric += [(str(entry[4][0]), port) for entry in found]
-    return list(dict.fromkeys(numeric))

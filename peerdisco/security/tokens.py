@@ -88,6 +88,11 @@ def parse_token(text: str, prefix: str) -> Token:
     Raises BadToken, which never repeats the grant.
     """
     match = _TOKEN.fullmatch(text.strip().removeprefix("peerdisco --join "))
+    if match is not None and match[1] == CLIENT_PREFIX != prefix:
+        raise BadToken(
+            "invalid token: this is a client string, for PEERDISCO; `peerdisco token join` prints "
+            "a join token"
+        )
     if match is None or match[1] != prefix:
         raise BadToken(
             f"invalid token: expected {prefix}.<fingerprint>.<grant>@host:port; copy the whole "

@@ -9,6 +9,7 @@ import pytest
 
 from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.daemon.daemon import Options, _network
+from peerdisco.daemon.invitation import Invitation
 from peerdisco.errors import ConfigurationError
 from peerdisco.host import own_address
 from peerdisco.host.free_ports import free_ports
@@ -52,7 +53,7 @@ async def test_a_node_with_remote_peers_waits_for_the_network(
     monkeypatch.setattr(own_address, "outward_host", lambda _: outward[-1])
     monkeypatch.setattr(own_address, "ROUTE_INTERVAL_S", 0.001)
     await machine.disk.write(path, data)
-    starting = asyncio.ensure_future(_network(machine, options, None))
+    starting = asyncio.ensure_future(_network(machine, options, Invitation(None, None, ())))
     await asyncio.wait([starting], timeout=0.1 if waits else 5)
     assert starting.done() is not waits
     outward.append("10.0.0.2")

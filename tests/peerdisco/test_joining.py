@@ -98,6 +98,26 @@ async def test_an_impostor_at_the_first_address_does_not_prevent_joining():
         assert SECRET == await redeem_token(parse_token(token, "pd1"), lambda: NOW)
 
 
+@pytest.mark.parametrize("is_tls", [True, False])
+async def test_a_client_port_is_not_taken_for_another_cluster(is_tls):
+    context = MutualTls(SECRET.raw, KEY).browser_context(["127.0.0.1"]) if is_tls else None
+    runner = web.AppRunner(web.Application())
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context).start()
+        with pytest.raises(JoinRefused, match=r"not the peer port.*--listen") as caught:
+            await redeem_token(parse_token(token_for(runner.addresses[0]), "pd1"), lambda: NOW)
+    finally:
+        await runner.cleanup()
+    assert "another cluster" not in str(caught.value)
+
+
+async def test_a_member_recognises_its_cluster_behind_a_token_of_an_earlier_secret():
+    new = ClusterSecret(bytes(32))
+    async with cluster(new) as address:
+        assert new == await redeem_token(parse_token(token_for(address), "pd1"), lambda: NOW, new)
+
+
 def test_a_token_identifies_its_cluster():
     token = parse_token(token_for(("127.0.0.1", 1), expires_at=0), "pd1")
     assert is_for(token, SECRET)

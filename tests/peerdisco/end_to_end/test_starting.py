@@ -103,6 +103,21 @@ def test_nodes_join_by_token_and_status_says_which_losses_they_survive(
     second.wait_ready(members=3)
 
 
+def test_a_member_starts_with_its_old_join_file_after_the_secret_has_changed(nodes, tmp_path):
+    """Also before the node that the token names."""
+    first = nodes("first")
+    (tmp_path / "join").write_text(join_token_of(first))
+    second = nodes("second", "--join-file", str(tmp_path / "join"))
+    second.wait_ready(members=2)
+    for node in (first, second):
+        node.stop()
+        (node.root / "identity/cluster.secret").write_text("5a" * 32 + "\n")
+    second.start()
+    second.wait_ready()
+    first.start()
+    second.wait_ready(members=2)
+
+
 def test_a_node_responds_to_the_name_of_its_machine_and_to_no_other(nodes):
     node = nodes("alone")
 

@@ -1,0 +1,54 @@
+"""Options that would leave a node in the wrong cluster, or in one of its own, are refused."""
+
+import pytest
+
+from peerdisco.config import NodeConfig
+from peerdisco.daemon.invitation import accept, read_invitation
+from peerdisco.errors import ConfigurationError
+from peerdisco.host.machine import host_machine
+from peerdisco.joining.identity import load_secret
+
+CLIENT_STRING = f"pdc1.{'a' * 24}.AA@127.0.0.1:1"
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, text in {"one": "11" * 32, "two": "22" * 32, "short": "11", "empty": "\n"}.items():
+        (tmp_path / name).write_text(text)
+    (tmp_path / "data").mkdir()
+    with host_machine(tmp_path / "data", lasting=False) as made:
+        yield made
+
+
+async def read(machine, join=None, join_file=None, secret_file=None, seeds=None):
+    return await read_invitation(machine.disk, join, join_file, secret_file, seeds)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"join_file": "missing"}, "missing cannot be read"),
+        ({"join_file": "empty"}, "empty is empty"),
+        ({"join": CLIENT_STRING}, "this is a client string"),
+        ({"secret_file": "one"}, "needs --seeds"),
+        ({"seeds": "a,b"}, "also needs --secret-file"),
+        ({"secret_file": "", "seeds": "a,b"}, "also needs --secret-file"),
+        ({"secret_file": "one", "seeds": "a,,b"}, "--seeds: invalid address"),
+        ({"secret_file": "short", "seeds": "a,b"}, "64 hexadecimal digits"),
+        ({"secret_file": "empty", "seeds": "a,b"}, "64 hexadecimal digits"),
+        ({"secret_file": "one", "join_file": "empty"}, "not both"),
+    ],
+)
+async def test_a_new_node_refuses(machine, options, message):
+    with pytest.raises(ConfigurationError, match=message):
+        await read(machine, **options)
+
+
+async def test_another_secret_does_not_take_over_a_data_directory(machine):
+    config = NodeConfig("a", ("127.0.0.1", 1))
+    one = await read(machine, secret_file="one", seeds="a,b")
+    await accept(one, machine, config)
+    with pytest.raises(ConfigurationError, match="another secret"):
+        await accept(await read(machine, secret_file="two", seeds="a,b"), machine, config)
+    assert one.secret == await load_secret(machine.disk)
