@@ -42,12 +42,13 @@ def create(
     With --read-only, --ttl or --name the token is strict: a node that cannot learn about
     revocations, for lack of a majority, refuses it.
     """
+    is_strict = bool(name or ttl or read_only)
     if web:
         link = cluster.tokens.login(name=name, ttl_s=ttl, read_only=read_only)
-        output.value({"link": link.link, "id": link.id}, link.link)
+        output.value({"link": link.link, **_id(link.id, is_strict=is_strict)}, link.link)
         return
     made = cluster.tokens.create(name=name, ttl_s=ttl, read_only=read_only)
-    output.value({"client": made.client, "id": made.id}, made.client)
+    output.value({"client": made.client, **_id(made.id, is_strict=is_strict)}, made.client)
     _warn(made.notices)
 
 
@@ -58,7 +59,7 @@ def create(
 def join(cluster: Cluster, output: Output, ttl: float | None, name: str) -> None:
     """Create a command that joins any number of machines. Keep it secret."""
     made = cluster.tokens.join(name=name, ttl_s=ttl)
-    output.value({"join": made.command, "id": made.id}, made.command)
+    output.value({"join": made.command, **_id(made.id, is_strict=bool(name or ttl))}, made.command)
     _warn(made.notices)
 
 
@@ -99,6 +100,11 @@ def revoke(which: str, cluster: Cluster, output: Output) -> None:
     name = f" ({done.token.name})" if done.token.name else ""
     headline = f"Revoked the {done.token.kind.value} token {done.token.id}{name}."
     output.value(done, "\n".join((headline, *done.notices)))
+
+
+def _id(token_id: str, *, is_strict: bool) -> dict[str, str]:
+    """Without options, the JSON stays that of earlier releases."""
+    return {"id": token_id} if is_strict else {}
 
 
 def _warn(notices: Iterable[str]) -> None:
