@@ -44,6 +44,8 @@ if TYPE_CHECKING:
         connect,
         result_iterator,
     )
+    from peerdisco.client.backup.backups import Backups
+    from peerdisco.client.errors import Incomplete
     from peerdisco.client.items.executor import Executor
     from peerdisco.client.items.mapping import Map
     from peerdisco.client.items.mapping import map as map  # noqa: A004 - see _NOT_STARRED
@@ -67,6 +69,7 @@ __all__ = [
     "csv_reader",
     "DDFS",
     "AsyncDDFS",
+    "Backups",
     "connect",
     "Cluster",
     "PeerdiscoError",
@@ -80,6 +83,7 @@ __all__ = [
     "InvalidTag",
     "BadInput",
     "BadJob",
+    "Incomplete",
     "__version__",
 ]
 
@@ -87,6 +91,8 @@ _NOT_STARRED = ["map"]
 """Public too, but `import *` must not hide a builtin."""
 
 _HOMES = {
+    "Backups": "peerdisco.client.backup.backups",
+    "Incomplete": "peerdisco.client.errors",
     "map": "peerdisco.client.items.mapping",
     "Map": "peerdisco.client.items.mapping",
     "Executor": "peerdisco.client.items.executor",

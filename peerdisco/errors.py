@@ -1,8 +1,8 @@
 """Errors that end a command, each with its exit code.
 
 A message says what happened, where, and what to do; nothing was changed unless it says so. The exit
-codes: 1 error, 2 usage, 3 job failed, 4 no cluster reachable, 5 timeout, 78 bad configuration (for
-systemd's RestartPreventExitStatus).
+codes: 1 error, 2 usage, 3 job failed, 4 no cluster reachable, 5 timeout, 6 done in part, 78 bad
+configuration (for systemd's RestartPreventExitStatus).
 """
 
 from __future__ import annotations

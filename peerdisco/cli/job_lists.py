@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
 
-from peerdisco.cli.output import client_command
+from peerdisco.cli.output import client_command, progress_line
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
 
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
@@ -123,23 +121,6 @@ def find_jobs(
                 return JobPage(jobs=tuple(jobs), next=after, incomplete=incomplete)
             left = f", {page.unsearched:,} to search" if page.unsearched else ""
             show(f"{len(jobs):,} jobs found{left}")
-
-
-@contextmanager
-def progress_line() -> Iterator[Callable[[str], None]]:
-    """Yields a function that replaces a line on a terminal; the line is gone after the block."""
-    width = 0
-
-    def show(text: str) -> None:
-        nonlocal width
-        if sys.stderr.isatty() and (text or width):
-            click.echo(f"\r{'':{width}}\r{text}", nl=False, err=True)
-            width = len(text)
-
-    try:
-        yield show
-    finally:
-        show("")
 
 
 def _short(reason: str) -> str:

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco.cli.durations import duration
-from peerdisco.cli.job_lists import find_jobs, progress_line
+from peerdisco.cli.job_lists import find_jobs
 from peerdisco.cli.lazy import Group
-from peerdisco.cli.output import client_command
+from peerdisco.cli.output import client_command, progress_line
 from peerdisco.terminal import escape_line
 from peerdisco_common.plural import plural
 

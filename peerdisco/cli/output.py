@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from peerdisco.client.resolve import Peer
 
 ID_CELLS_MIN = 8
+REDRAW_S = 0.2
 
 
 class Output:
@@ -94,6 +96,25 @@ def warnings_printed() -> Iterator[None]:
         warnings.simplefilter("always", UserWarning)
         warnings.showwarning = lambda message, *_, **__: click.echo(f"warning: {message}", err=True)
         yield
+
+
+@contextmanager
+def progress_line() -> Iterator[Callable[[str], None]]:
+    """A function that shows a line of progress, if standard error is a terminal."""
+    shown, shown_at, is_terminal = "", 0.0, sys.stderr.isatty()
+    terminal = getattr(sys.stderr, "rich_proxied_file", sys.stderr)  # the guard would escape \r
+
+    def show(text: str) -> None:
+        nonlocal shown, shown_at
+        if is_terminal and (not text or time.monotonic() - shown_at >= REDRAW_S):
+            shown, shown_at = text.ljust(len(shown)), time.monotonic()
+            print(escape_line(shown), end="\r", file=terminal, flush=True)
+
+    try:
+        yield show
+    finally:
+        if shown:
+            print(" " * len(shown), end="\r", file=terminal, flush=True)
 
 
 def _bytes(text: str) -> bytes:

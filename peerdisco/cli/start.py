@@ -25,6 +25,8 @@ COMMANDS = {
     "worker": ("peerdisco.cli.worker:worker", "Run and test workers in other languages."),
     "ddfs": ("peerdisco.cli.ddfs:ddfs", "Store files in the cluster and read them back."),
     "cache": ("peerdisco.cli.cache:cache", "List and drop the outputs that are kept for reuse."),
+    "backup": ("peerdisco.cli.backup:backup", "Copy tags to a folder or an object store."),
+    "restore": ("peerdisco.cli.backup:restore", "Bring tags back from a backup."),
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),

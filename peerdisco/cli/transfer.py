@@ -1,4 +1,4 @@
-"""Commands of `peerdisco ddfs` that upload and download: push, chunk, cat, xcat."""
+"""Commands of `peerdisco ddfs` that upload and download: push, chunk, pull, cat, xcat."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 import click
 
-from peerdisco.cli.output import warnings_printed
+from peerdisco.cli.output import progress_line, warnings_printed
 from peerdisco.cli.tagging import (
     durability_option,
     expanded,
@@ -221,6 +221,30 @@ def chunk(
 
 
 @click.command()
+@click.argument("tag")
+@click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.option("--overwrite", is_flag=True, help="Replace files that exist.")
+@tag_command
+def pull(tag: str, folder: Path, overwrite: bool, files: DDFS, output: Output) -> None:
+    """Write the files of a tag into a folder, by their names.
+
+    Pushed files come back byte for byte, chunked ones as one text. Equal names are numbered, newest
+    first. If a file exists, nothing is written. It prints the paths.
+    """
+    from peerdisco_webui.rest.file_names import printable_name
+
+    with warnings_printed(), progress_line() as show:
+        paths = files.download(
+            tag,
+            folder,
+            overwrite=overwrite,
+            progress=lambda done, total: show(f"{done} of {total} files"),
+        )
+    names = [printable_name(str(path)) for path in paths]
+    output.value(names, "\n".join(names) or None)
+
+
+@click.command()
 @click.argument("names", nargs=-1, required=True, metavar="TAG_OR_URL...")
 @jobs_option
 @ignore_option
@@ -360,4 +384,4 @@ def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> It
             yield name
 
 
-COMMANDS = (push, chunk, cat, xcat)
+COMMANDS = (push, chunk, pull, cat, xcat)

@@ -151,7 +151,7 @@ def du(
 def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: Output) -> None:
     from msgspec.structs import replace
 
-    from peerdisco.cli.job_lists import progress_line
+    from peerdisco.cli.output import progress_line
     from peerdisco.client.errors import Unavailable
     from peerdisco_webui.present import size
 

@@ -108,6 +108,7 @@ class AsyncDDFS:
 
     push = _awaited(DDFS.push)
     chunk = _awaited(DDFS.chunk)
+    download = _awaited(DDFS.download)
     tag = _awaited(DDFS.tag)
     put = _awaited(DDFS.put)
     get = _awaited(DDFS.get)

@@ -85,6 +85,8 @@ NO_NODE_FITS = 422
 SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
 """For requests that make the nodes count their data."""
+FIND_TIMEOUT_S = 2.0
+"""While a node is down, the others cannot say that a blob does not exist."""
 CACHE = "/api/v1/cache"
 PAGE_SIZE = 1000
 LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
@@ -479,12 +481,13 @@ class Cluster:
         durability: str | None = None,
         owner: str = "",
         tag: str = "",
+        user: str = "",
     ) -> BlobView:
         """Store a blob. With a job as its owner, purging the job deletes it.
 
         With `tag`, the tag that will refer to the blob, quotas can refuse it before it is sent. A
         body that is not bytes is reopened for every attempt; after a broken connection, the upload
-        resumes. `durability` is explained at `DDFS.push`.
+        resumes. `durability` is explained at `DDFS.push`; `user` at `replace`.
         """
         check_durability(durability)
         given = {"replicas": replicas, "durability": durability, "owner": owner, "tag": tag}
@@ -493,7 +496,7 @@ class Cluster:
             "/api/v1/blobs",
             BlobView,
             query={name: value for name, value in given.items() if value},
-            headers=_user_header(),
+            headers=_as_user(user) or _user_header(),
             body=body,
             resumable=True,
         )
@@ -510,6 +513,14 @@ class Cluster:
         with self.session.stream("HEAD", _blob_path(blob)) as response:
             response.read()  # empty; reading it lets the connection be reused
             return int(response.headers.get("Content-Length", "0"))
+
+    def has_blob(self, blob: str) -> bool:
+        """Whether a node that responds has a blob."""
+        try:
+            self.session.call("HEAD", _blob_path(blob), type(None), total_timeout_s=FIND_TIMEOUT_S)
+        except (NotFound, Unavailable):
+            return False
+        return True
 
     def tag(self, name: str, *, token: str | None = None) -> TagView:
         """A tag. A protected one needs one of its tokens; else its methods raise TokenNeeded."""
@@ -572,10 +583,11 @@ class Cluster:
         *,
         if_version: int | None = None,
         token: str | None = None,
+        user: str = "",
     ) -> TagView:
-        """Replace all URLs of a tag."""
+        """Replace all URLs of a tag. A new one belongs to `user`, by default to this one."""
         change = Replace(urls=tuple(map(tuple, urls)), if_version=if_version)
-        headers = self._change_headers(token)
+        headers = self._change_headers(token) | _as_user(user)
         return self.session.call("PUT", _tag_path(name), TagView, value=change, headers=headers)
 
     def delete_tag(self, name: str, *, now: bool = False, token: str | None = None) -> None:
@@ -642,6 +654,10 @@ def check_durability(durability: str | None) -> None:
 def _user_header() -> dict[str, str]:
     """User and host of this process; read once, since each read costs a system call."""
     return {USER_HEADER: quote(owner(), safe="@")}
+
+
+def _as_user(user: str) -> dict[str, str]:
+    return {USER_HEADER: quote(user, safe="@")} if user else {}
 
 
 def _token_header(token: str | None) -> dict[str, str]:

@@ -283,6 +283,30 @@ class DDFS:
                     file.name = known.name if known is not None else file.url
                     yield file
 
+    def download(
+        self,
+        tag: TagLike,
+        folder: str | Path,
+        *,
+        overwrite: bool = False,
+        token: str | None = None,
+        progress: Callable[[int, int], None] | None = None,
+    ) -> list[Path]:
+        """Write the files of a tag into a folder, under their names; their paths.
+
+        Pushed files come back byte for byte, chunked ones as one text. No name leads out of the
+        folder, and equal ones are numbered, newest first; warnings say what was renamed.
+
+        Raises BadInput before anything is written if a file exists, unless `overwrite`, or if the
+        tag lists what is not in the cluster. `progress` gets the numbers of written and all files.
+        """
+        from peerdisco.client.storage.downloading import download  # loads the decompressors
+
+        ref = parse_tag(tag)
+        sent_token = self.read_token(ref, token)
+        entries = self.blobs_of(self.get(tag, sent_token), ignore_missing=False, token=sent_token)
+        return download(self.cluster, ref.name, entries, Path(folder), overwrite, progress)
+
     def _expanded(self, files: list[File | NamedFile]) -> list[Source]:
         """The inputs, with each tag replaced by its blobs."""
         expanded: list[Source] = []
@@ -344,7 +368,7 @@ class DDFS:
             replicas=replicas,
             token=self.write_token(ref, token),
         )
-        batches = _batches(_replica_lists(urls))
+        batches = entry_batches(_replica_lists(urls))
         if not update:
             batches.reverse()  # each batch is prepended to the one before
         *before, last = batches
@@ -622,7 +646,7 @@ def _check_settable(attribute: str) -> None:
         raise BadInput(f"{URLS} is read-only; use `put` to replace the URLs of a tag")
 
 
-def _batches(entries: list[list[str]]) -> list[list[list[str]]]:
+def entry_batches(entries: list[list[str]]) -> list[list[list[str]]]:
     """The entries in order, in batches that fit a request; at least one batch."""
     batches: list[list[list[str]]] = [[]]
     size = 0

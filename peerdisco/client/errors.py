@@ -13,6 +13,7 @@ from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
 from peerdisco.terminal import escape_text
 
 if TYPE_CHECKING:
+    from peerdisco.client.backup.reports import Report
     from peerdisco_webui.rest.jobs import ErrorView
 
 
@@ -130,6 +131,24 @@ class WrongCluster(PeerdiscoError):
     exit_code = 4
 
 
+class Incomplete(PeerdiscoError):
+    """A backup, a restore or a verification has dealt with all tags but some.
+
+    Attributes:
+        report: What was done; its `problems` say what is wrong with each of those tags.
+    """
+
+    exit_code = 6
+
+    def __init__(self, message: str, report: Report) -> None:
+        super().__init__(message, report)
+        self.report = report
+
+    def __str__(self) -> str:
+        """The message, escaped for a terminal."""
+        return escape_text(self.args[0])
+
+
 __all__ = [
     "PeerdiscoError",
     "NoCluster",
@@ -143,6 +162,7 @@ __all__ = [
     "BadInput",
     "BadJob",
     "WrongCluster",
+    "Incomplete",
 ]
 
 

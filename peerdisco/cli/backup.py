@@ -1,0 +1,236 @@
+"""The commands `peerdisco backup` and `peerdisco restore`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from peerdisco.cli.durations import duration
+from peerdisco.cli.lazy import Group
+from peerdisco.cli.output import Output, client_command, progress_line, warnings_printed
+from peerdisco.cli.signals import exit_on_signals
+from peerdisco_common.plural import plural
+
+if TYPE_CHECKING:
+    from peerdisco.client.backup.backups import Backups
+    from peerdisco.client.backup.reports import Progress, Report
+    from peerdisco.client.cluster import Cluster
+
+
+def _opened(_context: click.Context, _option: click.Parameter, target: str) -> Backups:
+    from peerdisco.client.backup.backups import Backups
+
+    return Backups(target)
+
+
+def _read_tokens(
+    _context: click.Context, _option: click.Parameter, path: Path | None
+) -> dict[str, str]:
+    tokens: dict[str, str] = {}
+    lines = path.read_text(errors="surrogateescape").splitlines() if path else []
+    for number, line in enumerate(lines, 1):
+        words = line.strip().split(None, 1)
+        if words and not words[0].startswith("#"):
+            if len(words) < 2:
+                raise click.BadParameter(f"line {number} must have a pattern and a token.")
+            tokens.setdefault(*words)
+    return tokens
+
+
+_target = click.argument("backups", metavar="TARGET", callback=_opened)
+_patterns = click.argument("patterns", nargs=-1, metavar="[PATTERN]...")
+_exclude = click.option(
+    "--exclude", multiple=True, metavar="PATTERN", help="Leave out these tags; may be repeated."
+)
+_tokens = click.option(
+    "--tokens",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    callback=_read_tokens,
+    metavar="FILE",
+    help="Lines of a pattern and a token, for protected tags.  [default: $DDFS_READ_TOKEN and "
+    "$DDFS_WRITE_TOKEN]",
+)
+
+
+def _without_cluster(function: Callable[..., None]) -> Callable[..., None]:
+    """Adds `--json`; the function gets `output` instead."""
+
+    @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+    @wraps(function)
+    def command(as_json: bool, **options: Any) -> None:
+        with exit_on_signals(), warnings_printed():
+            function(output=Output(json=as_json), **options)
+
+    return command
+
+
+class _CreatesByDefault(Group):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Take anything but a command for the arguments of `create`."""
+        is_known = not args or args[0] in (*self.commands, *ctx.help_option_names)
+        return super().parse_args(
+            ctx, args if is_known or ctx.resilient_parsing else ["create", *args]
+        )
+
+
+@click.group(cls=_CreatesByDefault, subcommand_metavar="[COMMAND] TARGET [ARGS]...")
+def backup() -> None:
+    """Copy tags to a folder or an fsspec URL, and look after the copies.
+
+    `peerdisco backup TARGET` is short for `peerdisco backup create TARGET`. `peerdisco restore`
+    brings tags back.
+    """
+
+
+@backup.command()
+@_target
+@_patterns
+@_exclude
+@_tokens
+@client_command
+def create(backups: Backups, cluster: Cluster, output: Output, **options: Any) -> None:
+    """Back up all tags, or those that match a PATTERN.
+
+    A PATTERN has wildcards as in 'logs:*'.
+
+    It copies only the blobs that TARGET lacks, while the cluster works. The jobs' own tags need a
+    pattern that begins with `disco:`. The exit code is 6 if a backup was made that lacks some tags.
+    """
+    with _reporting(output, "copied") as progress:
+        report = backups.create(peer=cluster, progress=progress, **options)
+    output.value(report, _summary(report, "copied"))
+
+
+@click.command()
+@_target
+@_patterns
+@_exclude
+@click.option("--backup", metavar="ID", help="Its id, or the beginning.  [default: the newest]")
+@click.option("--prefix", default="", metavar="TEXT", help="Put this before the name of each tag.")
+@click.option("--overwrite", is_flag=True, help="Replace tags of the same names that differ.")
+@_tokens
+@click.option(
+    "--unprotected", is_flag=True, help="Restore protected tags even without a token for them."
+)
+@client_command
+def restore(backups: Backups, cluster: Cluster, output: Output, **options: Any) -> None:
+    """Restore the tags of a backup, or those that match a PATTERN.
+
+    Each blob that is sent is verified. Run it again to continue. The exit code is 6 if some tags
+    were not restored.
+    """
+    with _reporting(output, "sent") as progress:
+        report = backups.restore(peer=cluster, progress=progress, **options)
+    output.value(report, _summary(report, "sent"))
+
+
+@backup.command("list")
+@_target
+@click.argument("chosen", required=False, metavar="[ID]")
+@_without_cluster
+def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
+    """List the backups, or the tags in one of them."""
+    from peerdisco_webui.present import size
+
+    if chosen is not None:
+        tags: list[dict[str, Any]] = [
+            {
+                "name": t.name,
+                "entries": len(t.urls),
+                "bytes": sum(t.blobs.values()),
+                "owner": t.owner,
+            }
+            for t in backups.tags(chosen)
+        ]
+        lines = [(t["name"], t["entries"], size(t["bytes"]), t["owner"]) for t in tags]
+        output.table(("Tag", "Entries", "Size", "Owner"), lines, tags)
+        return
+    found = backups.list()
+    rows = [
+        (
+            one.id,
+            one.tags,
+            size(one.bytes),
+            "incomplete" if one.problems else "complete",
+            " ".join([*(one.patterns or ["*"]), *(f"--exclude {it}" for it in one.exclude)]),
+        )
+        for one in found
+    ]
+    output.table(("Backup", "Tags", "Size", "State", "Patterns"), rows, found)
+    if not found and not output.json:
+        click.echo("no backups are there", err=True)
+
+
+@backup.command()
+@_target
+@click.argument("chosen", required=False, metavar="[ID]")
+@_without_cluster
+def verify(backups: Backups, chosen: str | None, output: Output) -> None:
+    """Read all of a backup, and check each blob.
+
+    The default is the newest. It needs no cluster. The exit code is 6 if some tags could not be
+    restored from it.
+    """
+    with _reporting(output, "read") as progress:
+        report = backups.verify(chosen, progress=progress)
+    output.value(report, _summary(report, "read"))
+
+
+@backup.command()
+@_target
+@click.argument("ids", nargs=-1, metavar="[ID]...")
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="Remove all but the newest N.")
+@click.option(
+    "--older-than",
+    "older_than_s",
+    type=duration,
+    metavar="DURATION",
+    help="Remove those that are older, as in 30d; with --keep, only those beyond both limits.",
+)
+@click.option("--dry-run", is_flag=True, help="Only say what would be removed.")
+@_without_cluster
+def prune(backups: Backups, ids: tuple[str, ...], output: Output, **options: Any) -> None:
+    """Remove backups, and the blobs that no other one needs.
+
+    --keep and --older-than apply to each set of patterns, and spare its newest backup and its
+    newest complete one. While a backup is running, the blobs stay until the next prune.
+    """
+    from peerdisco_webui.present import size
+
+    pruned = backups.prune(ids, **options)
+    verb = "would remove" if options["dry_run"] else "removed"
+    blobs = (
+        "a backup is running, or was killed a short time ago: blobs stay until the next prune"
+        if pruned.postponed
+        else f"{verb} {plural(pruned.blobs, 'blob')}, {size(pruned.bytes)}"
+    )
+    output.value(pruned, "\n".join([*(f"{verb} backup {one}" for one in pruned.removed), blobs]))
+
+
+@contextmanager
+def _reporting(output: Output, verb: str) -> Iterator[Progress]:
+    """Shows progress and warnings, and what was done if that is not all."""
+    from peerdisco.client.errors import Incomplete
+    from peerdisco_webui.present import size
+
+    try:
+        with warnings_printed(), progress_line() as show:
+            yield lambda now: show(f"{now.tags} of {now.tags_total} tags, {size(now.bytes)} {verb}")
+    except Incomplete as error:
+        output.value(error.report, _summary(error.report, verb))
+        raise
+
+
+def _summary(report: Report, verb: str) -> str:
+    from peerdisco_webui.present import size
+
+    unchanged = f" ({report.unchanged} unchanged)" if report.unchanged else ""
+    return (
+        f"backup {report.backup}: {plural(report.tags, 'tag')}{unchanged}; "
+        f"{verb} {plural(report.blobs, 'blob')}, {size(report.bytes)}"
+    )

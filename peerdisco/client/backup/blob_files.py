@@ -1,0 +1,65 @@
+"""The blobs of all backups in a target: `blobs/AB/b3-AB....SIZE`, each stored once.
+
+A file counts only if it has the size in its name, so one listing shows what is there, and a file
+that was cut short never does.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+
+from peerdisco.client.backup.folders import Target
+from peerdisco.client.errors import PeerdiscoError
+from peerdisco_common.urls import BLOB, blob_id
+from peerdisco_dht.blobs.identity import Chunker
+
+BLOBS = "blobs"
+_FILE = re.compile(r"(b3-[0-9a-f]{64})\.(0|[1-9][0-9]{0,18})")
+
+
+def blob_path(blob: str, size: int) -> str:
+    """The file of a blob, whose id must be valid."""
+    return f"{BLOBS}/{blob[3:5]}/{blob}.{size}"
+
+
+def blob_files(target: Target) -> Iterator[tuple[str, int, int]]:
+    """For each file of a blob: the id, the size that it should have, and the size that it has."""
+    for name, size in target.files(BLOBS):
+        if found := _FILE.fullmatch(name):
+            yield found[1], int(found[2]), size
+
+
+def whole_blobs(target: Target) -> dict[str, int]:
+    """The sizes of the blobs that a target has."""
+    return {blob: size for blob, size, written in blob_files(target) if size == written}
+
+
+def blobs_in(entries: Iterable[Sequence[str]]) -> list[str]:
+    """The ids of the blobs in the entries of a tag, each once."""
+    urls = (url for entry in entries for url in entry if url.startswith(BLOB))
+    return list(dict.fromkeys(map(blob_id, urls)))
+
+
+class WrongContent(PeerdiscoError):
+    """Bytes are not those of the blob that they should be."""
+
+
+def verified(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """The same blocks; raises WrongContent after the last one, unless they are that blob."""
+    hashes = Chunker()
+    for block in blocks:
+        for _ in hashes.push(block):
+            pass
+        yield block
+    hashes.finish()
+    if hashes.chunk_list().id != blob:
+        raise WrongContent(f"the bytes that were read are not those of blob {blob}")
+
+
+def damaged(target: Target, blob: str, size: int) -> str:
+    """What to say about a file that does not hold its blob."""
+    return (
+        f"{target.name}/{blob_path(blob, size)} is damaged; delete it, and the next backup copies "
+        "it again if the cluster still has it"
+    )

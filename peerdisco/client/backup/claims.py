@@ -1,0 +1,98 @@
+"""Keeps a prune from deleting blobs that a running backup counts on.
+
+Each writes a file in `running/`, and only then looks for those of the other kind, so at least one
+of them sees the other. A backup then waits; a prune leaves the blobs alone. The file has the time
+in its name and is renewed, so that the claim of a killed program expires.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+import secrets
+import threading
+import time
+from contextlib import suppress
+from typing import Self
+
+from peerdisco.client.backup.folders import Target, TargetFailed
+from peerdisco.client.errors import PeerdiscoError
+
+RUNNING = "running"
+RENEW_S = 30.0
+EXPIRY_S = 1200.0
+"""A holder gives up after half of this; the other half is for clocks that differ."""
+
+
+class Work(enum.StrEnum):
+    """What a claim is for."""
+
+    BACKUP = "backup"
+    PRUNE = "prune"
+
+
+class Claim:
+    """Announces work on a target, for the block of a `with`."""
+
+    def __init__(self, target: Target, work: Work) -> None:
+        self._target = target
+        self._prefix = f"{RUNNING}/{work}-{secrets.token_hex(8)}"
+        self._paths: list[str] = []
+        self._renewed_at = _now()
+        self._has_lapsed = False
+        self._ended = threading.Event()
+        self._thread = threading.Thread(target=self._keep, name="peerdisco-claim", daemon=True)
+
+    def __enter__(self) -> Self:
+        self._renew()
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        self._thread.join()
+        with suppress(TargetFailed):  # it expires
+            self._remove(keep=0)
+
+    def check(self) -> None:
+        """Raises PeerdiscoError if others may have taken this program for dead."""
+        if self._has_lapsed or _now() - self._renewed_at > EXPIRY_S / 2:
+            raise PeerdiscoError(
+                f"this program was suspended, or could not write to {self._target.name}, for more "
+                f"than {EXPIRY_S / 120:.0f} minutes; run it again"
+            )
+
+    def _keep(self) -> None:
+        while not self._ended.wait(RENEW_S):
+            with suppress(PeerdiscoError):  # `check` reports it, if it lasts
+                self._renew()
+
+    def _renew(self) -> None:
+        """Not every store can replace a file. The last one stays too, for listings under way."""
+        now = _now()
+        path = f"{self._prefix}-{now:.0f}"
+        self._target.touch(path)
+        self._paths.append(path)
+        self._has_lapsed |= _now() - self._renewed_at > EXPIRY_S / 2
+        self._renewed_at = now
+        self._remove(keep=2)
+
+    def _remove(self, keep: int) -> None:
+        while len(self._paths) > keep:
+            self._target.remove(self._paths.pop(0))
+
+
+def is_running(target: Target, work: Work, *, tidy: bool = False) -> bool:
+    """Whether a program has a claim for this work. With `tidy`, expired ones are deleted."""
+    found = False
+    for name, _ in list(target.files(RUNNING)):
+        if claim := re.fullmatch(r"([a-z]+)-[0-9a-f]{16}-([0-9]{1,12})", name):
+            if _now() - int(claim[2]) < EXPIRY_S:
+                found |= claim[1] == work
+            elif tidy:
+                target.remove(f"{RUNNING}/{name}")
+    return found
+
+
+def _now() -> float:
+    return time.time_ns() / 1e9

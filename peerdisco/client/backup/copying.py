@@ -1,0 +1,220 @@
+"""Makes a backup: reads each tag, copies the blobs that the target lacks, and writes the manifest.
+
+It only reads from the cluster, and locks nothing there. One read gives one version of a tag, and
+blobs never change. If one is gone because the tag has changed meanwhile, the tag is read again.
+"""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from peerdisco.client.backup.blob_files import blob_path, blobs_in, verified, whole_blobs
+from peerdisco.client.backup.claims import Claim, Work, is_running
+from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag, manifest_path
+from peerdisco.client.backup.reports import Tally
+from peerdisco.client.backup.selection import Selection, inner_tags, is_asked_for, token_of
+from peerdisco.client.ddfs import DDFS
+from peerdisco.client.errors import (
+    BadInput,
+    NotFound,
+    PeerdiscoError,
+    Refused,
+    TimedOut,
+    TokenNeeded,
+)
+from peerdisco.client.parallel import Pool
+from peerdisco.client.tagging.tagnames import TagRef
+from peerdisco.client.warnings import warn
+from peerdisco_common.plural import plural
+from peerdisco_common.urls import BLOB, JOB, RAW, SEGMENT, TAG, TEXT
+from peerdisco_webui.rest.messages import TagView
+
+VERSIONS_MAX = 4
+"""How often a tag is read, if its blobs keep vanishing."""
+PRUNE_WAIT_S_MAX, PRUNE_POLL_S = 3600.0, 1.0
+BLOB_LOCKS = 1024
+NAMES_SHOWN = 5
+BAD_NAME = 400
+
+
+@dataclass(slots=True)
+class Copier:
+    """One backup in the making."""
+
+    files: DDFS
+    target: Target
+    selection: Selection
+    tokens: Mapping[str, str] | None
+    tally: Tally
+    _present: dict[str, int] = field(default_factory=dict)
+    _needed: dict[str, int] = field(default_factory=dict)
+    _outside: list[str] = field(default_factory=list)
+    _blob_pool: Pool = field(default_factory=Pool)
+    _locks: list[threading.Lock] = field(
+        default_factory=lambda: [threading.Lock() for _ in range(BLOB_LOCKS)]
+    )
+
+    def run(self) -> None:
+        """Make it. If this raises, there is no new backup."""
+        names = self._names()
+        with Claim(self.target, Work.BACKUP) as claim, tempfile.TemporaryFile() as spool:
+            self._wait_for_prunes()
+            self._present = whole_blobs(self.target)
+            manifest = ManifestWriter(spool)
+            with Pool() as tag_pool, self._blob_pool:
+                for tag in self._saved(names, tag_pool):
+                    manifest.add(tag)
+                    self._needed |= tag.blobs
+                    self._check_entries(tag)
+                    self.tally.add(tags=1)
+            self._commit(manifest, claim)
+        if self._outside:
+            warn(
+                f"the backup has only the URLs of files outside the cluster, not their contents, "
+                f"in {plural(len(self._outside), 'tag')}: {', '.join(self._outside[:NAMES_SHOWN])}"
+            )
+
+    def _names(self) -> list[str]:
+        """The selected tags. Raises Unavailable if some may be missing."""
+        names: dict[str, None] = {}
+        unused = dict.fromkeys(self.selection.patterns)
+        for prefix in self.selection.prefixes():
+            for name in self.files.list(prefix):
+                for pattern in self.selection.matching(name):
+                    if is_asked_for(name, pattern):
+                        names[name] = None
+                        unused.pop(pattern, None)
+        if not names:  # it would become the newest backup, and displace good ones
+            like = f" that match {' or '.join(unused)}" if unused else ""
+            raise BadInput(f"the cluster has no tags{like}, so no backup was made")
+        self.tally.report.problems |= dict.fromkeys(unused, "no tag of the cluster matches this")
+        return list(names)
+
+    def _wait_for_prunes(self) -> None:
+        for number in range(int(PRUNE_WAIT_S_MAX / PRUNE_POLL_S)):
+            if not is_running(self.target, Work.PRUNE):
+                return
+            if not number:
+                warn(f"waiting for a prune of {self.target.name} to end")
+            threading.Event().wait(PRUNE_POLL_S)
+        raise TimedOut(f"a prune of {self.target.name} is still running; no backup was made")
+
+    def _saved(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
+        """The tags with these names, and those that they refer to."""
+        seen = set(names)
+        while names:
+            self.tally.report.tags_total += len(names)
+            inner = []
+            for tag in pool.map(self._save, names):
+                if tag is None:
+                    continue
+                for name in inner_tags(tag.urls):
+                    if name not in seen and not self.selection.excludes(name):
+                        seen.add(name)
+                        inner.append(name)
+                yield tag
+            names = inner
+
+    def _save(self, name: str) -> SavedTag | None:
+        """One version of a tag, once its blobs are copied; None if it is gone or has a problem."""
+        problems, failed, lost = self.tally.report.problems, None, ""
+        for _ in range(VERSIONS_MAX):
+            try:
+                tag = self._read(name)
+            except TokenNeeded:
+                problems[name] = "it is protected: give its token, or exclude it"
+                return None
+            if tag is None:
+                return None
+            if tag.version == failed:
+                break
+            blobs = blobs_in(tag.urls)
+            absent = [blob for blob in blobs if blob not in self._present]
+            for _ in self._blob_pool.map(self._copy, absent):
+                pass
+            lost = next((blob for blob in absent if blob not in self._present), "")
+            if not lost:
+                return _saved_tag(tag, {blob: self._present[blob] for blob in blobs})
+            failed = tag.version
+        problems[name] = f"the cluster has lost its blob {lost}: restore it, or remove that entry"
+        return None
+
+    def _read(self, name: str) -> TagView | None:
+        token = self.files.read_token(TagRef(name), token_of(name, self.tokens))
+        try:
+            return self.files.cluster.tag(name, token=token)
+        except NotFound as error:
+            if error.message.startswith("blob "):  # a part of a long list, not the tag
+                raise PeerdiscoError(f"cannot read tag {name}: {error}") from error
+            return None
+        except Refused as error:
+            if error.status != BAD_NAME:  # an entry may refer to a tag that cannot exist
+                raise
+            return None
+
+    def _copy(self, blob: str) -> None:
+        with self._locks[hash(blob) % BLOB_LOCKS]:  # several tags may have it
+            if blob in self._present:
+                return
+            try:
+                path, size = self.target.write(verified(blob, self._blocks(blob)))
+            except NotFound:
+                return
+            self.target.move(path, blob_path(blob, size))
+            self._present[blob] = size
+        self.tally.add(blobs=1)
+
+    def _blocks(self, blob: str) -> Iterator[bytes]:
+        with self.files.cluster.open_blob(blob) as file:
+            for block in self._blob_pool.blocks(file):
+                self.tally.add(size=len(block))
+                yield block
+
+    def _check_entries(self, tag: SavedTag) -> None:
+        """Note the entries whose data is not in the backup."""
+        urls = [entry[0] for entry in tag.urls if not any(url.startswith(BLOB) for url in entry)]
+        if any(url.startswith((JOB, SEGMENT)) for url in urls):
+            self.tally.report.problems[tag.name] = (
+                "it lists temporary results of a job, which are not copied: use save=True"
+            )
+        elif not all(url.startswith((TAG, RAW, TEXT)) for url in urls):
+            self._outside.append(tag.name)
+
+    def _commit(self, manifest: ManifestWriter, claim: Claim) -> None:
+        report = self.tally.report
+        backup = Backup(
+            id=report.backup,
+            patterns=self.selection.patterns,
+            exclude=self.selection.exclude,
+            tags=report.tags,
+            bytes=sum(self._needed.values()),
+            problems=report.problems,
+        )
+        path = manifest.write(self.target, backup)
+        self._present.clear()
+        if not self._needed.items() <= whole_blobs(self.target).items():
+            raise PeerdiscoError(
+                f"files have vanished from {self.target.name} meanwhile, so no backup was made; "
+                "run it again"
+            )
+        claim.check()
+        self.target.sync()
+        self.target.move(path, manifest_path(backup.id))
+        self.target.sync()
+
+
+def _saved_tag(tag: TagView, blobs: dict[str, int]) -> SavedTag:
+    return SavedTag(
+        name=tag.name,
+        version=tag.version,
+        urls=tag.urls,
+        blobs=blobs,
+        attributes=tag.attributes,
+        owner=tag.owner,
+        read_protected=tag.read_protected,
+        write_protected=tag.write_protected,
+    )

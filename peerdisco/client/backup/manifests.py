@@ -1,0 +1,175 @@
+"""The manifest of a backup, `backups/ID.jsonl.gz`: a line about the backup, then one for each tag.
+
+A backup exists once its manifest does. Whoever can write to the target can forge one, so nothing
+in it becomes a path but the ids and sizes of blobs, which are checked.
+"""
+
+from __future__ import annotations
+
+import gzip
+import re
+import secrets
+import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from functools import partial
+from itertools import chain
+from typing import IO, Annotated
+
+import msgspec
+
+from peerdisco.client.backup.blob_files import blobs_in
+from peerdisco.client.backup.folders import Target
+from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.client.storage.sources import COPY_BYTES
+
+FORMAT = 1
+MANIFESTS, SUFFIX = "backups", ".jsonl.gz"
+LINE_BYTES_MAX = 2 << 30
+GZIP_LEVEL = 1
+_ID = re.compile(r"[0-9]{8}T[0-9]{6}\.[0-9]{3}Z-[0-9a-f]{4}")
+
+_BlobId = Annotated[str, msgspec.Meta(pattern=r"\Ab3-[0-9a-f]{64}\Z")]
+_Count = Annotated[int, msgspec.Meta(ge=0)]
+_TagName = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_\-@:]{1,511}\Z")]
+_Entry = Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+
+
+class Backup(msgspec.Struct, frozen=True, kw_only=True):
+    """One backup.
+
+    Attributes:
+        id: Its name, which begins with the time of its start in UTC.
+        patterns: What selected its tags; empty for all.
+        exclude: The patterns that were left out.
+        tags: How many it has.
+        bytes: The size of their blobs, each counted once.
+        problems: Why tags are missing or lack data, by their names; empty if it is complete.
+    """
+
+    format: int = FORMAT
+    id: str
+    patterns: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    tags: _Count
+    bytes: _Count
+    problems: dict[str, str] = {}
+
+
+class SavedTag(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One version of a tag, without its tokens; `blobs` has the size of each of its blobs."""
+
+    name: _TagName
+    version: int
+    urls: tuple[_Entry, ...]
+    blobs: dict[_BlobId, _Count]
+    attributes: dict[str, str] = {}
+    owner: str = ""
+    read_protected: bool = False
+    write_protected: bool = False
+
+
+class _Version(msgspec.Struct):
+    format: int
+
+
+class Damaged(PeerdiscoError):
+    """A manifest cannot be read."""
+
+
+def new_id() -> str:
+    """The name of a backup that starts now."""
+    return f"{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"[:-3] + f"Z-{secrets.token_hex(2)}"
+
+
+def start_of(backup: str) -> datetime:
+    """When the backup with this id started."""
+    return datetime.fromisoformat(backup.partition("-")[0])
+
+
+def manifest_path(backup: str) -> str:
+    """The file of a backup."""
+    return f"{MANIFESTS}/{backup}{SUFFIX}"
+
+
+def backup_ids(target: Target) -> list[str]:
+    """The backups in a target, the oldest first."""
+    names = (name for name, _ in target.files(MANIFESTS) if name.endswith(SUFFIX))
+    return sorted(filter(_ID.fullmatch, (name.removesuffix(SUFFIX) for name in names)))
+
+
+def choose(target: Target, start: str | None) -> str:
+    """The only backup whose id begins with a text; for None the newest. Raises BadInput."""
+    ids = backup_ids(target)
+    if not ids:
+        raise BadInput(f"{target.name} has no backups")
+    found = ids[-1:] if start is None else [one for one in ids if start and one.startswith(start)]
+    if len(found) != 1:
+        raise BadInput(
+            f"{target.name} has {'several backups' if found else 'no backup'} whose id begins "
+            f"with {start!r}; see `peerdisco backup list`"
+        )
+    return found[0]
+
+
+class ManifestWriter:
+    """Collects tags in a temporary file, which the caller owns."""
+
+    def __init__(self, spool: IO[bytes]) -> None:
+        self._spool = spool
+        self._compressor = zlib.compressobj(GZIP_LEVEL, wbits=31)
+
+    def add(self, tag: SavedTag) -> None:
+        """Add a tag, whose blobs are in the target."""
+        self._spool.write(self._compressor.compress(msgspec.json.encode(tag) + b"\n"))
+
+    def write(self, target: Target, backup: Backup) -> str:
+        """Write it as a partial file of the target; its path."""
+        self._spool.write(self._compressor.flush())
+        self._spool.seek(0)
+        head = gzip.compress(msgspec.json.encode(backup) + b"\n")  # gzip files can be joined
+        return target.write(chain([head], iter(partial(self._spool.read, COPY_BYTES), b"")))[0]
+
+
+class Manifest:
+    """The manifest of a backup. Methods raise Damaged, and Missing if it was removed."""
+
+    def __init__(self, target: Target, backup: str) -> None:
+        self._target = target
+        self._id = backup
+
+    def backup(self) -> Backup:
+        """Its first line."""
+        with self._lines() as lines:
+            return self._head(next(lines, b""))
+
+    def tags(self) -> Iterator[SavedTag]:
+        """Its tags. Only at their end is it known to be undamaged."""
+        with self._lines() as lines:
+            left = self._head(next(lines, b"")).tags
+            for line in lines:
+                tag = msgspec.json.decode(line, type=SavedTag)
+                if tag.blobs.keys() != set(blobs_in(tag.urls)):
+                    raise ValueError(f"the blobs of tag {tag.name} are not those of its entries")
+                left -= 1
+                yield tag
+            if left:
+                raise ValueError("it has another number of tags than it says")
+
+    def _head(self, line: bytes) -> Backup:
+        if msgspec.json.decode(line, type=_Version).format != FORMAT:
+            raise Damaged(f"backup {self._id} was made by a newer release: upgrade peerdisco")
+        return msgspec.structs.replace(msgspec.json.decode(line, type=Backup), id=self._id)
+
+    @contextmanager
+    def _lines(self) -> Iterator[Iterator[bytes]]:
+        path = manifest_path(self._id)
+        try:
+            with self._target.open(path) as file, gzip.GzipFile(fileobj=file) as text:
+                yield iter(partial(text.readline, LINE_BYTES_MAX), b"")
+        except (gzip.BadGzipFile, EOFError, zlib.error, ValueError, msgspec.MsgspecError) as error:
+            raise Damaged(
+                f"{self._target.name}/{path} is damaged ({error}); choose another backup, and "
+                f"remove this one with `peerdisco backup prune TARGET {self._id}`"
+            ) from error

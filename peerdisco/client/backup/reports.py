@@ -1,0 +1,67 @@
+"""What a backup, a restore, a verification or a prune has done."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+import msgspec
+
+
+class Report(msgspec.Struct, kw_only=True):
+    """What was done, or has been so far.
+
+    Attributes:
+        backup: The id of the backup.
+        tags: How many were saved, restored or verified.
+        tags_total: How many are known to be selected.
+        unchanged: Tags that a restore found in the cluster as they are in the backup.
+        blobs: How many were copied or read; those that were there already do not count.
+        bytes: Their size.
+        problems: What is wrong with a tag, by its name.
+    """
+
+    backup: str
+    tags: int = 0
+    tags_total: int = 0
+    unchanged: int = 0
+    blobs: int = 0
+    bytes: int = 0
+    problems: dict[str, str] = {}
+
+
+class Pruned(msgspec.Struct, kw_only=True):
+    """What a prune has removed.
+
+    Attributes:
+        removed: The ids of backups.
+        blobs: How many no other backup needed.
+        bytes: Their size.
+        postponed: Whether the blobs stay until the next prune, since a backup is running.
+    """
+
+    removed: list[str]
+    blobs: int = 0
+    bytes: int = 0
+    postponed: bool = False
+
+
+Progress = Callable[[Report], None]
+
+
+class Tally:
+    """Fills a report from several threads, and shows it to `progress` after each change."""
+
+    def __init__(self, backup: str, progress: Progress | None) -> None:
+        self.report = Report(backup=backup)
+        self._progress = progress
+        self._lock = threading.Lock()
+
+    def add(self, *, tags: int = 0, blobs: int = 0, size: int = 0) -> None:
+        """Count what is done."""
+        with self._lock:
+            self.report.tags += tags
+            self.report.blobs += blobs
+            self.report.bytes += size
+            if self._progress is not None:
+                self._progress(self.report)

@@ -1,0 +1,267 @@
+"""Restores tags: uploads their blobs, then writes each tag with its owner, tokens and attributes.
+
+The node names an upload by its hash, which verifies it. The upload's lease keeps a blob for a day,
+and the node refuses a tag whose blobs are gone nevertheless; those are then sent again.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
+from itertools import accumulate, chain
+
+from msgspec.structs import replace
+
+from peerdisco.client.backup.blob_files import WrongContent, blob_path, damaged
+from peerdisco.client.backup.folders import Missing, Target
+from peerdisco.client.backup.manifests import Manifest, SavedTag
+from peerdisco.client.backup.reports import Tally
+from peerdisco.client.backup.selection import Selection, inner_tag, inner_tags, token_of
+from peerdisco.client.ddfs import DDFS, entry_batches
+from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
+from peerdisco.client.parallel import Pool
+from peerdisco.client.tagging.tagnames import TagRef
+from peerdisco.client.warnings import warn
+from peerdisco_common.plural import plural
+from peerdisco_common.urls import tag_url
+from peerdisco_webui.rest.messages import TagTokenKind, TagView
+
+UPLOAD_ROUNDS_MAX = 3
+ASK_FIRST_BYTES_MIN = 1 << 20
+"""Sending a smaller blob costs less than asking all nodes whether one has it."""
+NAME_MAX = 511
+NAMES_SHOWN = 5
+REPLICAS = "ddfs:replicas"
+OF_ALL_TAGS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+"""Refusals that end a restore, since the next tag would meet them too."""
+
+
+class _Problem(Exception):
+    """Why one tag is not restored."""
+
+
+@dataclass(slots=True)
+class Restorer:
+    """One restore; the arguments are those of `Backups.restore`."""
+
+    files: DDFS
+    target: Target
+    manifest: Manifest
+    selection: Selection
+    tokens: Mapping[str, str] | None
+    tally: Tally
+    prefix: str
+    overwrite: bool
+    unprotected: bool
+    _blob_pool: Pool = field(default_factory=Pool)
+
+    def run(self) -> None:
+        """Restore all that can be; nothing if the manifest is damaged."""
+        if not re.fullmatch(r"[A-Za-z0-9_\-@:]*", self.prefix):
+            raise BadInput(f"invalid prefix {self.prefix!r}: use A-Z a-z 0-9 _ - @ :")
+        names = self._names()
+        self.tally.report.tags_total = len(names)
+        opened: list[str] = []
+        with Pool() as tag_pool, self._blob_pool:
+            for tag, is_changed in tag_pool.map(self._attempt, self._tags(names)):
+                if tag is not None:
+                    self.tally.report.unchanged += not is_changed
+                    self.tally.add(tags=1)
+                    opened += [tag.name] * (_is_protected(tag) and self._token(tag) is None)
+        if opened:
+            warn(
+                f"restored {plural(len(opened), 'protected tag')} without protection: "
+                f"{', '.join(opened[:NAMES_SHOWN])}; `peerdisco ddfs chtok` sets tokens"
+            )
+
+    def _names(self) -> set[str]:
+        """The selected tags, and those that they refer to."""
+        inner = {tag.name: tuple(set(inner_tags(tag.urls))) for tag in self.manifest.tags()}
+        lacking = self.manifest.backup().problems
+        waiting = [name for name in chain(inner, lacking) if self.selection.matching(name)]
+        used = {pattern for name in waiting for pattern in self.selection.matching(name)}
+        if unused := [one for one in self.selection.patterns or ("*",) if one not in used]:
+            raise BadInput(
+                f"no tag in backup {self.tally.report.backup} matches {' or '.join(unused)}; "
+                "see `peerdisco backup list`"
+            )
+        names = set(waiting)
+        while waiting:
+            for name in inner.get(waiting.pop(), ()):
+                if name not in names and not self.selection.excludes(name):
+                    names.add(name)
+                    waiting.append(name)
+        for name in sorted(names & lacking.keys()):
+            self.tally.report.problems[name] = f"the backup is incomplete: {lacking[name]}"
+        referred = {name for outer in names for name in inner.get(outer, ())}
+        names &= inner.keys()
+        if absent := sorted(referred - names):
+            warn(
+                f"restored tags refer to {plural(len(absent), 'tag')} that will not be restored: "
+                + ", ".join(absent[:NAMES_SHOWN])
+            )
+        if too_long := [name for name in names if len(self.prefix + name) > NAME_MAX]:
+            raise BadInput(f"with the prefix, {too_long[0]} has more than {NAME_MAX} characters")
+        return names
+
+    def _tags(self, names: set[str]) -> Iterator[SavedTag]:
+        """These tags as they are to be in the cluster."""
+
+        def moved(url: str) -> str:
+            name = inner_tag(url)
+            return tag_url(self.prefix + name) if name is not None and name in names else url
+
+        for tag in self.manifest.tags():
+            if tag.name in names:
+                urls = tuple(tuple(map(moved, one)) for one in tag.urls) if self.prefix else None
+                yield replace(tag, name=self.prefix + tag.name, urls=urls or tag.urls)
+
+    def _attempt(self, tag: SavedTag) -> tuple[SavedTag | None, bool]:
+        """The tag if it is restored, and whether that has changed the cluster."""
+        try:
+            return tag, self._restore(tag)
+        except TokenNeeded:
+            problem = "a protected tag of this name exists: give its token"
+        except Refused as error:
+            if error.status in OF_ALL_TAGS:
+                raise
+            problem = str(error)
+        except (_Problem, Missing, WrongContent) as error:
+            problem = str(error)
+        self.tally.report.problems[tag.name] = problem
+        return None, False
+
+    def _token(self, tag: SavedTag) -> str | None:
+        """A read token must not become a write token, which its holders would then have."""
+        ref, given = TagRef(tag.name), token_of(tag.name.removeprefix(self.prefix), self.tokens)
+        if tag.read_protected and not tag.write_protected:
+            return self.files.read_token(ref, given)
+        return self.files.write_token(ref, given)
+
+    def _restore(self, tag: SavedTag) -> bool:
+        token = self._token(tag)
+        if _is_protected(tag) and token is None:
+            if not self.unprotected:
+                raise _Problem(
+                    "it was protected, and backups have no tokens: give it one (DDFS_WRITE_TOKEN, "
+                    "--tokens), or pass --unprotected"
+                )
+            tag = replace(tag, read_protected=False, write_protected=False)
+        found = None
+        with suppress(NotFound):
+            found = self.files.cluster.tag(tag.name, token=token)
+        batches = entry_batches(_lists(tag))
+        is_begun = found is not None and _is_begun(found, tag, batches)
+        if found is not None and not is_begun and not self.overwrite:
+            raise _Problem("another tag of this name exists: pass --overwrite, or --prefix")
+        sent = self._upload(tag, ask=found is not None)
+        is_overwritten = found is not None and not is_begun
+        if _is_protected(tag) and is_overwritten:  # before others can read its entries
+            self._protect(tag, token, is_overwritten=True)
+            found = self.files.cluster.tag(tag.name, token=token)
+        written = self._write_entries(tag, batches, found, token, is_begun=is_begun)
+        if _is_protected(tag) and not is_overwritten:
+            self._protect(tag, token, is_overwritten=False)
+        attributes = self._set_attributes(tag, found.attributes if found else {}, token)
+        return bool(sent or written or attributes)
+
+    def _upload(self, tag: SavedTag, *, ask: bool) -> int:
+        """Send the blobs that the cluster lacks; their number."""
+        return sum(self._blob_pool.map(partial(self._send, tag, ask), tag.blobs))
+
+    def _send(self, tag: SavedTag, ask: bool, blob: str) -> bool:
+        cluster, size = self.files.cluster, tag.blobs[blob]
+        if (ask or size >= ASK_FIRST_BYTES_MIN) and cluster.has_blob(blob):
+            return False
+        replicas = tag.attributes.get(REPLICAS, "")
+        stored = cluster.put_blob(
+            partial(self.target.open, blob_path(blob, size), self._blob_pool.check),
+            replicas=int(replicas) if re.fullmatch("[1-7]", replicas) else None,
+            tag=tag.name,
+            user=tag.owner,
+        )
+        if stored.id != blob:
+            raise WrongContent(damaged(self.target, blob, size))
+        self.tally.add(blobs=1, size=size)
+        return True
+
+    def _write_entries(
+        self,
+        tag: SavedTag,
+        batches: list[list[list[str]]],
+        found: TagView | None,
+        token: str | None,
+        *,
+        is_begun: bool,
+    ) -> bool:
+        """Write the batches that are missing, from the end; whether there were any."""
+        cluster = self.files.cluster
+        if found is None and not _is_protected(tag):
+            token = None  # it would protect the new tag
+        version = found.version if found else 0
+        done = len(found.urls) if found and is_begun else -1
+        for batch, end in zip(reversed(batches), _ends(batches), strict=True):
+            if end > done:
+                is_first = batch is batches[-1]
+                write = partial(cluster.replace, user=tag.owner) if is_first else cluster.append
+                change = partial(write, tag.name, batch, if_version=version, token=token)
+                version = self._with_blobs(tag, change).version
+        return done < len(tag.urls)
+
+    def _with_blobs(self, tag: SavedTag, change: Callable[[], TagView]) -> TagView:
+        for _ in range(UPLOAD_ROUNDS_MAX - 1):
+            try:
+                return change()
+            except NotFound:  # blobs were collected since their upload
+                self._upload(tag, ask=True)
+        return change()
+
+    def _protect(self, tag: SavedTag, token: str | None, *, is_overwritten: bool) -> None:
+        """Give it the kinds of tokens that it had. A token that a user has set is never removed."""
+        cluster = self.files.cluster
+        now = cluster.tag(tag.name, token=token)
+        events = cluster.tag_history(tag.name, token=token).events
+        # A tag is created with both tokens.
+        is_new = not is_overwritten and len(events) <= len(entry_batches(_lists(tag)))
+        for kind, wanted, has in (
+            (TagTokenKind.READ, tag.read_protected, now.read_protected),
+            (TagTokenKind.WRITE, tag.write_protected, now.write_protected),
+        ):
+            if wanted != has and (wanted or is_new):
+                cluster.set_token(tag.name, kind, token if wanted else None, token=token)
+
+    def _set_attributes(self, tag: SavedTag, had: Mapping[str, str], token: str | None) -> bool:
+        """Whether any had to change."""
+        for key in had.keys() - tag.attributes.keys():
+            self.files.cluster.delete_attribute(tag.name, key, token=token)
+        for key, value in tag.attributes.items() - had.items():
+            self.files.cluster.set_attribute(tag.name, key, value, token=token)
+        return had != tag.attributes
+
+
+def _lists(tag: SavedTag) -> list[list[str]]:
+    return list(map(list, tag.urls))
+
+
+def _is_protected(tag: SavedTag) -> bool:
+    return tag.read_protected or tag.write_protected
+
+
+def _is_begun(found: TagView, tag: SavedTag, batches: list[list[list[str]]]) -> bool:
+    """Whether a tag of the cluster is the saved one, or what a broken-off restore leaves of it."""
+    return (
+        len(found.urls) in _ends(batches)
+        and found.urls == tag.urls[len(tag.urls) - len(found.urls) :]
+        and found.attributes.items() <= tag.attributes.items()
+        and found.read_protected >= tag.read_protected
+        and found.write_protected >= tag.write_protected
+    )
+
+
+def _ends(batches: list[list[list[str]]]) -> Iterator[int]:
+    """How many entries a tag has after each batch."""
+    return accumulate(map(len, reversed(batches)))

@@ -1,0 +1,87 @@
+"""Which tags a backup or a restore is about, and their tokens."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Self
+
+from peerdisco.client.errors import BadInput
+from peerdisco.client.tagging.tagnames import InvalidTag, istag, tagname
+from peerdisco_common.urls import (
+    CLEANED_TAG,
+    DISCO_RESULTS_TAG,
+    INPUT_TAG,
+    JOB_TAG,
+    OOB_TAG,
+    PINNED_INPUTS_TAG,
+    REUSE_TAG,
+    tag_name,
+)
+
+OF_JOBS = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG)
+"""Prefixes of the tags that jobs keep for themselves..."""
+SAVED_BY_PROGRAMS = (OOB_TAG, DISCO_RESULTS_TAG)
+"""...except these."""
+ASKS_FOR_JOBS = "disco:"
+_PATTERN = re.compile(r"[A-Za-z0-9_\-@:*?\[\]!]+")
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Names of tags, with the wildcards of a shell. No `patterns` means all."""
+
+    patterns: tuple[str, ...]
+    exclude: tuple[str, ...]
+
+    @classmethod
+    def of(cls, patterns: str | Iterable[str], exclude: str | Iterable[str]) -> Self:
+        """From a caller's arguments. Raises BadInput."""
+        return cls(_checked(patterns), _checked(exclude))
+
+    def matching(self, name: str) -> list[str]:
+        """The patterns that select a tag."""
+        found = [one for one in self.patterns or ("*",) if fnmatchcase(name, one)]
+        return [] if self.excludes(name) else found
+
+    def excludes(self, name: str) -> bool:
+        """Whether a tag is left out even if another one refers to it."""
+        return any(fnmatchcase(name, one) for one in self.exclude)
+
+    def prefixes(self) -> list[str]:
+        """What the names of all selected tags begin with."""
+        return sorted({re.split(r"[*?\[\]!]", one)[0] for one in self.patterns or ("*",)})
+
+
+def is_asked_for(name: str, pattern: str) -> bool:
+    """Whether a pattern that matches a tag means it: only one that says so means those of jobs."""
+    is_of_job = name.startswith(OF_JOBS) and not name.startswith(SAVED_BY_PROGRAMS)
+    return pattern.startswith(ASKS_FOR_JOBS) or not is_of_job
+
+
+def token_of(name: str, tokens: Mapping[str, str] | None) -> str | None:
+    """The token of the first pattern that matches a tag."""
+    return next((one for key, one in (tokens or {}).items() if fnmatchcase(name, key)), None)
+
+
+def inner_tags(entries: Iterable[Sequence[str]]) -> Iterator[str]:
+    """The tags that entries refer to."""
+    return filter(None, (inner_tag(url) for entry in entries for url in entry))
+
+
+def inner_tag(url: str) -> str | None:
+    """The tag that a URL names, if it does."""
+    try:
+        return tagname(url) if istag(url) else None
+    except InvalidTag:
+        return None
+
+
+def _checked(patterns: str | Iterable[str]) -> tuple[str, ...]:
+    names = tuple(map(tag_name, [patterns] if isinstance(patterns, str) else patterns))
+    for name in names:
+        if not _PATTERN.fullmatch(name):
+            raise BadInput(f"{name!r:.100} is neither a tag nor a pattern such as 'logs:*'")
+    return names

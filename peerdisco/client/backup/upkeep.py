@@ -1,0 +1,109 @@
+"""What needs no cluster: verifying a backup, and removing old ones with their blobs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from datetime import UTC, datetime
+
+from peerdisco.client.backup.blob_files import (
+    WrongContent,
+    blob_files,
+    blob_path,
+    damaged,
+    verified,
+)
+from peerdisco.client.backup.claims import Claim, Work, is_running
+from peerdisco.client.backup.folders import PARTIAL, PARTIAL_NAME, Missing, Target
+from peerdisco.client.backup.manifests import Backup, Manifest, backup_ids, manifest_path, start_of
+from peerdisco.client.backup.reports import Pruned, Tally
+from peerdisco.client.parallel import Pool
+
+
+def verify(target: Target, manifest: Manifest, tally: Tally) -> None:
+    """Read each blob of a backup, and note the tags that could not be restored."""
+    backup = manifest.backup()
+    tally.report.tags_total = backup.tags
+    blobs = dict.fromkeys(item for tag in manifest.tags() for item in tag.blobs.items())
+
+    def fault_of(blob: tuple[str, int]) -> str:
+        try:
+            with target.open(blob_path(*blob)) as file:
+                for block in verified(blob[0], pool.blocks(file)):
+                    tally.add(size=len(block))
+        except Missing as error:
+            return str(error)
+        except WrongContent:
+            return damaged(target, *blob)
+        tally.add(blobs=1)
+        return ""
+
+    with Pool() as pool:
+        found = zip(blobs, pool.map(fault_of, blobs), strict=True)
+        faults = {blob: fault for blob, fault in found if fault}
+    for name, problem in backup.problems.items():
+        tally.report.problems[name] = f"the backup is incomplete: {problem}"
+    for tag in manifest.tags():
+        if fault := next(filter(None, map(faults.get, tag.blobs.items())), None):
+            tally.report.problems[tag.name] = fault
+        else:
+            tally.add(tags=1)
+
+
+def expired(backups: Sequence[Backup], keep: int | None, older_than_s: float | None) -> list[str]:
+    """Those that are beyond both limits, of backups that are listed from the oldest on.
+
+    Backups with other patterns do not replace each other, nor does an incomplete one replace the
+    last complete one.
+    """
+    now = datetime.now(UTC)
+    series: dict[object, list[Backup]] = {}
+    for backup in backups:
+        series.setdefault((frozenset(backup.patterns), frozenset(backup.exclude)), []).append(
+            backup
+        )
+    ids: list[str] = []
+    for some in series.values():
+        last_complete = [one.id for one in some if not one.problems][-1:]
+        ids += (
+            one.id
+            for one in some[: -(keep or 1)]
+            if one.id not in last_complete
+            and (older_than_s is None or (now - start_of(one.id)).total_seconds() > older_than_s)
+        )
+    return sorted(ids)
+
+
+def prune(target: Target, ids: list[str], *, dry_run: bool) -> Pruned:
+    """Remove backups, and then all blobs that no other one needs, unless a backup is running."""
+    with nullcontext() if dry_run else Claim(target, Work.PRUNE) as claim:
+        # In this order: a backup gives up its claim only after it has written its manifest.
+        pruned = Pruned(removed=ids, postponed=is_running(target, Work.BACKUP, tidy=not dry_run))
+        needed: set[tuple[str, int]] = set()
+        for backup in set(backup_ids(target)).difference(ids):
+            for tag in Manifest(target, backup).tags():
+                needed.update(tag.blobs.items())
+        paths = []
+        if not pruned.postponed:
+            for blob, size, written in blob_files(target):
+                if (blob, size) not in needed:
+                    paths.append(blob_path(blob, size))
+                    pruned.blobs += 1
+                    pruned.bytes += written
+            names = (name for name, _ in target.files(PARTIAL))
+            paths += (f"{PARTIAL}/{name}" for name in names if PARTIAL_NAME.fullmatch(name))
+        if claim is not None:
+            _remove(target, claim, list(map(manifest_path, ids)))
+            target.sync()  # a power cut must not bring back a backup without its blobs
+            _remove(target, claim, paths)
+    return pruned
+
+
+def _remove(target: Target, claim: Claim, paths: list[str]) -> None:
+    def remove(path: str) -> None:
+        claim.check()
+        target.remove(path)
+
+    with Pool() as pool:
+        for _ in pool.map(remove, paths):
+            pass

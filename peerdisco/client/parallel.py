@@ -1,0 +1,56 @@
+"""Runs many transfers in a few threads, and ends them all at the first failure."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from threading import Event
+from typing import IO, Self, TypeVar
+
+from peerdisco.client.storage.chunks import Stopped
+from peerdisco.client.storage.sources import COPY_BYTES
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+THREADS = 8
+"""As many as a session keeps connections."""
+AHEAD_MAX = 32
+"""Items of one `map` that are begun before their results are taken."""
+
+
+class Pool:
+    """Threads for the block of a `with`. An item must not wait for others of the same pool."""
+
+    def __init__(self) -> None:
+        self._threads = ThreadPoolExecutor(THREADS, "peerdisco-transfer")
+        self._stopped = Event()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
+        self._threads.shutdown(cancel_futures=True)
+
+    def map(self, function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+        """The results, in the order of the items."""
+        begun: deque[Future[R]] = deque()
+        for item in items:
+            begun.append(self._threads.submit(function, item))
+            if len(begun) == AHEAD_MAX:
+                yield begun.popleft().result()
+        while begun:
+            yield begun.popleft().result()
+
+    def check(self) -> None:
+        """Raises Stopped once the block has ended."""
+        if self._stopped.is_set():
+            raise Stopped
+
+    def blocks(self, file: IO[bytes]) -> Iterator[bytes]:
+        """The rest of a file. Raises like `check`."""
+        while block := file.read(COPY_BYTES):
+            self.check()
+            yield block

@@ -1,0 +1,183 @@
+"""Writes the files of a tag into a local folder.
+
+Whoever may write to a tag chooses its names, so they are made harmless, and all paths are checked
+before the first byte. A file gets its name only when it is complete.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import sys
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import IO, BinaryIO, cast
+
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.client.opening import open_any
+from peerdisco.client.parallel import Pool
+from peerdisco.client.warnings import warn
+from peerdisco.dataflow.errors import CorruptRecords, NoText
+from peerdisco.dataflow.formats import ReadOptions, identify
+from peerdisco_common.urls import BLOB, JOB, RAW
+from peerdisco_webui.rest.file_names import StoredFile, is_file, printable_name, stored_files
+
+NAME_BYTES_MAX = 255
+SUFFIX_BYTES_MAX = 24
+DEPTH_MAX = 12
+"""Of folders; a path of that many long names is still shorter than systems allow."""
+RENAMES_SHOWN = 10
+_UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\\\u202a-\u202e\u2066-\u2069]")
+
+
+def download(
+    cluster: Cluster,
+    tag: str,
+    entries: Sequence[Sequence[str]],
+    folder: Path,
+    overwrite: bool,
+    progress: Callable[[int, int], None] | None,
+) -> list[Path]:
+    """See `DDFS.download`."""
+    for entry in entries:
+        if not entry[0].startswith((BLOB, JOB, RAW)):
+            raise BadInput(
+                f"{tag} lists {printable_name(entry[0]):.200}, which is not stored in the cluster; "
+                "nothing was written"
+            )
+    files = [one for file in stored_files(entries) for one in _joinable(file)]
+    paths = [folder.joinpath(*parts) for parts in _names(tag, files)]
+    for path in paths:
+        _check(path, folder, overwrite=overwrite)
+    folder.mkdir(parents=True, exist_ok=True)
+    as_stored = []
+    with Pool() as pool:
+        written = pool.map(
+            partial(_write, cluster, pool, overwrite), zip(files, paths, strict=True)
+        )
+        for number, (path, is_text) in enumerate(zip(paths, written, strict=True), 1):
+            as_stored += [path] * (not is_text)
+            if progress is not None:
+                progress(number, len(paths))
+    if as_stored:
+        warn(
+            f"{len(as_stored)} of the files, such as {as_stored[0]}, hold records that are no "
+            "text: read them with `peerdisco.dataflow.read_records`, or the tag with `ddfs xcat`"
+        )
+    return paths
+
+
+def _joinable(file: StoredFile) -> list[StoredFile]:
+    """The file; or each of its chunks, if they hold a reader's records, which need not be text."""
+    if file.name is None or file.name.part is None or file.name.part.unit == "lines":
+        return [file]
+    return [one for entry in file.entries for one in stored_files([entry])]
+
+
+def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
+    """A different relative path for each file."""
+    digits = len(str(len(files)))
+    wanted = [file.content_name or f"{tag}-{n:0{digits}}" for n, file in enumerate(files, 1)]
+    safe = list(map(_safe, wanted))
+    folders = {_key(parts[:depth]) for parts in safe for depth in range(1, len(parts))}
+    reserved, taken = folders | set(map(_key, safe)), set(folders)
+    numbers: Counter[str] = Counter()
+    names, notes = [], []
+    for file, name, parts in zip(files, wanted, safe, strict=True):
+        chosen, key = parts, _key(parts)
+        while _key(chosen) in (taken if chosen is parts else reserved):
+            numbers[key] += 1
+            chosen = (*parts[:-1], _fitted(parts[-1], f"~{numbers[key] + 1}"))
+        taken.add(_key(chosen))
+        reserved.add(_key(chosen))
+        names.append(chosen)
+        if "/".join(chosen) != name:
+            notes.append(f"{printable_name(name):.200} is written as {'/'.join(chosen)}")
+        if file.name is not None and file.name.part is not None and file.name.part.first:
+            notes.append(f"{'/'.join(chosen)} is only a part of the file that was stored")
+    for note in notes[:RENAMES_SHOWN]:
+        warn(note)
+    if len(notes) > RENAMES_SHOWN:
+        warn(f"and {len(notes) - RENAMES_SHOWN} more like these")
+    return names
+
+
+def _safe(name: str) -> tuple[str, ...]:
+    """The parts of a path that stays within its folder."""
+    parts = [one for one in _UNSAFE.sub("_", name).split("/") if one not in ("", ".", "..")]
+    return tuple(map(_fitted, parts[-DEPTH_MAX:])) or ("_",)
+
+
+def _fitted(name: str, mark: str = "") -> str:
+    """A name with a mark before its extensions, cut to what file systems allow."""
+    try:
+        data = os.fsencode(name)
+    except UnicodeEncodeError:
+        data = name.encode("ascii", "backslashreplace").replace(b"\\", b"_")
+    dot = data.find(b".", max(1, len(data) - SUFFIX_BYTES_MAX))
+    stem, suffix = (data, b"") if dot < 0 else (data[:dot], data[dot:])
+    end = mark.encode() + suffix
+    if len(stem + end) > NAME_BYTES_MAX:
+        stem = stem[: NAME_BYTES_MAX - len(end)].decode(errors="ignore").encode()
+    return os.fsdecode(stem + end)
+
+
+def _key(parts: Sequence[str]) -> str:
+    """Equal for paths that are the same file."""
+    path = "/".join(parts)
+    return path.casefold() if sys.platform == "darwin" else path
+
+
+def _check(path: Path, folder: Path, *, overwrite: bool) -> None:
+    """Raises BadInput unless a file may be written there."""
+    for above in path.relative_to(folder).parents[:-1]:
+        inner = folder / above
+        if inner.is_symlink() or (inner.exists() and not inner.is_dir()):
+            raise BadInput(f"{inner} is a link or a file, but {path} needs a folder there")
+    if path.is_dir() and not path.is_symlink():
+        raise BadInput(f"{path} is a folder, but the tag has a file of that name")
+    if os.path.lexists(path) and not overwrite:
+        raise BadInput(f"{path} exists: choose another folder, or pass --overwrite")
+
+
+def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile, Path]) -> bool:
+    """Write one file; False if it is records that were left as they are stored."""
+    file, path = item
+    path.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = path.with_name(f".peerdisco-{secrets.token_hex(8)}.part")
+    is_text = True
+    try:
+        with unfinished.open("xb") as target:
+            try:
+                for entry in file.entries:
+                    _copy(cluster, pool, entry, target, as_text=not is_file(entry))
+            except NoText as error:
+                if len(file.entries) > 1:  # such chunks cannot be joined
+                    raise BadInput(f"{file.name}: {error}") from error
+                target.seek(0)
+                target.truncate()
+                _copy(cluster, pool, file.entries[0], target, as_text=False)
+                is_text = False
+        _check(path, path.parent, overwrite=overwrite)
+        unfinished.replace(path)
+    except CorruptRecords as error:
+        raise PeerdiscoError(f"cannot read {file.name or file.entries[0][0]}: {error}") from error
+    finally:
+        unfinished.unlink(missing_ok=True)
+    return is_text
+
+
+def _copy(
+    cluster: Cluster, pool: Pool, entry: Sequence[str], target: IO[bytes], *, as_text: bool
+) -> None:
+    # Other replicas of an entry may name files of this machine.
+    with open_any(cluster, entry[:1]) as blob:
+        content = cast("BinaryIO", blob)
+        if as_text:
+            form, content = identify(content)
+            content = form.text(content, ReadOptions()) if form.is_chunk else content
+        target.writelines(pool.blocks(content))
