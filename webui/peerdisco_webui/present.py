@@ -125,6 +125,13 @@ def lasted(job: JobSummary, now: float) -> str:
     return span((job.finished_at or now) - job.submitted_at)
 
 
+def time_left(job: JobSummary, now: float) -> str:
+    """`about 3 min left`; empty if the job has ended or nothing honest can be said."""
+    if not job.items_done or job.items_done >= job.items or job.state.is_final:
+        return ""
+    return f"about {span((now - job.submitted_at) * (job.items / job.items_done - 1))} left"
+
+
 @dataclass(frozen=True, slots=True)
 class Piece:
     """One coloured piece of a bar, in units of BAR_WIDTH."""
@@ -228,6 +235,7 @@ FILTERS: dict[str, Callable[..., object]] = {
     "clock": clock,
     "symbol": symbol,
     "lasted": lasted,
+    "time_left": time_left,
     "resume_hint": resume_hint,
     "bar": bar,
     "tally": tally,

@@ -14,6 +14,7 @@ from peerdisco_webui.pages.cluster import ClusterPages
 from peerdisco_webui.pages.data import DataPages
 from peerdisco_webui.pages.frame import Frame
 from peerdisco_webui.pages.jobs import JobPages
+from peerdisco_webui.pages.stages import StagePages, StageReports
 from peerdisco_webui.ports import Views
 
 
@@ -23,10 +24,12 @@ class Pages:
     def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
         frame = self.frame = Frame(views.cluster, wall_time)
         progress = StageLoader(views.jobs)
+        reports = StageReports(views.tasks)
         self.newest = NewestJobs(views.jobs, progress)
         self.routes: tuple[Route, ...] = (
             *frame.routes(),
             *ClusterPages(frame, views, self.newest).routes(),
-            *JobPages(frame, views, progress).routes(),
+            *JobPages(frame, views, progress, reports).routes(),
+            *StagePages(frame, views, reports).routes(),
             *DataPages(frame, views).routes(),
         )
