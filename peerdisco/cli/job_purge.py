@@ -186,7 +186,8 @@ def off(cluster: Cluster, output: Output) -> None:
 def _policy(view: RetentionView) -> str:
     from peerdisco_webui.present import span
 
-    limits = [f"{span(view.max_age_s)} after their end"] if view.max_age_s else []
+    age = re.sub(r" 0 \w+$", "", span(view.max_age_s or 0))  # not `30 d 0 h`
+    limits = [f"{age} after their end"] if view.max_age_s else []
     limits += [f"when {view.max_jobs:,} newer ones have ended"] if view.max_jobs else []
     if not limits:
         return "retention is off: jobs stay until they are purged"

@@ -20,6 +20,7 @@ from peerdisco.coordination.archive import Archive
 from peerdisco.coordination.retention import Limits, expired
 from peerdisco.status.facts import CLOCK_KEY, NodeClock
 from peerdisco_common.codec import encode
+from tests.whole_node import WholeNode
 
 pytestmark = pytest.mark.slow
 DAY_S = 86400
@@ -291,3 +292,17 @@ def test_du_ranks_prefixes_and_counts_a_blob_once_in_each(run, jobs):
     assert (["a-b", "a:"], 3, 4) == ([row.name for row in page.rows], page.next, page.total)
     assert (331, 6) == (page.bytes, page.tags)
     assert run("ddfs", "du", "-p", "no/name").exit_code != 0
+
+
+def test_a_node_sweeps_by_itself():
+    node = WholeNode(settings={"retention.sweep_interval_s": 0.05})
+    try:
+        jobs = Jobs([node])
+        jobs.ready("old")
+        jobs.cluster.set_retention(max_age_s=1e-3)
+        deadline = time.monotonic() + 60
+        while jobs.names():
+            assert time.monotonic() < deadline, jobs.cluster.retention()
+            time.sleep(0.05)
+    finally:
+        node.close()
