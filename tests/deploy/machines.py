@@ -64,6 +64,7 @@ class Machine:
         self.process = None
         self.variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "HOME": str(self.root),
             "PEERDISCO_CONFIG": str(network.root / "config.toml"),
             **{name: self._inside(value) for name, value in variables.items()},
         }

@@ -176,6 +176,8 @@ def test_the_services_of_compose_become_one_healthy_cluster(network):
         machine.run(*json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2]))
         until(lambda machine=machine: list(services) == machine.living(), "all have met")
     assert 1 == sum("founding_cluster" in machine.log for machine in machines)
+    # As `docker compose exec` runs it: with the variables of the image, and no token.
+    assert 3 == len(json.loads(machines[0].run("peerdisco", "nodes", "--json")))
 
 
 class StatefulSet:
@@ -231,8 +233,11 @@ def test_the_stateful_set_stays_one_cluster_through_restarts_and_a_lost_volume(n
     pods.wait_until_whole()
     assert [True, False, False] == ["founding_cluster" in pod.log for pod in pods.pods]
     # A client string works with the name of the service.
-    client = first.path(f"{pods.volume}/node/identity/client").read_text().partition("@")[0]
-    peerdisco = lambda pod, *words: pod.run("peerdisco", *words, PEERDISCO=f"{client}@peerdisco")  # noqa: E731
+    client = first.run("peerdisco", "token", "create").partition("@")[0] + "@peerdisco"
+
+    def peerdisco(pod, *words):
+        return pod.run("peerdisco", *words, PEERDISCO=client)
+
     until(lambda: "can lose 1 of them" in peerdisco(second, "status"), "all store data")
     peerdisco(second, "ddfs", "push", "kept", str(SBATCH))
 
