@@ -11,7 +11,6 @@ import click
 from peerdisco.cli.output import client_command, progress_line
 
 if TYPE_CHECKING:
-
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
     from peerdisco_webui.rest.jobs import JobPage, JobSummary

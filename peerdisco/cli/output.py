@@ -100,14 +100,14 @@ def warnings_printed() -> Iterator[None]:
 
 @contextmanager
 def progress_line() -> Iterator[Callable[[str], None]]:
-    """A function that shows a line of progress, if standard error is a terminal."""
+    """A function that shows a line of progress, if standard error is a terminal; '' clears it."""
     shown, shown_at, is_terminal = "", 0.0, sys.stderr.isatty()
     terminal = getattr(sys.stderr, "rich_proxied_file", sys.stderr)  # the guard would escape \r
 
     def show(text: str) -> None:
         nonlocal shown, shown_at
         if is_terminal and (not text or time.monotonic() - shown_at >= REDRAW_S):
-            shown, shown_at = text.ljust(len(shown)), time.monotonic()
+            shown, shown_at = text.ljust(len(shown)), time.monotonic() if text else 0.0
             print(escape_line(shown), end="\r", file=terminal, flush=True)
 
     try:
