@@ -14,7 +14,7 @@ from peerdisco_sim.run.faults import FAULTS
 from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.targets import SELECTORS
 
-NEEDS_WORK = (*(kind for kind in FAULTS if kind.startswith("worker_")), "bit_rot")
+NEEDS_WORK = (*(kind for kind in FAULTS if kind.startswith("worker_")), "bit_rot", "reclaim")
 PARAMS: dict[str, dict[str, Value]] = {
     "crash_at_step": {"steps": 2},
     "disk_error": {"what": "sync", "for_s": 1.0},

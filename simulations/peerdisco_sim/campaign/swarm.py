@@ -52,6 +52,10 @@ LIBRARIES_SHARE = 0.05
 """The share of the seeds that are left, for jobs with libraries and environments."""
 SUBSTITUTES = ("foreign", "libraries", "total_order", "written", "resources", "reuse", *ITEM_JOBS)
 """Workloads that are never drawn, and only replace others."""
+EPHEMERAL_SHARE = 0.15
+"""The share of seeds whose clusters get ephemeral nodes in addition."""
+RECLAIMED_EVERY_S = 12.0
+DRAWN_FAULTS = tuple(kind for kind in FAULTS if kind != "reclaim")
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
 
@@ -166,6 +170,28 @@ def generate(
 
     The size of the cluster is drawn too, unless `nodes` is given.
     """
+    schedule = _lasting(seed, workloads, duration_s, nodes)
+    if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
+        return with_ephemeral(schedule)
+    return schedule
+
+
+def with_ephemeral(schedule: Schedule) -> Schedule:
+    """The schedule with further nodes that are ephemeral, and are all reclaimed now and then."""
+    draws = stream(schedule.seed, "swarm", "reclaims")
+    lasting = (*schedule.places, *[Place()] * schedule.nodes)[: schedule.nodes]
+    places = (*lasting, *[Place(stores=False, ephemeral=True)] * draws.randint(2, 4))
+    faults, at = list(schedule.faults), QUIET_START_S
+    while (at := at + draws.uniform(0.0, 2 * RECLAIMED_EVERY_S)) < schedule.duration_s:
+        faults.append(Fault(round(at, 3), "reclaim", params={"back_s": _seconds(draws, 0.5, 10.0)}))
+    faults.sort(key=lambda fault: fault.at)
+    return replace(schedule, nodes=len(places), places=places, faults=tuple(faults))
+
+
+def _lasting(
+    seed: int, workloads: Mapping[str, object], duration_s: float, nodes: int | None
+) -> Schedule:
+    """The schedule of a seed without ephemeral nodes."""
     draws = stream(seed, "swarm")
     count = nodes or draws.choice(SIZES)
     knobs = draw_settings(stream(seed, "swarm", "knobs"), draws.choice(SETTING_SHARES))
@@ -276,9 +302,9 @@ def draw_faults(
     draws: Stream, duration_s: float, *, rate: float | None = None
 ) -> tuple[Fault, ...]:
     """Faults of a few kinds, at `rate` per second; the rate is drawn if it is None."""
-    kinds = [kind for kind in FAULTS if draws.random() < KINDS_SHARE]
+    kinds = [kind for kind in DRAWN_FAULTS if draws.random() < KINDS_SHARE]
     while len(kinds) < KINDS_MIN:
-        kinds.append(draws.choice(list(FAULTS)))
+        kinds.append(draws.choice(DRAWN_FAULTS))
     weights = [_WEIGHTS.get(kind, 1.0) for kind in kinds]
     rate = draws.uniform(*FAULTS_PER_S) if rate is None else rate
     faults = []

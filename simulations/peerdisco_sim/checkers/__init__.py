@@ -14,6 +14,7 @@ as an exception into a node's code.
     jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1, and J12 J13 J14 of items, by the
                  workloads, which know the results
     resources    J10 J11
+    ephemeral    E1 E2
     traffic      M6 B8
     hygiene      N1 N2 N5 N8; N3 by `crash_points.py`, N4 by the fault `clock_jump` under all
                  others, which nodes that trust wall time do not survive (tested); N6 by
@@ -30,6 +31,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from peerdisco_sim.checkers.blobs import BlobChecker
+from peerdisco_sim.checkers.ephemeral import EphemeralChecker
 from peerdisco_sim.checkers.fullness import FullnessChecker
 from peerdisco_sim.checkers.hygiene import HygieneChecker
 from peerdisco_sim.checkers.jobs import JobChecker
@@ -53,6 +55,7 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "lookups": LookupChecker,
     "jobs": JobChecker,
     "resources": ResourceChecker,
+    "ephemeral": EphemeralChecker,
     "traffic": TrafficChecker,
     "hygiene": HygieneChecker,
     "progress": ProgressChecker,

@@ -75,7 +75,7 @@ class LookupChecker:
         node = arena.node(name)
         if node is None or node.storage.kademlia is None or arena.world.failures:
             return ""
-        nodes = [arena.node(each) for each in arena.core if each != name]
+        nodes = [arena.node(each) for each in arena.core if each != name and each in arena.lasting]
         live = [key_of_node(each.identity.node_id) for each in nodes if each is not None]
         if not live:
             return ""

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from peerdisco.joining.entrance import ClusterMembers
 from peerdisco_election import quorum
 from peerdisco_election.candidate import Candidate
 from peerdisco_election.core import Core
 from peerdisco_election.leader import Leader
+from peerdisco_sim.campaign.swarm import with_ephemeral
 from peerdisco_sim.planted.bug import NO_FAULTS, bug, focused, put, with_work
 from peerdisco_sim.run.schedule import Fault, Schedule, Value
 from peerdisco_sim.streams import stream
@@ -42,6 +44,16 @@ def _falling_leaders(seed: int) -> Schedule:
         nodes=draws.choice((3, 4, 5)),
         duration_s=LEADERS_S,
     )
+
+
+def _with_ephemeral(seed: int) -> Schedule:
+    return with_ephemeral(focused(seed, work={"wordcount": {}}, kinds=("kill",), nodes=3))
+
+
+@bug("E1", schedule=_with_ephemeral)
+def ephemeral_voter() -> None:
+    """Any living node may become a voter of a job."""
+    put(ClusterMembers, "without_ephemeral", lambda _self, nodes: list(nodes))
 
 
 @bug("R3", "R4", schedule=_falling_leaders)

@@ -36,6 +36,7 @@ IMPOSSIBLE = {
     "clog": "needs a queue in the network (tc netem)",
     "disk_slow": "needs a FUSE file system",
     "disk_loss": "from outside, the last good copies of small blobs are unknown",
+    "reclaim": "all nodes are equal here",
     "worker_leak": "needs a limit on the memory of workers",
     "worker_lie": "a real worker reports its actual progress",
     "worker_slow": "needs a CPU quota",

@@ -99,7 +99,7 @@ class Arena:
         self._supervisors.append(callback)
 
     def _seeds(self, name: str) -> tuple[Address, ...]:
-        others = [other for other in self.cluster.names if other != name]
+        others = [other for other in self.lasting if other != name]
         return tuple((self.cluster.node(other).ip, PEER_PORT) for other in others[:SEEDS_MAX])
 
     def node(self, name: str) -> Node | None:
@@ -110,6 +110,11 @@ class Arena:
     def up(self) -> list[str]:
         """Names of the nodes that are up and ready, in the order in which they were added."""
         return [name for name in self.cluster.names if self.node(name) is not None]
+
+    @property
+    def lasting(self) -> list[str]:
+        """Names of the machines that are not ephemeral."""
+        return [name for name in self.cluster.names if not self.place(name).ephemeral]
 
     def observe(self, callback: Callable[[str, Node], None]) -> None:
         """Call back with name and node at each boot, when it is wired and nothing runs yet.

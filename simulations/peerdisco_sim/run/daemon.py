@@ -137,6 +137,7 @@ async def _run_node(
         http_port=HTTP_PORT,
         slots=place.slots,
         stores=place.stores,
+        is_ephemeral=place.ephemeral,
         zone=place.zone,
         capacity=place.capacity,
         memory_bytes=place.memory_bytes,

@@ -144,6 +144,14 @@ def _jump_clock(injector: Injector, names: list[str], params: Params) -> None:
         injector.cluster.node(name).wall_skew_s += float(params["by_s"])
 
 
+def _reclaim(injector: Injector, _: list[str], params: Params) -> None:
+    """All ephemeral machines vanish with their disks; new ones take their names."""
+    place = injector.arena.place
+    for name in _running(injector, [one for one in injector.cluster.names if place(one).ephemeral]):
+        injector.take_down([name], injector.cluster.cut_power, float(params["back_s"]))
+        injector.cluster.node(name).devices.clear()
+
+
 def _join(injector: Injector, _: list[str], __: Params) -> None:
     if len(injector.cluster.names) >= injector.nodes_max:
         raise NothingToDo
@@ -293,7 +301,7 @@ def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
     `last_copy` says so: losing more than replication protects against tests nothing.
     """
     name = names[0]
-    if injector.disks_lost or len(injector.cluster.names) < 3:
+    if injector.disks_lost or len(injector.arena.lasting) < 3:
         raise NothingToDo
     last = last_copies(injector.arena, name)
     if last and not params["last_copy"]:
@@ -361,6 +369,9 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "clock_jump": FaultKind("the wall clock jumps", _jump_clock, {"by_s": 3600.0}),
     "join": FaultKind("a new machine joins", _join, needs_target=False),
+    "reclaim": FaultKind(
+        "all ephemeral machines vanish at once", _reclaim, {"back_s": 3.0}, needs_target=False
+    ),
     "partition": FaultKind(
         "two sides, both ways", _partition, {"for_s": 5.0, "clients": False}, keeps=True
     ),

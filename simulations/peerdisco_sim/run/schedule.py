@@ -74,6 +74,7 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
         stores: Whether it keeps data at all.
         memory_bytes: What tasks may reserve; 0 if it is unknown.
         gpus: How many devices it has.
+        ephemeral: Whether it only runs tasks; then `stores` must be false.
     """
 
     zone: str = ""
@@ -83,6 +84,7 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     memory_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
     gpus: Annotated[int, msgspec.Meta(ge=0, le=GPUS_MAX)] = 0
     labels: tuple[str, ...] = ()
+    ephemeral: bool = False
 
 
 class Schedule(
@@ -163,6 +165,8 @@ def decode_schedule(data: bytes) -> Schedule:
         raise BadSchedule(f"more than {FAULTS_MAX} faults")
     if sum(not place.stores for place in schedule.places[: schedule.nodes]) == schedule.nodes:
         raise BadSchedule("no place stores data")
+    if any(one.ephemeral and (one.stores or not n) for n, one in enumerate(schedule.places)):
+        raise BadSchedule("an ephemeral place cannot store data, nor be the first")
     return schedule
 
 

@@ -1,0 +1,59 @@
+"""That nothing relies on an ephemeral node: it is no voter (E1), and stores no data (E2).
+
+Which machines are ephemeral is taken from the schedule, not from what the nodes believe. Being
+named as a voter is enough for E1: such a node refuses to join, and its group lacks a voter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from peerdisco.node import Node
+from peerdisco_dht import Layout
+from peerdisco_dht.blobs.messages import Role
+from peerdisco_sim.checkers import taps
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.stored import blob_rows
+
+
+class EphemeralChecker:
+    """Checks E1 and E2."""
+
+    name = "ephemeral"
+
+    def begin(self, arena: Arena) -> None:
+        self._arena = arena
+        if any(place.ephemeral for place in arena.schedule.places):
+            arena.observe(self._observe)
+
+    def at_rest(self) -> None:
+        """Ephemeral nodes have caches only."""
+        arena = self._arena
+        for name in arena.up:
+            rows = blob_rows(arena.cluster.node(name)) if arena.place(name).ephemeral else ()
+            if blobs := [blob for blob, row in rows if row.role is Role.REPLICA]:
+                arena.fail("E2 ephemeral node stores data", f"a replica of {blobs[0]}", name)
+
+    def _observe(self, name: str, node: Node) -> None:
+        me = node.identity.node_id
+
+        def creates(group: str, voters: Iterable[str], *_: object, **__: object) -> None:
+            self._voters(group, (me, *voters), name)
+
+        def adopted(layout: Layout) -> None:
+            self._voters("layout", layout.voters, name)
+            for other in self._ephemeral(one.id for one in layout.nodes):
+                self._arena.fail("E2 ephemeral node stores data", f"{other} is in the layout", name)
+
+        records = node.coordination.groups.job_records
+        taps.before(node.groups, "create", creates)
+        taps.before(records, "create", lambda job, one: self._voters(job, one.voters, name))
+        node.storage.subscribe(adopted)
+
+    def _voters(self, group: str, voters: Iterable[str], seen_on: str) -> None:
+        for name in self._ephemeral(voters):
+            self._arena.fail("E1 ephemeral voter", f"{name} is a voter of {group}", seen_on)
+
+    def _ephemeral(self, nodes: Iterable[str]) -> list[str]:
+        names = map(self._arena.name_of, nodes)
+        return [name for name in names if self._arena.place(name).ephemeral]
