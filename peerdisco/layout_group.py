@@ -16,7 +16,7 @@ from dataclasses import replace
 
 from peerdisco.addresses import format_address
 from peerdisco.peers import Peers
-from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, facts_of, is_lasting
+from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, facts_of, has_left, is_drained, is_lasting
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import (
     AddNodes,
@@ -146,6 +146,16 @@ class LayoutGroup:
         while self._storage.layout.epoch == 0:
             self._heard.clear()
             await self._heard.wait()
+
+    @property
+    def join_after_s(self) -> float:
+        """How long a node must be alive before it stores data."""
+        return self._upkeep.join_after_s
+
+    def has_left(self, node: str) -> bool:
+        """Whether a node is down, and known to hold nothing."""
+        member = self._membership.member(node)
+        return member is not None and has_left(member, self._storage.layout)
 
     async def change(self, command: LayoutCommand) -> str:
         """Have the leader commit a command; why it was refused, or empty.
@@ -499,7 +509,8 @@ class LayoutGroup:
             self._since[member.id] = known
             facts = facts_of(member.metadata.get(FACTS_KEY))
             node = StorageNode(member.id, facts.zone, facts.capacity)
-            views.append(MemberView(node, alive, known[1], stores=facts.stores))
+            is_empty = not alive and bool(is_drained(member))
+            views.append(MemberView(node, alive, known[1], facts.stores, is_empty))
         for node in self._storage.layout.nodes:
             if node.id not in self._since:
                 # Not seen since this node started, or forgotten.

@@ -28,6 +28,7 @@ from peerdisco.execution import ExecutionConfig, Runner
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import Clock, differing
+from peerdisco.joining.display_names import Names
 from peerdisco.joining.entrance import ClusterMembers, Entrance, LastingMembers, keep_roster
 from peerdisco.joining.ephemeral import Lifetime, check_directory
 from peerdisco.joining.founding import Founding
@@ -164,8 +165,9 @@ class Node:
         )
         self.membership = self._make_membership(datagrams)
         self._connect_membership()
-        self._members = ClusterMembers(self.membership, lambda: self.storage.layout)
-        self._name_of = self._members.name_of
+        self._names = Names(machine.disk, self.membership, lambda: self.storage.layout)
+        self._name_of = self._names.of
+        self._members = ClusterMembers(self.membership, lambda: self.storage.layout, self._name_of)
         self.reachability = Reachability(datagrams)
         self._founding = Founding(me, self.peers, self.reachability, lambda: self.storage.layout)
 
@@ -301,7 +303,9 @@ class Node:
 
     def _make_retention(self, ports: Ports) -> Retention:
         def wrong_clocks() -> tuple[str, ...]:
-            return differing([*filter(None, map(self.membership.member, self.membership.alive()))])
+            return differing(
+                [*filter(None, map(self.membership.member, self.membership.lasting()))]
+            )
 
         config = self._with_overrides("retention", RetentionConfig())
         is_first = self.storage.collector.is_first
@@ -366,6 +370,7 @@ class Node:
         await self._announce_facts()
         await self.pauses.load()
         await self.slots.load()
+        await self._names.load()
         needed_by, runner = self.coordination.agent.needed_by, self.runner
         lifetime = Lifetime(self.config, self.pauses, needed_by, lambda: sum(runner.ended))
         async with (
@@ -424,6 +429,7 @@ class Node:
             tasks.create_task(service)
             for service in (
                 keep_roster(self._machine.disk, self.membership),
+                self._names.run(),
                 self._clock.run(),
                 self.runner.serve(),
                 self.coordination.run(),

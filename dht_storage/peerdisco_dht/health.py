@@ -16,6 +16,7 @@ from peerdisco_dht.calls import NOTHING, Method, Nothing
 from peerdisco_dht.capacity.inventory import Inventory, InventoryCounter
 from peerdisco_dht.capacity.space import DiskSpace, Evictor, Space, SpaceState
 from peerdisco_dht.fanout import ask_all
+from peerdisco_dht.layout.layout import NodeState
 from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import RepairProgress
@@ -80,6 +81,15 @@ class Health:
     async def inventory(self) -> Inventory:
         """What every node holds, as counted now."""
         return await self._counter.inventory()
+
+    async def is_drained(self) -> bool | None:
+        """Whether all that this node held has moved to others; None unless it is to be drained."""
+        layout = self._site.layouts.layout
+        entry = layout.node(self._site.me)
+        if entry is None or entry.state is NodeState.UP:
+            return None
+        old = (one.id for placement in layout.previous for one in placement.candidates())
+        return self._site.me not in old and not await self._counter.has_replicas()
 
     def condition(self) -> Condition:
         """The condition of this node."""

@@ -107,6 +107,8 @@ class Api:
             lambda: storage.layout,
             lambda: tuple(map(name_of, storage.awaited())),
             asyncio.get_running_loop().time,
+            name_of,
+            layout_group.join_after_s,
         )
 
         self.cluster = add(cluster)

@@ -19,11 +19,19 @@ from peerdisco.joining.identity import Identity
 from peerdisco.layout_group import LIVING
 from peerdisco.messages import GPU
 from peerdisco.security.certificates import authority_certificate
-from peerdisco.status.facts import FACTS_KEY, NodeLoad, facts_of, facts_of_workers
+from peerdisco.status.facts import (
+    FACTS_KEY,
+    NodeLoad,
+    facts_of,
+    facts_of_workers,
+    has_left,
+    is_lasting,
+)
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
-from peerdisco.status.safety import fewest_copies, lacking, unavailable_groups
+from peerdisco.status.safety import drained, fewest_copies, joining, lacking, unavailable_groups
 from peerdisco.status.single_copies import single_copies
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged
 from peerdisco_webui.http.routes import Route
@@ -38,6 +46,9 @@ from peerdisco_webui.rest.messages import (
 )
 from peerdisco_webui.verdict import summarize
 
+STATES_MAX = 10_000
+DRAIN = {False: "draining", True: "drained"}
+
 
 class ClusterApi:
     """This node and its view of the others.
@@ -47,6 +58,8 @@ class ClusterApi:
         layout: Which nodes store data.
         awaited: Names of unresponsive nodes without which some tags are unavailable.
         now: The loop's clock.
+        name_of: The display name of a node, by its id.
+        join_after_s: How long a node must be alive before it stores data.
     """
 
     def __init__(
@@ -57,6 +70,8 @@ class ClusterApi:
         layout: Callable[[], Layout],
         awaited: Callable[[], tuple[str, ...]],
         now: Callable[[], float],
+        name_of: Callable[[str], str] = lambda node: node[:8],
+        join_after_s: float = 0.0,
     ) -> None:
         self._identity = identity
         self._config = config
@@ -66,7 +81,10 @@ class ClusterApi:
         self._awaited = awaited
         self._now = now
         self._moved_at = -math.inf
-        """Time of the latest membership change."""
+        """When a lasting member last joined or left."""
+        self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
+        self._name_of = name_of
+        self._join_after_s = join_after_s
         members.subscribe(self._on_member)
 
     def routes(self) -> tuple[Route, ...]:
@@ -122,6 +140,8 @@ class ClusterApi:
         layout = self._layout()
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]
+        lasting = [member for member in living if is_lasting(member, layout)]
+        waiting = joining(layout, lasting)
         quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
         return ClusterFacts(
@@ -140,48 +160,60 @@ class ClusterApi:
             python=PYTHON,
             pythons=tuple(sorted({one.python for one in workers} - {""})),
             platforms=tuple(sorted({one.platform for one in workers} - {""})),
-            lacking=lacking(layout, living, quiet_s),
-            copies=fewest_copies(living),
-            single_copies=single_copies(living),
+            lacking=lacking(layout, lasting, quiet_s),
+            copies=fewest_copies(lasting),
+            single_copies=single_copies(lasting),
             notices=(
                 *left_open(living),
                 *open_to_network(living),
                 *differing(living),
                 *paused(living),
+                *drained(layout, lasting),
             ),
+            joining=waiting,
+            joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
         )
 
     def _on_member(self, change: MemberChanged) -> None:
-        if change.member.state is not change.previous:
-            self._moved_at = self._now()
+        member = change.member
+        if member.id == self._identity.node_id or self._states.get(member.id) == member.state:
+            return
+        if is_lasting(member, self._layout()):
+            self._states[member.id], self._moved_at = member.state, self._now()
 
     def members(self) -> Sequence[MemberView]:
-        """All members and all nodes that store data, this one included, in a stable order."""
-        nodes = {node.id: node.state for node in self._layout().nodes}
+        """All members and all nodes that store data, this one included, in a stable order.
+
+        Those that are down and that nothing misses are left out.
+        """
+        layout, members = self._layout(), self._members()
+        nodes = {node.id: node.state for node in layout.nodes}
         views = {
-            member.id: self._view(member, nodes.get(member.id) is NodeState.UP)
-            for member in self._members()
+            member.id: self._view(member, nodes.get(member.id))
+            for member in members
+            if not has_left(member, layout)
         }
+        known = {member.id for member in members}
         for node, state in nodes.items():
             # After a restart, gossip does not know nodes that are down, but their data is missing.
-            if node not in views and state is not NodeState.GONE:
+            if node not in known and state is not NodeState.GONE:
                 views[node] = MemberView(
                     id=node,
-                    name=node[:8],
+                    name=self._name_of(node),
                     address="",
                     state=MemberState.DEAD,
                     storage=state is NodeState.UP,
                 )
         return sorted(views.values(), key=lambda view: (view.name, view.id))
 
-    def _view(self, member: Member, is_home: bool) -> MemberView:
+    def _view(self, member: Member, state: NodeState | None) -> MemberView:
         facts = facts_of(member.metadata.get(FACTS_KEY))
         is_living = member.state in LIVING
         load = self._load_of(member) if is_living else NodeLoad()
         pause = pause_of(member)
         return MemberView(
             id=member.id,
-            name=facts.name or member.id[:8],
+            name=facts.name or self._name_of(member.id),
             address=format_address(member.address),
             state=MemberState(member.state.name.lower()),
             http=facts.http,
@@ -190,7 +222,7 @@ class ClusterApi:
             free_bytes=load.free_bytes,
             total_bytes=facts.total_bytes,
             version=facts.version,
-            storage=is_home,
+            storage=state is NodeState.UP,
             me=member.id == self._identity.node_id,
             space=load.space,
             rebuild_bytes=load.rebuild_bytes,
@@ -204,4 +236,6 @@ class ClusterApi:
             labels=facts.labels,
             python=facts.python,
             platform=facts.platform,
+            ephemeral=member.is_ephemeral,
+            drain="" if state in (None, NodeState.UP) else DRAIN[bool(load.is_drained)],
         )

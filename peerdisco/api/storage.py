@@ -18,6 +18,7 @@ from peerdisco_dht import (
     Command,
     Condition,
     GiveUp,
+    Inventory,
     NodeInventory,
     NodeState,
     Quota,
@@ -218,12 +219,17 @@ class StorageApi:
         )
 
     async def _plan(self, request: web.Request) -> web.Response:
+        return json_response(await self.plan(await read_json(request, LayoutRequest)))
+
+    async def plan(self, change: LayoutRequest) -> LayoutPlan:
         """What a change of the layout would move."""
-        command = self._command(await read_json(request, LayoutRequest))
+        command = self._command(change)
         plan = await self._storage.movement(command)
         if plan.refused:
             raise Conflict(plan.refused)
-        silent = (await self._storage.health.inventory()).silent
+        inventory = await self._storage.health.inventory()
+        silent = [node for node in inventory.silent if not self._is_empty(node)]
+        is_removal = change.action is LayoutAction.REMOVE
         nodes = [
             PlannedNode(
                 id=share.node,
@@ -235,7 +241,7 @@ class StorageApi:
             )
             for share in plan.shares
         ]
-        view = LayoutPlan(
+        return LayoutPlan(
             nodes=_in_order(nodes),
             moved=plan.partitions,
             homes=plan.replicas,
@@ -246,8 +252,19 @@ class StorageApi:
             copies_before=sum(share.partitions_before for share in plan.shares) // PARTITIONS,
             stale=plan.stale / PARTITIONS,
             lost=plan.lost / PARTITIONS,
+            needs_force=self._undrained(self._node(change.node), inventory) if is_removal else "",
         )
-        return json_response(view)
+
+    def _undrained(self, node: str, inventory: Inventory) -> str:
+        """Why removing a node needs force; empty if it does not."""
+        why = inventory.undrained(node, self._storage.layout.node(node))
+        return f"{self._name_of(node)} {why}" if why and not self._is_empty(node) else ""
+
+    def _is_empty(self, node: str) -> bool:
+        """Whether a node was stopped after it had been drained or removed."""
+        entry = self._storage.layout.node(node)
+        is_gone = entry is not None and entry.state is NodeState.GONE and node not in self._alive()
+        return is_gone or self._layout_group.has_left(node)
 
     async def change(self, change: LayoutRequest) -> LayoutView:
         """Change the layout."""
@@ -255,8 +272,8 @@ class StorageApi:
         if change.action is LayoutAction.REMOVE and not change.force:
             node = self._node(change.node)
             inventory = await self._storage.health.inventory()
-            if undrained := inventory.undrained(node, self._storage.layout.node(node)):
-                raise Conflict(f"{self._name_of(node)} {undrained}")
+            if undrained := self._undrained(node, inventory):
+                raise Conflict(undrained)
         refused = await self._layout_group.change(command)
         if refused:
             raise Conflict(refused)

@@ -13,6 +13,7 @@ from peerdisco.cli.output import client_command
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
+    from peerdisco_webui.rest.messages import MemberView
 
 
 @click.command()
@@ -52,7 +53,7 @@ def list_nodes(cluster: Cluster, output: Output) -> None:
     rows = [
         (
             member.name,
-            member.state.value + (", paused" if member.paused else ""),
+            _state(member),
             f"{member.slots_busy}/{member.slots}",
             size(member.free_bytes) + ("" if member.space == "ok" else f", {member.space}"),
             member.address,
@@ -72,6 +73,11 @@ def list_nodes(cluster: Cluster, output: Output) -> None:
     else:  # scripts count columns, so the newer ones come last
         joined = [(*row, *more[1:]) for row, more in zip(rows, more_rows, strict=True)]
         output.table((*headers, *more_headers[1:]), joined, members)
+
+
+def _state(member: MemberView) -> str:
+    more = ("ephemeral" * member.ephemeral, member.drain, "paused" * bool(member.paused))
+    return ", ".join(filter(None, (member.state.value, *more)))
 
 
 @click.group(invoke_without_command=True, params=list_nodes.params)

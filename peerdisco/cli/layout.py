@@ -194,6 +194,8 @@ def _show_plan(plan: LayoutPlan, output: Output) -> None:
             f"The number of copies of all data falls from {plan.copies_before} to {plan.copies}",
             err=True,
         )
+    if plan.needs_force:
+        click.echo(plan.needs_force, err=True)
     if plan.unknown:
         names = ", ".join(plan.unknown)
         click.echo(f"{names} did not report what they store, so the total may be higher", err=True)

@@ -19,7 +19,7 @@ from peerdisco.joining.names import is_name, resolve_all
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
 from peerdisco.messages import Capacity
-from peerdisco.status.facts import FACTS_KEY, facts_of, has_vanished, is_lasting, name_of
+from peerdisco.status.facts import FACTS_KEY, facts_of, has_vanished, is_lasting
 from peerdisco.status.pauses import pause_of
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Layout, NodeState
@@ -185,9 +185,15 @@ class ClusterMembers:
     no data and are gone, are left out.
     """
 
-    def __init__(self, membership: Membership, layout: Callable[[], Layout]) -> None:
+    def __init__(
+        self,
+        membership: Membership,
+        layout: Callable[[], Layout],
+        name_of: Callable[[str], str] = str,
+    ) -> None:
         self._membership = membership
         self._layout = layout
+        self.name_of = name_of
 
     def alive(self) -> list[str]:
         """Sorted ids of the nodes that are alive or only suspected, this one included."""
@@ -218,11 +224,6 @@ class ClusterMembers:
         left = [member.id for member in members if member.state is MemberState.LEFT]
         gone = [node.id for node in layout.nodes if node.state is NodeState.GONE]
         return [*left, *gone, *layout.lost]
-
-    def name_of(self, node: str) -> str:
-        """The display name of a node."""
-        member = self._membership.member(node)
-        return name_of(member) if member is not None else node[:8]
 
     def zones(self) -> dict[str, str]:
         """The zone of each node that stores data; a node without a zone is one of its own."""

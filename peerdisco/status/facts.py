@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from peerdisco.messages import Capacity
 from peerdisco_common.codec import BadMessage, Message, decode
-from peerdisco_dht import Layout
+from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberState
 
 FACTS_KEY = "node"
@@ -85,6 +85,7 @@ class NodeLoad(Message, frozen=True, array_like=True):
             since its start; only in a `NodeUse`, like the following fields.
         memory_taken_bytes: What its running attempts have reserved.
         gpus_taken: The thousandths of each device that they have.
+        is_drained: Whether all its data has moved to others; None unless it is to be drained.
     """
 
     slots_busy: int = 0
@@ -100,6 +101,7 @@ class NodeLoad(Message, frozen=True, array_like=True):
     ended: tuple[int, int, int] = (0, 0, 0)
     memory_taken_bytes: int = 0
     gpus_taken: tuple[int, ...] = ()
+    is_drained: bool | None = None
 
 
 class NodeUse(Message, frozen=True, array_like=True):
@@ -151,6 +153,21 @@ def is_lasting(member: Member, layout: Layout) -> bool:
 def has_vanished(member: Member) -> bool:
     """Whether a member is ephemeral and gone; gossip remembers it for a moment."""
     return member.is_ephemeral and member.state >= MemberState.DEAD
+
+
+def is_drained(member: Member) -> bool | None:
+    """As in its last `NodeLoad`."""
+    return load_of(member.metadata.get(LOAD_KEY)).is_drained
+
+
+def has_left(member: Member, layout: Layout) -> bool:
+    """Whether a member is down and nothing misses it: it was ephemeral, drained or removed."""
+    if member.state < MemberState.DEAD:
+        return False
+    entry = layout.node(member.id)
+    if entry is not None and entry.state is not NodeState.DRAINING:
+        return entry.state is NodeState.GONE
+    return member.is_ephemeral or bool(is_drained(member))
 
 
 def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:

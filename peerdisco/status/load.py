@@ -100,7 +100,8 @@ class Loads:
         reported, announced = None, b""
         health = self._storage.health
         while True:
-            taken = self._runner.taken()
+            taken, since = self._runner.taken(), self._storage.layout.since
+            is_drained = await health.is_drained()
             load = load_now(
                 taken.slots,
                 (await health.space()).free,
@@ -109,6 +110,9 @@ class Loads:
                 self._storage.handover_s(),
                 self._weakest(),
             )
+            if since != self._storage.layout.since:
+                continue  # its parts would refer to different placements
+            load = replace(load, is_drained=is_drained)
             if gossiped_part(load) != reported:
                 reported, announced = gossiped_part(load), encode(load)
                 self._membership.set_metadata(LOAD_KEY, announced)

@@ -10,8 +10,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from peerdisco.layout_group import GROUP as LAYOUT_GROUP
-from peerdisco.status.facts import LOAD_KEY, NodeLoad, load_of, name_of
-from peerdisco_dht import Layout
+from peerdisco.status.facts import (
+    FACTS_KEY,
+    LOAD_KEY,
+    NodeLoad,
+    facts_of,
+    is_drained,
+    load_of,
+    name_of,
+)
+from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member
 from peerdisco_webui.present import few
 from peerdisco_webui.rest.messages import Lack
@@ -28,10 +36,32 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
     `quiet_s` is the time since a node last joined or left.
     """
     lacks = [*_unreported(living), *_unsettled(layout, _loads(living))]
+    if names := _draining(layout, living, is_done=False):
+        lacks.append(Lack(what=f"data is still moving off {few(names)}"))
     if quiet_s < SETTLE_S:
         left_s = max(1, round(SETTLE_S - quiet_s))
         lacks.append(Lack(what="a node has just joined or left", seconds=left_s))
     return tuple(sorted(lacks, key=lambda lack: lack.can_lose))
+
+
+def drained(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the drained nodes which still run; empty when there are none."""
+    names = _draining(layout, living, is_done=True)
+    return (f"Drained nodes hold nothing, and can be stopped: {few(names)}.",) if names else ()
+
+
+def joining(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """The names of the nodes that will store data once they have been alive for long enough."""
+    placed = {*(node.id for node in layout.nodes), *layout.lost}
+    new = (member for member in living if member.id not in placed)
+    return tuple(
+        sorted(name_of(one) for one in new if facts_of(one.metadata.get(FACTS_KEY)).stores)
+    )
+
+
+def _draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -> list[str]:
+    nodes = {node.id for node in layout.nodes if node.state is NodeState.DRAINING}
+    return [name_of(one) for one in living if one.id in nodes and is_drained(one) is is_done]
 
 
 def stuck(living: Sequence[Member]) -> tuple[str, ...]:

@@ -31,6 +31,14 @@ READ_ONLY = "read-only"
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     """The verdict on a cluster, as the responding node sees it."""
+    verdict = _of_lasting(facts, [member for member in members if not member.ephemeral])
+    if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
+        what = f"In addition, {plural(count, 'ephemeral node')} may be lost at any time."
+        return replace(verdict, detail=f"{verdict.detail} {what}".lstrip())
+    return verdict
+
+
+def _of_lasting(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     alive = [member for member in members if member.state is MemberState.ALIVE]
     stores = [member for member in members if member.storage] or alive
     silent = [
@@ -61,8 +69,11 @@ def _base_verdict(
         return _incomplete(count, facts.awaited)
     if silent:
         return _degraded(count, silent, margin, facts.lacking)
+    if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
+        return _small(count, stores, facts)
     if len(stores) < NODES_FOR_SAFETY:
-        return _small(count, len(stores), facts.lacking)
+        what = f"waiting to store data on {few(facts.joining)}"
+        return _unsettled(count, [Lack(what=what, seconds=facts.joining_s)])
     if margin < 1:
         return _unsettled(count, facts.lacking)
     detail = (
@@ -171,17 +182,18 @@ def _degraded(
     )
 
 
-def _small(count: str, stores: int, lacks: Sequence[Lack]) -> Verdict:
-    if stores <= 1:
-        detail = "All files and jobs are lost if this machine or its disk fails."
-    elif lacks:
-        detail = f"A disk failure can still lose data: {_describe(lacks)}."
+def _small(count: str, stores: Sequence[MemberView], facts: ClusterFacts) -> Verdict:
+    if len(stores) <= 1:
+        where = "this machine" if not stores or stores[0].me else f"node {stores[0].name}"
+        detail = f"All files and jobs are lost if {where} or its disk fails."
+    elif facts.lacking:
+        detail = f"A disk failure can still lose data: {_describe(facts.lacking)}."
     else:
         detail = (
             "Files have two copies, so a disk failure loses none; but if either node stops, "
             "jobs and changes of tags wait until it is back."
         )
-    missing = NODES_FOR_SAFETY - max(stores, 1)
+    missing = NODES_FOR_SAFETY - max(len(stores), 1) - len(facts.joining)
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot survive the loss of one: "
@@ -192,7 +204,7 @@ def _small(count: str, stores: int, lacks: Sequence[Lack]) -> Verdict:
 
 def summarize(facts: ClusterFacts, members: Sequence[MemberView]) -> ClusterView:
     """Counts and verdict of the cluster as a node sees it."""
-    states = [member.state for member in members]
+    states = [one.state for one in members if one.state is MemberState.ALIVE or not one.ephemeral]
     working = [member for member in members if member.state is MemberState.ALIVE]
     return ClusterView(
         facts=facts,

@@ -131,6 +131,17 @@ class InventoryCounter:
             await asyncio.sleep(0)
         return tally.holding(since)
 
+    async def has_replicas(self) -> bool:
+        """Whether this node has any copy that counts for durability, and is no garbage."""
+        after = ""
+        while rows := self._blob_store.scan(after, PAGE_ROWS):
+            after = rows[-1][0]
+            here = (row for _, row in rows if row.where is not Where.NOWHERE)
+            if any(row.role is not Role.CACHE and row.trashed is None for row in here):
+                return True
+            await asyncio.sleep(0)
+        return False
+
     async def _serve(self, _peer: NodeId, _request: Nothing) -> NodeInventory:
         return await self.count()
 

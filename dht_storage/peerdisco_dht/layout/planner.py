@@ -19,6 +19,7 @@ from peerdisco_dht.layout.layout import (
     Layout,
     NodeState,
     RemoveNodes,
+    SetState,
     StorageNode,
 )
 
@@ -38,12 +39,14 @@ class MemberView:
         alive: Whether gossip believes it alive.
         since: Since when it has been alive, or dead.
         stores: Whether it offers storage.
+        is_drained: Whether its last report said that all its data has moved to others.
     """
 
     node: StorageNode
     alive: bool
     since: float
     stores: bool = True
+    is_drained: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +112,10 @@ def plan(
     joining = _joining(layout, members, now, config)
     if joining:
         return AddNodes(joining)
+    for member in members:
+        entry = layout.node(member.node.id) if member.is_drained and not member.alive else None
+        if entry is not None and entry.state is NodeState.DRAINING:
+            return SetState(entry.id, NodeState.GONE)  # not removed: a reboot would add it again
     silent = _silent(layout, members, now, config, lost)
     return RemoveNodes(silent) if silent else None
 

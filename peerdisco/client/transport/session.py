@@ -435,7 +435,8 @@ class Session:
         A long-running program may outlive all the nodes that it started with.
         """
         up = (MemberState.ALIVE, MemberState.SUSPECT)
-        found = [parse_http(member.http) for member in member_list.members if member.state in up]
+        members = [one for one in member_list.members if one.state in up and not one.ephemeral]
+        found = [parse_http(member.http) for member in members]
         live = {
             other: None
             for other in found

@@ -68,7 +68,7 @@ def test_a_drained_node_is_not_missed():
     members = [*map(member, (A, B)), member(C, Belief.DEAD), member(D, Belief.DEAD)]
     drained = [StorageNode(C, state=NodeState.DRAINING), StorageNode(D, state=NodeState.GONE)]
     cluster = views(members, [StorageNode(A), StorageNode(B), *drained])
-    assert [True, True, False, False] == [each.storage for each in cluster.members()]
+    assert [True, True, False] == [each.storage for each in cluster.members()]
     assert "not responding" not in judge(cluster.status(), cluster.members()).headline
 
 

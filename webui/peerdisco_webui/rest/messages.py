@@ -59,6 +59,8 @@ class MemberView(View, frozen=True, kw_only=True):
         gpus_taken: The share of each device that tasks have, from 0 to 1; empty if unknown.
         python: Its own `major.minor`; empty when unknown, like the next.
         platform: Decides which wheels run there, such as `linux x86_64 glibc 2.36`.
+        ephemeral: Whether it only runs tasks, and may vanish; it is not listed after that.
+        drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
     """
 
     id: str
@@ -85,6 +87,8 @@ class MemberView(View, frozen=True, kw_only=True):
     labels: tuple[str, ...] = ()
     python: str = ""
     platform: str = ""
+    ephemeral: bool = False
+    drain: str = ""
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
@@ -132,6 +136,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
             `ddfs:durability`; no guarantee covers their data.
         pythons: The different ones of the living nodes with slots, as in `MemberView`.
         platforms: Likewise.
+        joining: Names of the living nodes that will store data soon.
+        joining_s: How long that takes at most, if they can be reached.
     """
 
     cluster: str
@@ -151,6 +157,8 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     single_copies: tuple[str, ...] = ()
     pythons: tuple[str, ...] = ()
     platforms: tuple[str, ...] = ()
+    joining: tuple[str, ...] = ()
+    joining_s: int = 0
 
 
 class Level(enum.StrEnum):

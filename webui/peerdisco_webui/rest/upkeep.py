@@ -184,6 +184,7 @@ class LayoutPlan(View, frozen=True, kw_only=True):
         copies_before: How many there are.
         stale: Share of all tags that may miss their last changes if the node is given up.
         lost: Share of all tags that are lost then.
+        needs_force: Why a removal is refused without `force`; empty if it is not.
     """
 
     nodes: tuple[PlannedNode, ...]
@@ -196,6 +197,7 @@ class LayoutPlan(View, frozen=True, kw_only=True):
     copies_before: int = 0
     stale: float = 0.0
     lost: float = 0.0
+    needs_force: str = ""
 
 
 class Place(View, frozen=True, kw_only=True):
