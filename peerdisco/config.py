@@ -67,6 +67,7 @@ class NodeConfig:
         udp: Which library serves the UDP port.
         local_users: Users that need no token on loopback.
         disco_clients: Whether Disco's clients on other machines are served.
+        deploy_hosts: Patterns of the hosts to which it deploys; see `host_names.py`.
         local_token: Stored in a file for programs of the node's user; empty for none.
         is_ephemeral: Whether it only runs tasks (`joining/ephemeral.py`); `stores` is false then.
         exit_when_idle_s: It ends when no job has needed it for this long; None for never.
@@ -96,6 +97,7 @@ class NodeConfig:
     memory_bytes: int = 0
     gpus: tuple[str, ...] = ()
     labels: tuple[str, ...] = ()
+    deploy_hosts: str = ""
     is_ephemeral: bool = False
     exit_when_idle_s: float | None = None
     exit_after_s: float | None = None

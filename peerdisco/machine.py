@@ -282,6 +282,23 @@ class NoEnvironments:
         raise NoEnvironment(self._reason)
 
 
+class DeployRun(Protocol):
+    """One run of `peerdisco deploy --json`."""
+
+    def poll(self) -> tuple[int | None, bytes]:
+        """Its exit status, None while it runs; and all that it has printed."""
+
+    def close(self) -> None:
+        """End it if it still runs, and forget what it has printed."""
+
+
+class Deployer(Protocol):
+    """Deploys nodes to other machines, with this node's ssh key."""
+
+    def start(self, arguments: Sequence[str], client: str) -> DeployRun:
+        """Run the command for the cluster of a client string. Raises OSError."""
+
+
 class TransportSecurity(Protocol):
     """How peers authenticate each other on TCP.
 
@@ -444,6 +461,7 @@ class Machine:
         log: The node's recent log.
         options: Lists the options that the node was started with, and the changed settings.
         start_exporter: Starts the processes that make previews and downloads.
+        deployer: None unless the operator has given the node a key.
     """
 
     disk: Disk
@@ -463,3 +481,4 @@ class Machine:
     log: Log = field(default_factory=NoLog)
     options: Callable[[], Sequence[Setting]] = tuple
     start_exporter: StartExporter = no_exporter
+    deployer: Deployer | None = None

@@ -111,6 +111,7 @@ OUTSIDE_THE_SIMULATOR = (
     "peerdisco/cli/**/*.py",
     "peerdisco/client/**/*.py",
     "peerdisco/demo/**/*.py",
+    "peerdisco/deploy/*.py",
     "peerdisco/disco/**/*.py",
     "peerdisco/exporter/*.py",
     "peerdisco/host/**/*.py",

@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.cache import CacheApi
 from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.deployments import DeploymentsApi
 from peerdisco.api.disco.blobs import DiscoBlobs
 from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
@@ -116,6 +117,7 @@ class Api:
         self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
+        self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         self.blobs = add(BlobsApi(storage))
         self.tags = add(TagsApi(storage, self.blobs))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))

@@ -35,6 +35,7 @@ COMMANDS = {
         "peerdisco.cli.cluster:certificate",
         "Print the certificate by which other programs verify nodes.",
     ),
+    "deploy": ("peerdisco.cli.deploy:deploy", "Make a cluster of machines that ssh reaches."),
     "demo": ("peerdisco.cli.demo:demo", "Run a job on three nodes and kill one of them."),
     "config": (
         "peerdisco.cli.settings:config",
@@ -223,6 +224,18 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     metavar="USER",
     help="Run workers in other languages as this user, who cannot read the node's data; for nodes "
     "that run as root.",
+)
+@click.option(
+    "--deploy-key",
+    default="",
+    metavar="FILE",
+    help="Private ssh key with which this node adds machines from its pages; jobs can read it.",
+)
+@click.option(
+    "--deploy-hosts",
+    default="",
+    metavar="PATTERNS",
+    help="The machines that it may add, such as ada@node*,ada@10.0.0.0/24.",
 )
 @click.option(
     "--log-level",

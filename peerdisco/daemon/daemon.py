@@ -42,6 +42,7 @@ from peerdisco.daemon.startup import (
 )
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.data_directory import data_directory
+from peerdisco.host.deployer import host_deployer
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.local_tokens import published_token
 from peerdisco.host.logs import set_up_logging
@@ -108,6 +109,7 @@ class Options:
         trust_local_users: Whether all users of this machine have the access of the node's own.
         worker_user: Runs workers in other languages; empty for the node's own user.
         has_environments: Whether the node builds the environments that jobs bring.
+        deploy_key: The file of the ssh key for the hosts that match `deploy_hosts`.
         log_level: Of the log on standard error.
         log_format: `text` or `json`.
         describe: Lists these options with their origins.
@@ -133,6 +135,8 @@ class Options:
     gpus: str | None = None
     labels: str | None = None
     has_environments: bool = True
+    deploy_key: str = ""
+    deploy_hosts: str = ""
     ephemeral: bool = False
     exit_when_idle: float | None = None
     exit_after: float | None = None
@@ -158,10 +162,13 @@ def run(options: Options) -> int:
     try:
         with claimed(root):
             user = worker_user(options.worker_user, root) if options.worker_user else None
-            with host_machine(
-                root, setting, worker_user=user, has_environments=options.has_environments
-            ) as machine:
-                whole = replace(machine, log=log, options=options.describe)
+            with (
+                host_machine(
+                    root, setting, worker_user=user, has_environments=options.has_environments
+                ) as machine,
+                host_deployer(root, options.deploy_key, options.deploy_hosts) as deployer,
+            ):
+                whole = replace(machine, log=log, options=options.describe, deployer=deployer)
                 return asyncio.run(_serve(whole, root, options, manager))
     except OSError as error:
         raise PeerdiscoError(
@@ -283,6 +290,7 @@ def _configure(
         local=is_loopback(advertise[0]),
         udp=UdpLibrary(options.udp),
         disco_clients=_disco_clients(options, http),
+        deploy_hosts=options.deploy_hosts,
     )
     return with_capacity(
         config, options.slots, memory=options.memory, gpus=options.gpus, labels=options.labels

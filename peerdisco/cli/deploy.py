@@ -1,0 +1,231 @@
+"""The command `peerdisco deploy`: its options, questions and output. See `peerdisco/deploy/`."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from peerdisco.cli.durations import duration
+from peerdisco.cli.output import Output, peer_command
+from peerdisco.errors import PeerdiscoError
+from peerdisco.host_names import Host, parse_host, parse_patterns
+from peerdisco.terminal import escape_text
+from peerdisco_webui.rest.deployments import DeployState, DeployStep
+
+if TYPE_CHECKING:
+    from peerdisco.deploy.rollout import Rollout
+    from peerdisco.deploy.ssh import HostKey
+
+HOSTS_MAX = 200
+"""Each has a connection, with three files, until the end."""
+OWN_OPTIONS = ("--join", "--join-file", "--deploy-key", "--deploy-hosts")
+FOR_ONE_HOST = ("--name", "--advertise")
+FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
+
+
+@click.command()
+@click.argument("words", nargs=-1, required=True, metavar="HOST... [-- NODE OPTIONS]")
+@click.option("--upgrade", is_flag=True, help="Restart the nodes with this build, one at a time.")
+@click.option("--remove", is_flag=True, help="Drain the nodes, then delete them and their data.")
+@click.option("--force", is_flag=True, help="With --remove: do not drain, and keep the data.")
+@click.option(
+    "--service",
+    type=click.Choice(["auto", "system", "user", "process"]),
+    default="auto",
+    help="Run nodes under systemd, as a service of the system or of the user, or as a background "
+    "process [the first that is possible].",
+)
+@click.option("--python", default="", metavar="PATH", help="The hosts' Python [searched for].")
+@click.option(
+    "--directory",
+    default="",
+    metavar="DIRECTORY",
+    help="For programs and data on the hosts, if not the usual places; needed again each time.",
+)
+@click.option(
+    "--extras",
+    metavar="NAME,...",
+    help="Extras to install, such as arrow,packages, or none [those that are installed here].",
+)
+@click.option("-i", "--identity", type=FILE, help="Log in with this private key only.")
+@click.option(
+    "--known-hosts",
+    type=click.Path(dir_okay=False, resolve_path=True),
+    help="Check the keys of hosts against this file, in place of yours.",
+)
+@click.option(
+    "--accept-host-key",
+    "fingerprints",
+    multiple=True,
+    metavar="SHA256:...",
+    help="Accept an unknown host key with this fingerprint, without asking; repeatable.",
+)
+@click.option(
+    "--offer",
+    type=(FILE, str),
+    metavar="KEY PATTERNS",
+    help="Let these nodes add machines from their pages: with this private key, which jobs can "
+    "read, and to hosts like ada@node*,10.0.0.0/24.",
+)
+@click.option(
+    "--timeout",
+    type=duration,
+    default="30m",
+    show_default=True,
+    help="How long to wait for the cluster at each step.",
+)
+@peer_command
+def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any) -> None:
+    """Make a cluster of machines that ssh reaches, or add them to the one in PEERDISCO.
+
+    Installs this very build on each [USER@]HOST[:PORT], starts a node, and waits until it counts.
+    Repeat the command to complete it, or to start nodes that are down. Options after -- go to the
+    nodes, and replace those that they had:
+
+    \b
+      peerdisco deploy node1 node2 node3 -- --slots 8
+    """  # noqa: D301 - click's mark for a paragraph that stays as it is
+    from peerdisco.client.resolve import configured_peer
+    from peerdisco.deploy.build import Build
+    from peerdisco.deploy.rollout import Rollout
+    from peerdisco.deploy.ssh import Ssh
+    from peerdisco.deploy.target import Target, Wishes
+
+    hosts, options = _hosts_and_options(words)
+    _check_combination(asked, options)
+    key_file, patterns = asked["offer"] or ("", "")
+    dialogue = _Dialogue(output, hosts, asked["fingerprints"])
+    wishes = Wishes(
+        ssh=Ssh(asked["identity"] or "", asked["known_hosts"] or ""),
+        confirm=dialogue.confirm,
+        service=asked["service"],
+        directory=asked["directory"],
+        python=asked["python"],
+        options=options,
+        patterns=parse_patterns(patterns) if key_file else (),
+        key=_private_key(key_file) if key_file else "",
+    )
+    targets = [Target(host, wishes, dialogue.show) for host in hosts]
+    with (
+        tempfile.TemporaryDirectory(prefix="peerdisco-deploy-") as folder,
+        closing(Rollout(targets, peer or configured_peer(), asked["timeout"])) as rollout,
+    ):
+        if asked["remove"]:
+            rollout.remove(force=asked["force"])
+        else:
+            rollout.deploy(Build(_extras(asked["extras"]), Path(folder)), upgrade=asked["upgrade"])
+        failed = [str(one.host) for one in targets if one.has_failed]
+        _summarize(rollout, failed, output)
+    if failed:
+        raise PeerdiscoError(
+            f"not done on {', '.join(failed)}; repeat the command once the cause is mended"
+        )
+
+
+class _Dialogue:
+    """Progress and questions on standard error, or steps as JSON, from several threads."""
+
+    def __init__(self, output: Output, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
+        self._output, self._accepted = output, accepted
+        self._width = max(len(str(host)) for host in hosts)
+        self._lock = threading.Lock()
+        self._awaited = ""
+
+    def show(self, step: DeployStep) -> None:
+        detail = {
+            DeployState.RUNNING: f"{step.detail} ...",
+            DeployState.DONE: step.detail,
+            DeployState.FAILED: f"FAILED: {step.detail}",
+            DeployState.UNKNOWN_KEY: f"FAILED: {step.detail}, and add --accept-host-key "
+            + step.fingerprint,
+        }[step.state]
+        with self._lock:
+            if self._output.json:
+                self._output.value(step)
+            elif step.detail != self._awaited:  # all hosts wait for the same
+                self._awaited = step.detail if step.detail.startswith("waiting") else ""
+                line = f"{step.host:{self._width}}  {step.step:7}  {detail}"
+                click.echo(escape_text(line), err=True)
+
+    def confirm(self, host: Host, key: HostKey) -> bool:
+        if key.fingerprint in self._accepted:
+            return True
+        if self._output.json or not sys.stdin.isatty():
+            return False
+        with self._lock:
+            click.echo(f"{host} has the unknown {key.kind} key {key.fingerprint}", err=True)
+            return click.confirm("Is that its key?", err=True)
+
+
+def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...]]:
+    count = next((place for place, word in enumerate(words) if word.startswith("-")), len(words))
+    hosts, options = list(dict.fromkeys(map(parse_host, words[:count]))), tuple(words[count:])
+    if not 0 < len(hosts) <= HOSTS_MAX:
+        raise click.UsageError(f"name 1 to {HOSTS_MAX} hosts; none begins with a dash")
+    for name in (word.partition("=")[0] for word in options):
+        if name in OWN_OPTIONS:
+            raise click.UsageError(f"leave out {name}: deploy sets it, by PEERDISCO or --offer")
+        if name in FOR_ONE_HOST and len(hosts) > 1:
+            raise click.UsageError(f"{name} differs for each node: deploy one host at a time")
+    node = click.get_current_context().find_root().command
+    context = click.Context(node, info_name="peerdisco")
+    if rest := node.make_parser(context).parse_args(list(options))[1]:
+        raise click.UsageError(f"{rest[0]!r} is no option of a node: name all hosts before --")
+    if options:
+        node.make_context("peerdisco", list(options)).close()  # refuses wrong values
+    return hosts, options
+
+
+def _check_combination(asked: dict[str, Any], options: Sequence[str]) -> None:
+    if asked["remove"] and (asked["upgrade"] or asked["offer"] or options):
+        raise click.UsageError("--remove takes neither --upgrade, --offer nor options for nodes")
+    if asked["force"] and not asked["remove"]:
+        raise click.UsageError("--force is only for --remove")
+
+
+def _extras(text: str | None) -> list[str] | None:
+    return None if text is None else [one for one in text.split(",") if one not in ("", "none")]
+
+
+def _private_key(file: str) -> str:
+    words = ["ssh-keygen", "-y", "-P", "", "-f", file]
+    if subprocess.run(words, capture_output=True, check=False).returncode:  # noqa: S603 - no shell
+        raise click.UsageError(
+            f"--offer: {file} must be a private key without a passphrase, which only you can read. "
+            "Make one for this purpose alone: ssh-keygen -t ed25519 -N '' -f FILE"
+        )
+    return Path(file).read_text()
+
+
+def _summarize(rollout: Rollout, failed: Sequence[str], output: Output) -> None:
+    """The verdict, and how to use the cluster. No token is printed: this may go to a log."""
+    summary: dict[str, object] = {"failed": failed}
+    lines = []
+    if rollout.cluster is not None:
+        status = rollout.cluster.status()
+        summary |= {"cluster": status.facts.cluster, "verdict": status.verdict}
+        lines.append(status.verdict.headline)
+        if client := rollout.client_string():
+            summary["client_file"] = file = _save(status.facts.cluster, client)
+            lines.append(f"  Use:     export PEERDISCO=$(cat {shlex.quote(file)})")
+        lines.append("  Look:    peerdisco token create --web")
+    output.value(summary, "\n".join(lines) or None)
+
+
+def _save(cluster: str, client: str) -> str:
+    base = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    folder = Path(base, "peerdisco")
+    folder.mkdir(parents=True, exist_ok=True)
+    with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:  # only for this user
+        file.write(f"{client}\n")
+    return str(Path(file.name).replace(folder / f"cluster-{cluster[:8]}"))

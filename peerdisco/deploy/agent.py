@@ -1,0 +1,540 @@
+"""What runs on a host while it is deployed to. `ssh.py` sends this text to a bare Python there.
+
+So it imports only the standard library. Each line of standard input calls a method of `Agent`.
+All that it installs is in one directory:
+
+    builds/NAME/    a virtual environment; it counts once it has the file `complete`
+    current         a link to the one that runs
+    state.json      the last setup that has worked, and the ids of its node and cluster
+    join, key       a join token, and the key with which the node deploys to others
+    running, log    of a background process: its lock with its id, and what it prints
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import platform
+import pwd
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+import venv
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Any
+
+BOOT = "import sys; i = sys.stdin.buffer; exec(i.read(int(i.readline())))"
+MARK = b"peerdisco-agent "
+UNIT, ACCOUNT = "peerdisco.service", "peerdisco"  # as in units.py
+SYSTEM_ROOT, SYSTEM_DATA = "/opt/peerdisco", "/var/lib/peerdisco"
+PYTHON = "{}.{}".format(*sys.version_info[:2])
+
+LOCK_TIMEOUT_S = 60.0
+START_TIMEOUT_S = 300.0
+STOP_TIMEOUT_S = 90.0
+PROGRAM_TIMEOUT_S = 1800.0
+POLL_S = 0.2
+LINES_MAX = 8
+LOG_BYTES_MAX = 10 << 20
+"""A longer log is put aside when the node starts."""
+
+_CHECK = """
+import importlib, sys
+for name in sys.argv[1:]:
+    importlib.import_module(name)
+print(importlib.import_module("peerdisco.native").missing)
+"""
+
+Json = dict[str, Any]
+
+
+class Failed(Exception):
+    """Says what has failed on this host, and what to do."""
+
+
+class Agent:
+    """The calls. After `choose` comes `survey`, then any other."""
+
+    def __init__(self) -> None:
+        self._root = Path()
+        self._service = ""
+        self._state: Json = {}
+
+    def choose(self, service: str, directory: str) -> Json:
+        """How the node is or will be run, and whether that needs `become_root` first."""
+        own = Path("~/.local/share/peerdisco").expanduser()
+        roots = [Path(directory).expanduser().absolute()] if directory else [own, Path(SYSTEM_ROOT)]
+        known = next((root for root in roots if (root / "state.json").exists()), None)
+        if known is not None:
+            found = _load(known)["service"]
+            if service not in ("auto", found):
+                raise Failed(f"its node was deployed with --service {found}: --remove it first")
+            service = found
+        elif service == "auto":
+            service = _best_service()
+        if service == "system" and not _can_be_root():
+            raise Failed("a system service needs root, or sudo without a password")
+        if service != "process" and not _has_systemd(service):
+            raise Failed(f"no systemd runs for a {service} service: use --service process")
+        return {
+            "service": service,
+            "root": str(known or roots[-1 if service == "system" else 0]),
+            "needs_root": service == "system" and os.geteuid() != 0,
+            "user": pwd.getpwuid(os.geteuid()).pw_name,
+            "address": _address(),
+        }
+
+    def become_root(self) -> None:
+        """Continue as root, with a Python that waits for this text again."""
+        _respond("", None)
+        os.execvp("sudo", ["sudo", "-n", sys.executable, "-I", "-c", BOOT])  # noqa: S606, S607
+
+    def survey(self, service: str, root: str) -> Json:
+        """Keep other deployments out, and describe what is there."""
+        self._service, self._root = service, Path(root)
+        self._root.mkdir(parents=True, exist_ok=True)
+        if not (self._root / "lock").exists() and any(self._root.iterdir()):
+            raise Failed(f"{root} has files that no deployment made: choose another --directory")
+        self._lock = (self._root / "lock").open("a")
+        if not _wait(lambda: _try_lock(self._lock), LOCK_TIMEOUT_S):
+            raise Failed(f"another deployment is at work in {root}; is the machine named twice?")
+        self._state = _load(self._root) or {"service": service, "machine": socket.gethostname()}
+        if self._state["machine"] != socket.gethostname():
+            raise Failed(
+                f"{root} belongs to the machine {self._state['machine']}. If the two share it, "
+                "name a local disk with --directory; if this one was renamed, correct state.json"
+            )
+        setup = self._state.get("setup")
+        data = SYSTEM_DATA if service == "system" else "~/.local/state/peerdisco"
+        return {
+            "python": PYTHON,
+            "system": f"{sys.platform} {platform.machine()}",
+            "data": os.path.expanduser(data),
+            "home": os.path.expanduser("~"),
+            "setup": setup,
+            "cluster": self._state.get("cluster", "") if setup and _has_data(setup) else "",
+            "node": self._state.get("node", ""),
+            "is_running": bool(setup) and "trying" not in self._state and self._is_running(),
+            "client": _client(setup) if setup else "",
+            "builds": [file.parent.name for file in self._root.glob("builds/*/complete")],
+        }
+
+    def create(self, build: str) -> None:
+        """Begin a build with an empty environment."""
+        self._save()
+        shutil.rmtree(self._build(build), ignore_errors=True)
+        venv.create(self._build(build), symlinks=True)
+
+    def unpack(self, build: str, size: int) -> None:
+        """Add the files of the archive that follows on standard input."""
+        folder = self._build(build)
+        (site,) = folder.glob("lib/python*/site-packages")
+        places = {"site": site, "bin": folder / "bin"}
+        with tempfile.TemporaryFile(dir=folder) as file:
+            _receive(size, file)
+            with tarfile.open(fileobj=file, mode="r|gz") as archive:
+                for entry in archive:
+                    place, _, name = entry.name.partition("/")
+                    path, source = places[place] / name, archive.extractfile(entry)
+                    assert source is not None
+                    path.parent.mkdir(parents=True, exist_ok=True)
+                    path.write_bytes(source.read())
+                    path.chmod(entry.mode)
+                    os.utime(path, (entry.mtime, entry.mtime))
+
+    def fetch(self, build: str, requirements: list[str], pins: list[str]) -> None:
+        """Install libraries from this machine's index."""
+        folder = self._build(build)
+        python, constraints = str(folder / "bin/python"), folder / "constraints.txt"
+        constraints.write_text("\n".join(pins))
+        if _works(python, "-m", "ensurepip"):
+            install = [python, "-m", "pip", "install"]
+        elif _works(sys.executable, "-m", "pip", "--python", python, "--version"):
+            install = [sys.executable, "-m", "pip", "--python", python, "install"]
+        elif shutil.which("uv"):
+            install = ["uv", "pip", "install", "--python", python]
+        else:
+            raise Failed(f"it has neither pip nor uv: `apt install python{PYTHON}-venv`")
+        _run(*install, "-q", "-c", str(constraints), *requirements)
+
+    def finish(self, build: str, modules: list[str]) -> str:
+        """Check a build and mark it complete. Returns why it has no compiled module, if so."""
+        folder = self._build(build)
+        python = str(folder / "bin/python")
+        missing = _run(python, "-I", "-c", _CHECK, *modules)
+        if self._service == "system":  # its user may not write byte code
+            _works(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
+        command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
+        _write(folder / "bin/peerdisco", command, 0o755)
+        os.sync()  # a power cut must not leave a complete build with empty files
+        (folder / "complete").touch()
+        return missing
+
+    def start(self, setup: Json, join: str, key: str) -> Json:
+        """Run the node with a setup. If it does not start, go back to the last one that did.
+
+        This is one call, so that it ends well even if the connection breaks.
+        """
+        before = self._state.get("setup")
+        self._prepare(setup)
+        for name, secret in (("join", join), ("key", key)):
+            if secret:
+                _write(self._root / name, secret, 0o600, self._owner())
+        self._state["trying"] = setup
+        self._save()
+        try:
+            facts = self._switch(setup)
+        except Failed as error:
+            raise Failed(f"{error}\n{self._go_back(before)}") from None
+        del self._state["trying"]
+        self._state |= {"setup": setup, "cluster": facts["cluster"], "node": facts["node"]}
+        self._save()
+        for folder in self._root.glob("builds/*"):
+            if folder.name not in (setup["build"], before and before["build"]):
+                shutil.rmtree(folder)
+        with suppress(OSError):  # a convenience, which replaces nothing
+            self._link().parent.mkdir(parents=True, exist_ok=True)
+            self._link().symlink_to(self._root / "current/bin/peerdisco")
+        return {"cluster": facts["cluster"], "node": facts["node"], "client": _client(setup)}
+
+    def remove(self, with_data: bool) -> None:
+        """Stop the node, and delete what was installed."""
+        self._uninstall()
+        setup = self._state.get("setup")
+        if with_data and setup and _has_data(setup):
+            for entry in Path(setup["data"]).iterdir():
+                if entry.is_dir() and not entry.is_symlink():
+                    shutil.rmtree(entry)
+                else:
+                    entry.unlink()
+            with suppress(OSError):  # a mount point
+                os.rmdir(setup["data"])
+        if self._link().is_symlink() and self._link().readlink().is_relative_to(self._root):
+            self._link().unlink()
+        shutil.rmtree(self._root / "builds", ignore_errors=True)
+        for name in ("current", "join", "key", "running", "log", "log.old", "state.json", "lock"):
+            (self._root / name).unlink(missing_ok=True)
+        with suppress(OSError):  # data may be left in it
+            self._root.rmdir()
+
+    def _prepare(self, setup: Json) -> None:
+        """Make what the service needs, before a running node is touched."""
+        if self._service == "process":
+            return
+        unit = self._unit()
+        if unit.exists() and not self._has_unit():
+            raise Failed(f"{unit} is of a node that was installed by hand: remove that first")
+        if self._service == "user":
+            if not _lingers():
+                raise Failed(
+                    "a user service would end with the last login: run `sudo loginctl "
+                    "enable-linger $USER` there"
+                )
+            return
+        if not _is_public(sys.executable):
+            raise Failed(f"the service's user cannot run {sys.executable}: name another --python")
+        if not _works("id", ACCOUNT):
+            login = ("--home-dir", SYSTEM_DATA, "--shell", "/usr/sbin/nologin")
+            _run("useradd", "--system", "--user-group", "--no-create-home", *login, ACCOUNT)
+        data = Path(setup["data"])
+        data.mkdir(0o700, parents=True, exist_ok=True)
+        if {entry.name for entry in data.iterdir()} <= {"lost+found"}:
+            os.chown(data, *self._owner())
+
+    def _switch(self, setup: Json) -> Json:
+        self._stop()
+        link = self._root / "current.new"
+        link.unlink(missing_ok=True)
+        link.symlink_to(f"builds/{setup['build']}")
+        link.replace(self._root / "current")
+        if self._service == "process":
+            self._spawn(setup["command"])
+        else:
+            self._unit().parent.mkdir(parents=True, exist_ok=True)
+            _write(self._unit(), setup["unit"], 0o644)
+            _run(*self._systemctl("daemon-reload"))
+            _run(*self._systemctl("enable", UNIT))
+            _works(*self._systemctl("start", UNIT))  # if it fails, the log says more
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while self._is_running() and time.monotonic() < deadline:
+            if facts := self._facts(setup):
+                return facts
+            time.sleep(POLL_S)
+        raise Failed(f"the node did not start. Its log ends:\n{self._log()}")
+
+    def _go_back(self, setup: Json | None) -> str:
+        if setup is None:
+            self._uninstall()
+            outcome = "No node runs there."
+        else:
+            try:
+                self._switch(setup)
+            except Failed as error:
+                return f"Going back has failed, too: {error}"
+            outcome = "The node runs as before."
+        del self._state["trying"]
+        self._save()
+        return outcome
+
+    def _facts(self, setup: Json) -> Json | None:
+        """What the node says of itself, once it is ready."""
+        data = Path(setup["data"])
+        with suppress(OSError, ValueError, Failed):
+            owner = (data / "lock").read_text()
+            if self._service == "process" and owner != (self._root / "running").read_text():
+                return None  # another node has this data, and ours is about to say so
+            port = json.loads((data / "ports.json").read_text())["http"]
+            socket.create_connection((setup["http"], port), POLL_S * 10).close()
+            host = f"[{setup['http']}]" if ":" in setup["http"] else setup["http"]
+            peer = {"PEERDISCO": _client(setup) or f"{host}:{port}"}
+            status = _run(str(self._root / "current/bin/peerdisco"), "status", "--json", **peer)
+            facts: Json = json.loads(status)["facts"]
+            return facts if facts["ready"] else None
+        return None
+
+    def _spawn(self, command: list[str]) -> None:
+        log = self._root / "log"
+        if log.exists() and log.stat().st_size > LOG_BYTES_MAX:
+            log.replace(self._root / "log.old")
+        log.touch(0o600)
+        # The node inherits the lock, which so tells whether that id is still the node's.
+        with (self._root / "running").open("w") as running, log.open("a") as output:
+            fcntl.flock(running, fcntl.LOCK_EX)
+            node = subprocess.Popen(  # noqa: S603 - no shell
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                cwd="/",
+                pass_fds=[running.fileno()],
+                start_new_session=True,
+            )
+            running.write(str(node.pid))
+
+    def _is_running(self) -> bool:
+        if self._service != "process":
+            return _works(*self._systemctl("is-active", "--quiet", UNIT))
+        with (self._root / "running").open("a") as running:
+            return not _try_lock(running)
+
+    def _stop(self) -> None:
+        if self._service != "process":
+            if self._has_unit():
+                _works(*self._systemctl("stop", UNIT))
+        else:
+            for number in (signal.SIGTERM, signal.SIGKILL):
+                if self._is_running():
+                    with suppress(ProcessLookupError, ValueError):
+                        os.kill(int((self._root / "running").read_text()), number)
+                    _wait(lambda: not self._is_running(), STOP_TIMEOUT_S)
+        if self._is_running():
+            raise Failed("the node that runs there does not stop")
+
+    def _uninstall(self) -> None:
+        if self._service == "process":
+            self._stop()
+        elif self._has_unit():
+            self._stop()
+            _run(*self._systemctl("disable", UNIT))
+            self._unit().unlink()
+            _run(*self._systemctl("daemon-reload"))
+
+    def _log(self) -> str:
+        if self._service == "process":
+            return _tail((self._root / "log").read_text(errors="replace"))
+        unit = "--user-unit" if self._service == "user" else "--unit"
+        try:
+            return _tail(_run("journalctl", unit, UNIT, "-n", "50", "-o", "cat", "--no-pager"))
+        except Failed as error:
+            return str(error)
+
+    def _systemctl(self, *words: str) -> list[str]:
+        return ["systemctl", f"--{self._service}", *words]
+
+    def _unit(self) -> Path:
+        folder = "/etc/systemd/system" if self._service == "system" else "~/.config/systemd/user"
+        return Path(folder, UNIT).expanduser()
+
+    def _has_unit(self) -> bool:
+        return self._unit().exists() and f"{self._root}/current/" in self._unit().read_text()
+
+    def _link(self) -> Path:
+        folder = "/usr/local/bin" if self._service == "system" else "~/.local/bin"
+        return Path(folder, "peerdisco").expanduser()
+
+    def _owner(self) -> tuple[int, int]:
+        return pwd.getpwnam(ACCOUNT)[2:4] if self._service == "system" else (-1, -1)
+
+    def _build(self, name: str) -> Path:
+        return self._root / "builds" / name
+
+    def _save(self) -> None:
+        _write(self._root / "state.json", json.dumps(self._state, indent=2), 0o644)
+
+
+def _best_service() -> str:
+    """A system service if possible: its jobs get neither the user's files nor the user's sudo."""
+    if _has_systemd("system") and _can_be_root() and _is_public(sys.executable):
+        return "system"
+    return "user" if _has_systemd("user") and _lingers() else "process"
+
+
+def _has_systemd(service: str) -> bool:
+    return _works("systemctl", f"--{service}", "show-environment")
+
+
+def _can_be_root() -> bool:
+    return os.geteuid() == 0 or _works("sudo", "-n", "true")
+
+
+def _lingers() -> bool:
+    """Whether the user's services outlive logins; turns that on if the user may."""
+    user = str(os.geteuid())
+    with suppress(Failed):
+        if _run("loginctl", "show-user", user, "--property=Linger") == "Linger=yes":
+            return True
+    enable = ("loginctl", "--no-ask-password", "enable-linger", user)
+    return _works(*enable) or _works("sudo", "-n", *enable)
+
+
+def _is_public(program: str) -> bool:
+    path = Path(program).resolve()
+    return all(one.stat().st_mode & 0o001 for one in (path, *path.parents))
+
+
+def _address() -> str:
+    """The address at which ssh has reached this machine, unless a node would find it by itself."""
+    host = [*os.environ.get("SSH_CONNECTION", "").split()[2:], ""][0].removeprefix("::ffff:")
+    if not host or host.startswith(("127.", "fe80:")) or host == "::1":
+        return ""
+    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.connect(("192.0.2.1", 9))  # chooses the default route, and sends nothing
+        if probe.getsockname()[0] == host:
+            return ""
+    return host
+
+
+def _load(root: Path) -> Json:
+    file = root / "state.json"
+    return json.loads(file.read_text()) if file.exists() else {}
+
+
+def _has_data(setup: Json) -> bool:
+    return Path(setup["data"], "format").exists()
+
+
+def _client(setup: Json) -> str:
+    """The client string that the node has saved at its start, if its port is open."""
+    with suppress(OSError):
+        text = Path(setup["data"], "identity/client").read_text().strip()
+        if setup["is_open"] and text.startswith("pdc1."):
+            return text
+    return ""
+
+
+def _write(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) -> None:
+    with tempfile.NamedTemporaryFile("w", dir=path.parent, delete=False) as file:
+        file.write(text)
+        file.flush()
+        os.fchown(file.fileno(), *owner)
+        os.fchmod(file.fileno(), mode)
+        os.fsync(file.fileno())
+    os.replace(file.name, path)
+
+
+def _receive(size: int, file: IO[bytes]) -> None:
+    while size and (piece := sys.stdin.buffer.read(min(size, 1 << 20))):
+        size -= len(piece)
+        try:
+            file.write(piece)
+        except OSError:  # the sender listens only once it has sent all
+            while size and (piece := sys.stdin.buffer.read(min(size, 1 << 20))):
+                size -= len(piece)
+            raise
+    file.seek(0)
+
+
+def _try_lock(file: IO[str]) -> bool:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _wait(condition: Any, timeout_s: float) -> bool:
+    deadline = time.monotonic() + timeout_s
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(POLL_S)
+    return True
+
+
+def _run(*words: str, **variables: str) -> str:
+    """What a program prints. Raises Failed."""
+    try:
+        done = subprocess.run(  # noqa: S603 - no shell
+            words,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            env={**os.environ, **variables},
+            timeout=PROGRAM_TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Failed(f"cannot run {words[0]}: {error}") from None
+    if done.returncode:
+        raise Failed(f"{Path(words[0]).name} has failed:\n{_tail(done.stderr or done.stdout)}")
+    return done.stdout.strip()
+
+
+def _works(*words: str) -> bool:
+    try:
+        _run(*words)
+    except Failed:
+        return False
+    return True
+
+
+def _tail(text: str) -> str:
+    """The last lines, without the logins that URLs of indexes may have."""
+    lines = re.sub(r"://[^/\s]*@", "://", text).strip().splitlines()
+    return "\n".join(f"  {line}" for line in lines[-LINES_MAX:])
+
+
+def _respond(error: str, result: object) -> None:
+    sys.stdout.buffer.write(b"\n" + MARK + json.dumps([error, result]).encode() + b"\n")
+    sys.stdout.buffer.flush()
+
+
+def main() -> None:
+    """Serve calls until the connection ends."""
+    os.umask(0o022)  # the user of a system service runs these files
+    os.chdir("/")
+    os.environ["PATH"] = os.environ.get("PATH", os.defpath) + ":/usr/sbin:/sbin"
+    os.environ.setdefault("XDG_RUNTIME_DIR", f"/run/user/{os.geteuid()}")  # for systemctl --user
+    agent = Agent()
+    _respond("", None)
+    for line in sys.stdin.buffer:
+        name, arguments = json.loads(line)
+        try:
+            result = getattr(agent, name)(**arguments)
+        except (Failed, OSError) as error:
+            _respond(str(error), None)
+        else:
+            _respond("", result)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,188 @@
+"""`Build`: the running installation of peerdisco and its libraries, as archives for other machines.
+
+The files are taken from where Python imports them, so a clone with changes, an installed wheel and
+a node that was itself deployed all give what runs. Neither side needs pip, a compiler or an index.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import re
+import sys
+import tarfile
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from importlib import metadata, util
+from pathlib import Path
+
+from peerdisco import __version__
+from peerdisco.errors import PeerdiscoError
+from peerdisco.host.own_platform import own_platform
+from peerdisco.jobpack import PYTHON
+
+PACKAGES = (
+    "peerdisco",
+    "peerdisco_common",
+    "peerdisco_gossip",
+    "peerdisco_dht",
+    "peerdisco_election",
+    "peerdisco_webui",
+    "peerdisco_sim",
+)
+IMPORTED = ("peerdisco.cli.start", "peerdisco.daemon.daemon", "peerdisco.worker.__main__")
+ID_CHARACTERS = 12
+
+_LOCAL = re.compile(r"\.pyc$|\.dist-info/(direct_url\.json|INSTALLER|REQUESTED)$")
+_EXTRA = re.compile(r"""(?: and )?extra == ["']([\w.-]+)["']""")
+
+Files = Mapping[str, Path]
+"""Files by their names in an archive: below `site/` those to import, below `bin/` programs."""
+
+
+class Build:
+    """What a host is to run. Threads may share it. Raises PeerdiscoError.
+
+    Args:
+        extras: Those to include; None for all that are installed here.
+        folder: Takes the archives, which are made when they are first needed.
+
+    Attributes:
+        id: Differs if a file of peerdisco does, or the version of a library.
+        requirements: What peerdisco and its extras require, for a host that needs other files.
+        pins: `name==version` of these and of all that they require, as installed here.
+        modules: What must be importable on a host.
+    """
+
+    def __init__(self, extras: Sequence[str] | None, folder: Path) -> None:
+        self._folder, self._lock = folder, threading.Lock()
+        own = _installed("peerdisco")
+        if own is None:
+            raise PeerdiscoError("peerdisco runs without being installed: `pip install .` first")
+        self.requirements = list(_requirements(own, extras))
+        self._libraries = _closure(self.requirements)
+        self.pins = [f"{name}=={one.version}" for name, one in sorted(self._libraries.items())]
+        direct = (_name(one).replace("-", "_") for one in self.requirements if ";" not in one)
+        self.modules = [*IMPORTED, *filter(util.find_spec, direct)]
+        self._own = dict(sorted(_own_files(own)))
+        digest = hashlib.sha256(" ".join(self.pins).encode())
+        for name, file in self._own.items():
+            if ".dist-info/" not in name:
+                digest.update(name.encode() + hashlib.sha256(file.read_bytes()).digest())
+        self.id = f"{__version__}-{digest.hexdigest()[:ID_CHARACTERS]}"
+
+    def fits(self, python: str, system: str) -> bool:
+        """Whether the libraries of this machine may work there. The host's imports decide."""
+        is_listed = all(one.files for one in self._libraries.values())
+        return is_listed and python == PYTHON and system.split() == own_platform().split()[:2]
+
+    def own_archive(self) -> Path:
+        """The files of peerdisco."""
+        record = next(name for name in self._own if name.endswith(".dist-info/METADATA"))
+        record = record.replace("METADATA", "RECORD")
+        listed = "".join(f"{name.removeprefix('site/')},,\n" for name in (*self._own, record))
+        return self._archive("own", self._own, {record: listed.encode()})
+
+    def library_archive(self) -> Path:
+        """The files of its libraries."""
+        files = dict(pair for one in self._libraries.values() for pair in _files(one))
+        return self._archive("libraries", files, {})
+
+    def _archive(self, name: str, files: Files, texts: Mapping[str, bytes]) -> Path:
+        path = self._folder / f"{name}.tar.gz"
+        with self._lock:
+            if not path.exists():
+                part = path.with_suffix(".part")
+                with tarfile.open(part, "w:gz", compresslevel=1) as archive:
+                    for inner, file in _with_byte_code(files):
+                        _add(archive, inner, file.read_bytes(), file)
+                    for inner, text in texts.items():
+                        _add(archive, inner, text)
+                part.rename(path)
+        return path
+
+
+def _requirements(own: metadata.Distribution, extras: Sequence[str] | None) -> Iterator[str]:
+    by_extra: dict[str, list[str]] = {}
+    for line in own.requires or ():
+        found = _EXTRA.search(line)
+        by_extra.setdefault(found[1] if found else "", []).append(_EXTRA.sub("", line).strip("; "))
+    here = [
+        extra
+        for extra, lines in by_extra.items()
+        if extra and all(_installed(_name(line)) for line in lines)
+    ]
+    if missing := [extra for extra in extras or () if extra not in here]:
+        raise PeerdiscoError(
+            f"the extra {missing[0]!r} is not installed here, so it cannot be sent; these are: "
+            f"{', '.join(here) or 'none'}"
+        )
+    for extra in ("", *(here if extras is None else extras)):
+        yield from by_extra[extra]
+
+
+def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
+    """What is installed of these and of all that they require. One too many does no harm."""
+    found: dict[str, metadata.Distribution] = {}
+    waiting = list(map(_name, requirements))
+    while waiting:
+        name = waiting.pop()
+        if name not in (*found, "peerdisco") and (one := _installed(name)) is not None:
+            found[name] = one
+            waiting += [_name(line) for line in one.requires or () if not _EXTRA.search(line)]
+    return found
+
+
+def _name(requirement: str) -> str:
+    return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement)[0]).lower()
+
+
+def _installed(name: str) -> metadata.Distribution | None:
+    return next(iter(metadata.distributions(name=name)), None)
+
+
+def _own_files(own: metadata.Distribution) -> Iterator[tuple[str, Path]]:
+    for name, file in _files(own):  # of a clone, only the metadata and some data are listed
+        if name.startswith("site/peerdisco") and not name.endswith(("/RECORD", ".pth")):
+            yield name, file
+    for package in PACKAGES:
+        spec = util.find_spec(package)
+        assert spec is not None
+        assert spec.origin is not None
+        folder = Path(spec.origin).parent
+        for file in folder.rglob("*"):
+            name = file.relative_to(folder.parent).as_posix()
+            if file.is_file() and "/__pycache__/" not in name and "/." not in name:
+                yield f"site/{name}", file
+
+
+def _files(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
+    for listed in distribution.files or ():
+        file = Path(str(listed.locate()))
+        if _LOCAL.search(str(listed)) or not file.is_file():
+            continue
+        if listed.parts[0] != "..":
+            yield f"site/{listed}", file
+        elif listed.parent.name == "bin":
+            with file.open("rb") as program:
+                if program.read(2) != b"#!":  # a script names this machine's Python
+                    yield f"bin/{listed.name}", file
+
+
+def _with_byte_code(files: Files) -> Iterator[tuple[str, Path]]:
+    """Also what Python has compiled here, which saves each host seconds."""
+    for name, file in files.items():
+        yield name, file
+        compiled = f"__pycache__/{file.stem}.{sys.implementation.cache_tag}.pyc"
+        if file.suffix == ".py" and (file.parent / compiled).is_file():
+            yield f"{name.rpartition('/')[0]}/{compiled}", file.parent / compiled
+
+
+def _add(archive: tarfile.TarFile, name: str, data: bytes, file: Path | None = None) -> None:
+    entry = tarfile.TarInfo(name)
+    entry.size = len(data)
+    if file is not None:
+        about = file.stat()
+        entry.mtime = int(about.st_mtime)  # byte code is valid for a source of this time
+        entry.mode = 0o755 if about.st_mode & 0o100 else 0o644
+    archive.addfile(entry, io.BytesIO(data))

@@ -1,0 +1,265 @@
+"""One connection to a host by the system's ssh, with `agent.py` at its other end.
+
+The remote command only finds a Python. All else, tokens included, travels on standard input. ssh
+runs in batch mode and without a terminal, so nothing can ask for a password.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+import threading
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Any, NamedTuple
+
+from peerdisco.deploy import agent
+from peerdisco.errors import PeerdiscoError
+from peerdisco.host.environments.interpreters import PLACES
+from peerdisco.host_names import Host
+from peerdisco.jobpack import PYTHON
+
+CONNECT_TIMEOUT_S = 20
+HELLO_TIMEOUT_S = 120.0
+CALL_TIMEOUT_S = 3600.0
+"""For the longest call, an installation over a slow line. A dead line is noticed in a minute."""
+ERROR_LINES_MAX = 6
+PYTHONS = ("3.15", "3.14", "3.13", "3.12", "3.11")
+NO_PYTHON, SSH_FAILED = 97, 255
+
+_FITS = (
+    "import sys, venv; assert (3, 11) <= sys.version_info < (3, 16); "
+    'assert sys.implementation.name == "cpython" and "t" not in sys.abiflags'
+)
+
+
+class HostFailed(PeerdiscoError):
+    """A step has failed on one host. The message says what to do."""
+
+
+class UnknownKey(HostFailed):
+    """ssh does not know the host's key."""
+
+
+class HostKey(NamedTuple):
+    """The key that a host presents, and its line for `known_hosts`."""
+
+    kind: str
+    fingerprint: str
+    line: str
+
+
+@dataclass(frozen=True, slots=True)
+class Ssh:
+    """The program ssh with the user's configuration. Methods raise HostFailed.
+
+    Attributes:
+        identity: The file of the only key to log in with; empty for those of the configuration.
+        known_hosts: The file that confirmed keys go to, in place of the user's.
+    """
+
+    identity: str = ""
+    known_hosts: str = ""
+
+    def start(self, host: Host, command: str, errors: IO[bytes]) -> subprocess.Popen[bytes]:
+        """Run a command of the host's shell."""
+        return self._start([*self._words(host), command], errors)
+
+    def host_key(self, host: Host) -> HostKey:
+        """The key that the host presents now. Nobody logs in, and no configured file changes."""
+        with tempfile.TemporaryDirectory() as folder:
+            file = Path(folder, "key")
+            # Unlike ssh-keyscan, this follows aliases and jump hosts.
+            self._run(
+                host,
+                *("-o", "StrictHostKeyChecking=accept-new"),
+                *("-o", f"UserKnownHostsFile={_quoted(str(file))}"),
+                *("-o", "PreferredAuthentications=none"),
+                *("-o", "ControlPath=none"),
+            )
+            lines = file.read_text().splitlines() if file.exists() else []
+        if not lines:
+            raise HostFailed(
+                f"the key of {host.name}, or of a jump host before it, is unknown: log in once "
+                "with ssh, and confirm it"
+            )
+        _, kind, key, *_ = lines[0].split()
+        digest = base64.b64encode(hashlib.sha256(base64.b64decode(key)).digest()).decode()
+        return HostKey(kind, f"SHA256:{digest.rstrip('=')}", lines[0])
+
+    def trust(self, host: Host, key: HostKey) -> None:
+        """Add a confirmed key to the known hosts."""
+        name = self.known_hosts or self.setting(host, "userknownhostsfile").split()[0]
+        file = Path(name).expanduser()
+        file.parent.mkdir(0o700, parents=True, exist_ok=True)
+        is_open = file.exists() and file.read_bytes()[-1:] not in (b"", b"\n")
+        with file.open("a") as lines:
+            lines.write("\n" * is_open + key.line + "\n")
+
+    def setting(self, host: Host, name: str) -> str:
+        """What ssh's configuration says for a host."""
+        pairs = (line.partition(" ") for line in self._run(host, "-G").splitlines())
+        return next((value for key, _, value in pairs if key == name), "none")
+
+    def _words(self, host: Host, *first: str) -> list[str]:
+        """The command line. Of several values for an option, ssh takes the first."""
+        options = [
+            "BatchMode=yes",
+            f"ConnectTimeout={CONNECT_TIMEOUT_S}",
+            "ServerAliveInterval=15",
+            "ServerAliveCountMax=4",
+            "ForwardAgent=no",  # jobs could use it
+            "ClearAllForwardings=yes",
+            "RemoteCommand=none",
+        ]
+        if self.known_hosts:
+            options += [f"UserKnownHostsFile={_quoted(self.known_hosts)}"]
+            options += ["StrictHostKeyChecking=yes"]
+        if self.identity:
+            options += [f"IdentityFile={_quoted(self.identity)}", "IdentitiesOnly=yes"]
+        words = ["ssh", "-T", "-x", *first, *(word for one in options for word in ("-o", one))]
+        words += ["-l", host.user] if host.user else []
+        words += ["-p", str(host.port)] if host.port else []
+        return [*words, "--", host.name]
+
+    def _run(self, host: Host, *first: str) -> str:
+        with self._start([*self._words(host, *first), "true"], subprocess.DEVNULL) as process:
+            try:
+                return process.communicate(timeout=HELLO_TIMEOUT_S)[0].decode(errors="replace")
+            except subprocess.TimeoutExpired:
+                process.kill()
+                raise HostFailed(f"{host.name} does not respond to ssh") from None
+
+    def _start(self, words: list[str], errors: IO[bytes] | int) -> subprocess.Popen[bytes]:
+        if shutil.which("ssh") is None:
+            raise HostFailed("this machine has no ssh: install OpenSSH's client (openssh-client)")
+        # Batch mode does not reach the ssh of a jump host, which finds no way to ask like this.
+        variables = {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
+        variables.pop("PEERDISCO", None)
+        return subprocess.Popen(  # noqa: S603 - no shell, and the host's name is checked
+            words,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            env=variables,
+            start_new_session=True,
+        )
+
+
+class Connection:
+    """The agent on one host. Methods raise HostFailed.
+
+    Args:
+        python: The interpreter on the host; empty to look for one, at first for this version.
+    """
+
+    def __init__(self, ssh: Ssh, host: Host, python: str = "") -> None:
+        self._host = host
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - until `close`
+        try:
+            self._process = ssh.start(host, _remote_command(python), self._errors)
+        except BaseException:
+            self._errors.close()
+            raise
+        self._python = python
+
+    def hello(self) -> None:
+        """Send the agent to the Python that waits for it."""
+        source = Path(agent.__file__).read_bytes()
+        self._exchange(b"%d\n%b" % (len(source), source), None, HELLO_TIMEOUT_S)
+
+    def call(self, name: str, archive: Path | None = None, /, **arguments: object) -> Any:
+        """Call a method of `agent.Agent`, which may read an archive after its arguments."""
+        if archive is not None:
+            arguments["size"] = archive.stat().st_size
+        return self._exchange(json.dumps([name, arguments]).encode() + b"\n", archive)
+
+    def close(self) -> None:
+        """End ssh. The agent finishes the call that it is in."""
+        self._process.kill()
+        self._process.wait()
+        for stream in (self._process.stdin, self._process.stdout, self._errors):
+            assert stream is not None
+            with suppress(OSError):
+                stream.close()
+
+    def _exchange(
+        self, request: bytes, archive: Path | None, timeout_s: float = CALL_TIMEOUT_S
+    ) -> Any:
+        stdin, stdout = self._process.stdin, self._process.stdout
+        assert stdin is not None
+        assert stdout is not None
+        timer = threading.Timer(timeout_s, self._process.kill)
+        timer.daemon = True
+        timer.start()
+        try:
+            with suppress(BrokenPipeError):  # ssh says why
+                stdin.write(request)
+                if archive is not None:
+                    with archive.open("rb") as source:
+                        shutil.copyfileobj(source, stdin)
+                stdin.flush()
+            for line in stdout:
+                if line.startswith(agent.MARK):  # a login may print, too
+                    error, result = json.loads(line.removeprefix(agent.MARK))
+                    if error:
+                        raise HostFailed(error)
+                    return result
+            raise self._failure(self._process.wait())
+        finally:
+            timer.cancel()
+
+    def _failure(self, status: int) -> HostFailed:
+        self._errors.seek(0)
+        text, name = self._errors.read().decode(errors="replace").strip(), self._host.name
+        said = "\n".join(text.splitlines()[-ERROR_LINES_MAX:]) or "no response"
+        if status == NO_PYTHON:
+            what = f"{self._python} on {name} is no" if self._python else f"{name} has no"
+            return HostFailed(
+                f"{what} Python {PYTHONS[-1]} to {PYTHONS[0]} with the module venv. Install one, "
+                f"preferably {PYTHON} as here (`apt install python3`, `dnf install python{PYTHON}` "
+                f"or `uv python install {PYTHON}`), or name one with --python"
+            )
+        if status != SSH_FAILED:
+            return HostFailed(f"the connection to {name} has ended: {said}")
+        if "HAS CHANGED" in text or "REVOKED" in text:
+            return HostFailed(
+                f"the key of {name} is not the one that ssh knows. Somebody may be intercepting "
+                f"the connection; remove the old key only if you know why it changed.\n{said}"
+            )
+        if "Host key verification failed" in text:
+            return UnknownKey(said)
+        if "Permission denied" in text:
+            return HostFailed(
+                f"{said}\nNo password is ever asked for: put your public key on {name} with "
+                "ssh-copy-id, and add a key that has a passphrase to ssh-agent"
+            )
+        return HostFailed(f"ssh cannot reach {name}: {said}")
+
+
+def _remote_command(python: str) -> str:
+    """One line that every login shell passes to `sh`, csh and fish too."""
+    names = [f"python{minor}" for minor in dict.fromkeys((PYTHON, *PYTHONS, "3"))]
+    # The system's Python comes first: one on the PATH may be of an environment that goes away.
+    places = '"$n" ' + " ".join(f'{place}/"$n"' for place in PLACES)
+    search = (
+        f'for n in {" ".join(names)}; do for p in /usr/bin/"$n" {places}; do t "$p"; done; done'
+    )
+    script = (
+        f't() {{ "$1" -I -c {shlex.quote(_FITS)} </dev/null >/dev/null 2>&1 && '
+        f'exec "$1" -I -c {shlex.quote(agent.BOOT)}; }}; '
+        f"{f't {shlex.quote(python)}' if python else search}; exit {NO_PYTHON}"
+    )
+    return f"sh -c {shlex.quote(script)}"
+
+
+def _quoted(path: str) -> str:
+    """A path as the value of an option of ssh."""
+    return '"' + path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%") + '"'

@@ -1,0 +1,300 @@
+"""`Target`: the steps of a deployment on one host. `rollout.py` decides when each is taken."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from peerdisco.addresses import is_loopback
+from peerdisco.deploy import units
+from peerdisco.deploy.build import Build
+from peerdisco.deploy.ssh import Connection, HostFailed, HostKey, Ssh, UnknownKey
+from peerdisco.host_names import Host
+from peerdisco.jobpack import PYTHON
+from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
+from peerdisco_webui.present import size
+from peerdisco_webui.rest.deployments import DeployState, DeployStep
+
+ALL_INTERFACES = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - with TLS and tokens
+"""With the address at which the host itself reaches such a port."""
+WITHOUT_STORAGE = ("--no-storage", "--ephemeral", "--exit-when-idle", "--exit-after")
+RUNS_AS = {
+    "system": "as a system service",
+    "user": "as a user service",
+    "process": "as a background process, until the machine restarts",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Wishes:
+    """What the operator has asked for; see `peerdisco deploy --help`.
+
+    Attributes:
+        options: For the nodes; none leaves those of a deployed node as they are.
+        key: The private key with which the nodes deploy to the hosts of `patterns`.
+        confirm: Whether the unknown key of a host is the right one.
+    """
+
+    ssh: Ssh
+    confirm: Callable[[Host, HostKey], bool]
+    service: str = "auto"
+    directory: str = ""
+    python: str = ""
+    options: tuple[str, ...] = ()
+    key: str = field(default="", repr=False)
+    patterns: tuple[Host, ...] = ()
+
+
+class Setup(msgspec.Struct, frozen=True):
+    """How a node runs. Its host keeps this, so later releases must read it.
+
+    Attributes:
+        build: The name of its folder.
+        options: As the operator gave them.
+        patterns: Of the hosts to which it deploys; `key` is a hash of its key for them.
+        http: The address at which its own host reaches the client port.
+        is_open: Whether other machines do, too.
+    """
+
+    build: str
+    options: tuple[str, ...] = ()
+    patterns: str = ""
+    key: str = ""
+    data: str = ""
+    http: str = ""
+    is_open: bool = True
+    command: tuple[str, ...] = ()
+    unit: str = ""
+
+
+class Target:
+    """One host. Its steps raise HostFailed.
+
+    Attributes:
+        setup: Of the node that is deployed there.
+        cluster: The id of the cluster whose data it has; `node` is its own id in that.
+        client: A client string that its node has made; empty if its port is closed.
+        has_failed: Whether a step has, so that no other is taken.
+    """
+
+    def __init__(self, host: Host, wishes: Wishes, report: Callable[[DeployStep], None]) -> None:
+        self.host, self._wishes, self._report = host, wishes, report
+        self.setup: Setup | None = None
+        self.cluster = self.node = self.client = ""
+        self.is_running = self.has_failed = False
+        self._step, self._said = "connect", ""
+        self._connection: Connection | None = None
+        self._facts: dict[str, Any] = {}
+
+    def begin(self, step: str, detail: str) -> None:
+        """Report what is happening, unless that is known."""
+        if (step, detail) != (self._step, self._said):
+            self._say(step, DeployState.RUNNING, detail)
+
+    def done(self, step: str, detail: str) -> None:
+        """Report the end of a step."""
+        self._say(step, DeployState.DONE, detail)
+
+    def fail(self, reason: str, step: str = "") -> None:
+        """Report that a step, by default the current one, has failed."""
+        if not self.has_failed:
+            self.has_failed = True
+            self._say(step or self._step, DeployState.FAILED, reason)
+
+    def connect(self) -> None:
+        """Log in, and find out what is there."""
+        self.begin("connect", "logging in")
+        try:
+            connection = self._log_in()
+        except UnknownKey:
+            self._confirm_key()
+            connection = self._log_in()
+        wishes = self._wishes
+        facts = connection.call("choose", service=wishes.service, directory=wishes.directory)
+        if facts["needs_root"]:
+            connection.call("become_root")
+            connection.hello()
+        facts |= connection.call("survey", service=facts["service"], root=facts["root"])
+        self._facts, self.setup = facts, msgspec.convert(facts["setup"], Setup | None)
+        self.cluster, self.node, self.client = facts["cluster"], facts["node"], facts["client"]
+        self.is_running = facts["is_running"]
+        self.done("connect", f"{facts['system']}, Python {facts['python']}")
+
+    def wanted(self, build: Build, *, upgrade: bool) -> Setup:
+        """The operator's part of the setup: what is there, and what was asked for."""
+        name = f"{build.id}-py{self._facts['python']}"
+        old, wishes = self.setup or Setup(name), self._wishes
+        patterns = (one._replace(user=one.user or self._facts["user"]) for one in wishes.patterns)
+        return msgspec.structs.replace(
+            old,
+            build=name if upgrade else old.build,
+            options=wishes.options or old.options,
+            patterns=",".join(map(str, patterns)) or old.patterns,
+            key=hashlib.sha256(wishes.key.encode()).hexdigest()[:16] if wishes.key else old.key,
+        )
+
+    def install(self, build: Build, name: str) -> None:
+        """Put a build beside those that are there."""
+        if not name.startswith(build.id):
+            self.done("install", f"keeps the build {name}; --upgrade replaces it by {build.id}")
+            return
+        if name in self._facts["builds"]:
+            self.done("install", f"has {build.id} already")
+            return
+        python = self._facts["python"]
+        missing, why = None, f"those here are not for Python {python} on {self._facts['system']}"
+        if build.fits(python, self._facts["system"]):
+            self._call("create", build=name)
+            self._send(build, name, with_libraries=True)
+            try:
+                missing = self._call("finish", build=name, modules=build.modules)
+            except HostFailed as error:
+                why = f"those here do not work there ({str(error).splitlines()[-1].strip()})"
+        if missing is None:
+            self.begin("install", f"fetching libraries from its index, since {why}")
+            self._call("create", build=name)
+            try:
+                self._call("fetch", build=name, requirements=build.requirements, pins=build.pins)
+            except HostFailed as error:
+                raise HostFailed(
+                    f"it needs libraries from an index, since {why}; {error}"
+                ) from None
+            self._send(build, name, with_libraries=False)
+            missing = self._call("finish", build=name, modules=build.modules)
+        notes = [f"{build.id} in {self._facts['root']}"]
+        if missing:
+            notes.append(f"without the compiled module, so jobs take more CPU time: {missing}")
+        if python != PYTHON:
+            notes.append(f"jobs from Python {PYTHON} need that version there, and [packages]")
+        self.done("install", "; ".join(notes))
+
+    def found(self, wanted: Setup) -> None:
+        """Start the first node of a cluster."""
+        if not self._completed(wanted, joins=False).is_open:
+            raise HostFailed("this machine must reach the first node: leave out --http")
+        if not is_storing(wanted):
+            raise HostFailed("the first node must store data: set PEERDISCO to add this one")
+        self.start(wanted)
+
+    def start(self, wanted: Setup, join: str = "") -> None:
+        """Start the node, or restart it; with a join token unless it is a member or the first."""
+        self.begin("start", "restarting the node" if self.is_running else "starting the node")
+        setup = self._completed(wanted, joins=bool(join))
+        answer = self._call(
+            "start", setup=msgspec.to_builtins(setup), join=join, key=self._wishes.key
+        )
+        self.setup, self.is_running = setup, True
+        self.cluster, self.node, self.client = answer["cluster"], answer["node"], answer["client"]
+        self.done("start", f"runs {RUNS_AS[self._facts['service']]}")
+
+    def remove(self, *, with_data: bool) -> None:
+        """Stop the node, and delete its installation."""
+        self.begin("remove", "stopping the node")
+        self._call("remove", with_data=with_data)
+        if self.setup is None:
+            self.done("remove", "no node is deployed there")
+        elif not with_data:
+            self.done("remove", f"the node is removed; its data stays in {self.setup.data}")
+
+    def close(self) -> None:
+        """End the connection."""
+        if self._connection is not None:
+            self._connection.close()
+
+    def _log_in(self) -> Connection:
+        self.close()
+        self._connection = Connection(self._wishes.ssh, self.host, self._wishes.python)
+        self._connection.hello()
+        return self._connection
+
+    def _confirm_key(self) -> None:
+        key = self._wishes.ssh.host_key(self.host)
+        if not self._wishes.confirm(self.host, key):
+            detail = (
+                f"its {key.kind} key {key.fingerprint} is unknown. Compare it with what "
+                "`ssh-keyscan localhost | ssh-keygen -lf -` prints there"
+            )
+            self.has_failed = True
+            self._say("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
+            raise UnknownKey(detail)
+        self._wishes.ssh.trust(self.host, key)
+
+    def _send(self, build: Build, name: str, *, with_libraries: bool) -> None:
+        self.begin("install", "packing this installation")
+        archives = [build.own_archive(), *([build.library_archive()] if with_libraries else [])]
+        self.begin("install", f"sending {size(sum(one.stat().st_size for one in archives))}")
+        for archive in archives:
+            self._call("unpack", archive, build=name)
+        self.begin("install", "checking the installation")
+
+    def _completed(self, wanted: Setup, *, joins: bool) -> Setup:
+        """A setup with its command line and unit."""
+        root, address = self._facts["root"], self._facts["address"]
+        default = f"{root}/data" if self._wishes.directory else self._facts["data"]
+        data, options = split_option(wanted.options, "--data")
+        if data.startswith("~/"):
+            data = self._facts["home"] + data[1:]
+        if wanted.data and data not in ("", wanted.data):
+            raise HostFailed(f"its data is in {wanted.data}: to change --data, --remove it first")
+        data = data or wanted.data or default
+        given = {name: split_option(options, name)[0] for name in ("--listen", "--advertise")}
+        listen = parse_address(given["--listen"] or "0.0.0.0", DEFAULT_PEER_PORT)[0]  # noqa: S104
+        if address and not given["--advertise"] and listen in ALL_INTERFACES:
+            options += ["--advertise", f"[{address}]" if ":" in address else address]
+        if not (http := split_option(options, "--http")[0]):
+            is_v6 = split_option(options, "--advertise")[0].startswith("[") or ":" in listen
+            http = f"{'[::]' if is_v6 else '0.0.0.0'}:{DEFAULT_HTTP_PORT}"  # noqa: S104
+            options += ["--http", http]
+        if wanted.patterns:
+            options += ["--deploy-key", f"{root}/key", "--deploy-hosts", wanted.patterns]
+        words = (f"{root}/current/bin/peerdisco", data, options, f"{root}/join" if joins else None)
+        unit = {"system": units.system_unit, "user": units.user_unit}.get(self._facts["service"])
+        host = parse_address(http, DEFAULT_HTTP_PORT)[0]
+        return msgspec.structs.replace(
+            wanted,
+            data=data,
+            http=ALL_INTERFACES.get(host, host),
+            is_open=not is_loopback(host),
+            command=tuple(units.node_command(*words)),
+            unit=unit(*words) if unit else "",
+        )
+
+    def _call(self, name: str, /, *archive: Any, **arguments: object) -> Any:
+        assert self._connection is not None
+        return self._connection.call(name, *archive, **arguments)
+
+    def _say(self, step: str, state: DeployState, detail: str, fingerprint: str = "") -> None:
+        self._step, self._said = step, detail
+        self._report(
+            DeployStep(
+                host=str(self.host),
+                step=step,
+                state=state,
+                detail=detail,
+                fingerprint=fingerprint,
+                node=self.node,
+            )
+        )
+
+
+def is_storing(setup: Setup | None) -> bool:
+    """Whether the options of a node let it store data."""
+    options = setup.options if setup else ()
+    return not any(word.partition("=")[0] in WITHOUT_STORAGE for word in options)
+
+
+def split_option(words: Sequence[str], option: str) -> tuple[str, list[str]]:
+    """The last value of a node's option, or an empty string; and all other words."""
+    value, others, rest = "", [], iter(words)
+    for word in rest:
+        if word == option:
+            value = next(rest, "")
+        elif word.startswith(f"{option}="):
+            value = word.partition("=")[2]
+        else:
+            others.append(word)
+    return value, others
