@@ -7,14 +7,15 @@ parameters that are given by name.
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import importlib
 import inspect
 import re
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
-from unittest.mock import MagicMock
+
+from tests.whole_node import WholeNode
 
 MODULES = (
     "peerdisco",
@@ -104,27 +105,10 @@ def commands() -> Iterator[tuple[str, str]]:
 
 def routes() -> Iterator[str]:
     """Methods and paths; what stands for a name in them may be called anything."""
-    from peerdisco_webui import make_app
-
-    settings: dict[str, Any] = {"wall_time": lambda: 0.0}
-    found: list[tuple[str, str]] = []
-    try:
-        from peerdisco.api import Api
-    except ImportError:  # the first release made all routes at once
-        settings["version"] = ""
-    else:
-
-        async def make_api() -> Api:
-            return Api(**{name: MagicMock() for name in inspect.signature(Api).parameters})
-
-        found += [(route.method, route.path) for route in asyncio.run(make_api()).routes()]
-    found += [
-        (route.method, route.resource.canonical)
-        for route in make_app(MagicMock(), **settings).router.routes()
-        if route.method != "HEAD" and route.resource is not None
-    ]
-    for method, path in found:
-        yield f"{method} {re.sub('{[^}]*}', '{}', path)}"
+    with contextlib.closing(WholeNode()) as node:
+        for route in node.app().router.routes():
+            if route.method != "HEAD" and route.resource is not None:
+                yield f"{route.method} {re.sub('{[^}]*}', '{}', route.resource.canonical)}"
 
 
 def lost(before: str, now: str) -> list[str]:
