@@ -7,15 +7,12 @@ parameters that are given by name.
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import inspect
 import re
 from collections.abc import Iterator
 from types import ModuleType
 from typing import Any
-
-from tests.whole_node import WholeNode
 
 MODULES = (
     "peerdisco",
@@ -27,11 +24,11 @@ READERS = ("chain_reader", "read_records")
 """Of `peerdisco.dataflow`, whose other names are the workers' own."""
 
 
-def describe() -> dict[str, str]:
-    """Each name that people can use, with what it takes."""
+def describe(app: Any) -> dict[str, str]:
+    """Each name that people can use, with what it takes; `app` is a node's web application."""
     found = dict(python_names())
     found.update(commands())
-    found.update(dict.fromkeys(routes(), ""))
+    found.update(dict.fromkeys(routes(app), ""))
     return dict(sorted(found.items()))
 
 
@@ -103,12 +100,11 @@ def commands() -> Iterator[tuple[str, str]]:
     yield from visit(peerdisco, "$ peerdisco")
 
 
-def routes() -> Iterator[str]:
+def routes(app: Any) -> Iterator[str]:
     """Methods and paths; what stands for a name in them may be called anything."""
-    with contextlib.closing(WholeNode()) as node:
-        for route in node.app().router.routes():
-            if route.method != "HEAD" and route.resource is not None:
-                yield f"{route.method} {re.sub('{[^}]*}', '{}', route.resource.canonical)}"
+    for route in app.router.routes():
+        if route.method != "HEAD" and route.resource is not None:
+            yield f"{route.method} {re.sub('{[^}]*}', '{}', route.resource.canonical)}"
 
 
 def lost(before: str, now: str) -> list[str]:

@@ -28,8 +28,11 @@ contents.fill(connect(sys.argv[1]))
 """
 DESCRIBE = """
 import json
+from unittest.mock import MagicMock
 import interface
-print(json.dumps(interface.describe(), indent=0))
+from peerdisco_webui import make_app
+app = make_app(MagicMock(), wall_time=lambda: 0.0, version="")
+print(json.dumps(interface.describe(app), indent=0))
 """
 
 

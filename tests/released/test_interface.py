@@ -12,8 +12,8 @@ from tests.released.interface import describe, lost
 RELEASED: dict[str, str] = json.loads(Path(__file__).with_name("interface.json").read_text())
 
 
-def test_whatever_could_be_named_and_given_still_can_be() -> None:
-    now = describe()
+def test_whatever_could_be_named_and_given_still_can_be(whole_node) -> None:
+    now = describe(whole_node.app())
     gone = [name for name in RELEASED if name not in now]
     changed = {name: lost(RELEASED[name], now[name]) for name in RELEASED if name in now}
     assert ([], {}) == (gone, {name: what for name, what in changed.items() if what})
