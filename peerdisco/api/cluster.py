@@ -203,6 +203,7 @@ class ClusterApi:
                     address="",
                     state=MemberState.DEAD,
                     storage=state is NodeState.UP,
+                    drain="" if state is NodeState.UP else DRAIN[False],
                 )
         return sorted(views.values(), key=lambda view: (view.name, view.id))
 
@@ -238,4 +239,5 @@ class ClusterApi:
             platform=facts.platform,
             ephemeral=member.is_ephemeral,
             drain="" if state in (None, NodeState.UP) else DRAIN[bool(load.is_drained)],
+            removed=state is NodeState.GONE,
         )

@@ -7,12 +7,12 @@ from aiohttp import web
 
 from peerdisco.api.cluster import ClusterApi
 from peerdisco.status.pauses import REASON_BYTES_MAX, Pauses
-from peerdisco.status.slots import Slots
+from peerdisco.status.slots import SLOTS_MAX, Slots
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, read_json
 from peerdisco_webui.rest.errors import BadRequest, NotFound, Unavailable
-from peerdisco_webui.rest.messages import MemberState, MemberView, PauseRequest
+from peerdisco_webui.rest.messages import MemberState, MemberView, PauseRequest, SlotsRequest
 
 BY_HAND = "paused by an operator"
 
@@ -30,6 +30,7 @@ class NodesApi:
         return (
             Route("POST", f"{node}/pause", self._pause, Access.ADMIN),
             Route("POST", f"{node}/resume", self._resume, Access.ADMIN),
+            Route("POST", f"{node}/slots", self._set_slots, Access.ADMIN),
         )
 
     async def _pause(self, request: web.Request) -> web.Response:
@@ -39,6 +40,14 @@ class NodesApi:
 
     async def _resume(self, request: web.Request) -> web.Response:
         return json_response(await self.resume(request.match_info["name"]))
+
+    async def _set_slots(self, request: web.Request) -> web.Response:
+        slots = (await read_json(request, SlotsRequest)).slots
+        if not 1 <= slots <= SLOTS_MAX:
+            raise BadRequest(
+                f"invalid slots: a node has 1 to {SLOTS_MAX}; to give it no tasks, pause it"
+            )
+        return json_response(await self.set_slots(request.match_info["name"], slots))
 
     async def pause(self, name: str, reason: str = "") -> MemberView:
         """Give a node no new tasks; those that it runs continue."""
@@ -53,7 +62,7 @@ class NodesApi:
         """Give a node tasks again."""
         return await self._order(name, "")
 
-    async def set_slots(self, name: str, slots: int) -> None:
+    async def set_slots(self, name: str, slots: int) -> MemberView:
         """Set how many tasks a node runs at once; running tasks continue."""
         node = self._living(name)
         try:
@@ -63,6 +72,7 @@ class NodesApi:
                 f"the slots of node {node.name} could not be set: {error or 'no response'}; "
                 f"restart it with `peerdisco --slots {slots}`"
             ) from error
+        return msgspec.structs.replace(node, slots=slots)
 
     async def _order(self, name: str, reason: str) -> MemberView:
         node = self._living(name)

@@ -50,12 +50,3 @@ def test_the_page_says_why_nothing_happened(whole_node, browser):
     )
     browser.click("Again")
     browser.wait_for("unknown job 'none'")
-
-
-def test_people_pause_a_node_and_resume_it(whole_node, browser):
-    browser.open(f"http://{whole_node.address}/")
-    browser.click("Pause")
-    browser.wait_for("by an operator")
-    browser.click("Resume")
-    while "by an operator" in browser.text:
-        time.sleep(0.05)

@@ -19,6 +19,7 @@ from peerdisco_webui.rest.messages import (
     TagView,
 )
 from peerdisco_webui.rest.tasks import JobTimeline, TaskList
+from peerdisco_webui.rest.upkeep import LayoutPlan, LayoutRequest
 
 
 class Cluster(Protocol):
@@ -80,6 +81,13 @@ class Blobs(Protocol):
         """Size and copies of a blob."""
 
 
+class Storage(Protocol):
+    """The storage of the whole cluster."""
+
+    async def plan(self, change: LayoutRequest) -> LayoutPlan:
+        """What a change of the layout would move."""
+
+
 class Views(Protocol):
     """All that the pages show."""
 
@@ -102,3 +110,7 @@ class Views(Protocol):
     @property
     def blobs(self) -> Blobs:
         """The blobs of DDFS."""
+
+    @property
+    def storage(self) -> Storage:
+        """The layout and its upkeep."""

@@ -14,6 +14,7 @@ from peerdisco_webui.pages.cluster import ClusterPages
 from peerdisco_webui.pages.data import DataPages
 from peerdisco_webui.pages.frame import Frame
 from peerdisco_webui.pages.jobs import JobPages
+from peerdisco_webui.pages.machines import MachinePages
 from peerdisco_webui.pages.stages import StagePages, StageReports
 from peerdisco_webui.ports import Views
 
@@ -29,6 +30,7 @@ class Pages:
         self.routes: tuple[Route, ...] = (
             *frame.routes(),
             *ClusterPages(frame, views, self.newest).routes(),
+            *MachinePages(frame, views).routes(),
             *JobPages(frame, views, progress, reports).routes(),
             *StagePages(frame, views, reports).routes(),
             *DataPages(frame, views).routes(),

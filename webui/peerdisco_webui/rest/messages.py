@@ -61,6 +61,7 @@ class MemberView(View, frozen=True, kw_only=True):
         platform: Decides which wheels run there, such as `linux x86_64 glibc 2.36`.
         ephemeral: Whether it only runs tasks, and may vanish; it is not listed after that.
         drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
+        removed: Whether it was removed from the layout, and still runs.
     """
 
     id: str
@@ -89,6 +90,7 @@ class MemberView(View, frozen=True, kw_only=True):
     platform: str = ""
     ephemeral: bool = False
     drain: str = ""
+    removed: bool = False
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
@@ -99,6 +101,12 @@ class PauseRequest(View, frozen=True, kw_only=True):
     """
 
     reason: str = ""
+
+
+class SlotsRequest(View, frozen=True, kw_only=True):
+    """Body of `POST /api/v1/nodes/{name}/slots`: how many tasks the node may run at once."""
+
+    slots: int
 
 
 class Lack(View, frozen=True, kw_only=True):

@@ -3,7 +3,8 @@
 //   data-path, data-method  the call
 //   data-body               its JSON, to which a form adds its fields
 //   data-question           is asked first
-//   data-preview            a page whose `main` says what will happen; shown with the question
+//   data-preview            a page whose `main` says what will happen; shown with the question,
+//                           and its fields are added too
 //   data-then               the page to go to; {key} in it is that value of the response
 //
 // Afterwards the element gets the event "done", with the response as its `detail`.
@@ -28,10 +29,11 @@ async function act(element, button, fields) {
   try {
     const consequences = preview ? (await page(preview)).querySelector("main").childNodes : [];
     button.disabled = false; // or the dialog could not give the focus back
-    if (question && !(await confirmed(question, consequences, label))) return;
+    const answers = question ? await confirmed(question, consequences, label) : {};
+    if (!answers) return;
     button.disabled = true;
-    const json = body || fields ? { ...JSON.parse(body ?? "{}"), ...fields } : undefined;
-    const detail = await call(method, path, json);
+    const json = { ...JSON.parse(body ?? "{}"), ...fields, ...answers };
+    const detail = await call(method, path, body || fields || Object.keys(json).length ? json : undefined);
     element.dispatchEvent(new CustomEvent("done", { detail, bubbles: true }));
     if (then) return location.assign(then.replace(/{(\w+)}/g, (_, key) => encodeURIComponent(detail[key])));
   } catch (error) {
@@ -53,6 +55,7 @@ function fieldsOf(form) {
   return fields;
 }
 
+// The fields of the dialog, or null if it is cancelled.
 function confirmed(question, consequences, label) {
   const dialog = document.getElementById("confirm");
   document.getElementById("question").textContent = question;
@@ -61,8 +64,8 @@ function confirmed(question, consequences, label) {
   dialog.showModal();
   // Not "close": it comes with the next frame, and may then answer the next question.
   return new Promise((resolve) => {
-    dialog.onsubmit = (event) => resolve(event.submitter.value === "yes");
-    dialog.oncancel = () => resolve(false);
+    dialog.onsubmit = (event) => resolve(fieldsOf(event.target));
+    dialog.oncancel = dialog.onreset = () => (dialog.close(), resolve(null));
   });
 }
 
