@@ -30,6 +30,8 @@ PARALLEL_HOSTS_MAX = 8
 POLL_S = 0.5
 CALM_POLLS = 3
 """The verdict must hold so often in a row: gossip tells of a restart only after a moment."""
+STORAGE_WAIT_S = 120.0
+"""A new node that stores nothing after so long has `no-storage` in a file of its host."""
 CONFLICT = 409
 
 
@@ -47,6 +49,7 @@ class Rollout:
     def __init__(self, targets: Sequence[Target], peer: str, timeout_s: float) -> None:
         self._targets, self._peer, self._timeout_s = targets, peer, timeout_s
         self._pool = ThreadPoolExecutor(PARALLEL_HOSTS_MAX)
+        self._waited_s = 0.0
         self.cluster: Cluster | None = None
 
     def deploy(self, build: Build, *, upgrade: bool) -> None:
@@ -83,7 +86,9 @@ class Rollout:
     def remove(self, *, force: bool) -> None:
         """Drain each host's node and delete it; with `force`, only stop it and keep its data."""
         self._each(Target.connect)
-        members = [] if force else [one for one in self._healthy() if one.cluster]
+        # A node without data may have ended by itself, and has nothing to hand over.
+        ended = [one for one in self._targets if not one.is_running and not is_storing(one.setup)]
+        members = [one for one in self._healthy() if one.cluster and one not in ended and not force]
         if members:
             leaving = [one.node for one in members]
             if all(one.id in leaving or not one.storage for one in self._reach().members()):
@@ -92,7 +97,7 @@ class Rollout:
                     "whole cluster and keep its data on the hosts, add --force"
                 )
         others = [one for one in self._targets if one not in members]
-        self._each(lambda one: one.remove(with_data=False), others)
+        self._each(lambda one: one.remove(with_data=one in ended and not force), others)
         self._in_turn(self._drain_and_remove, members)
 
     def client_string(self) -> str:
@@ -189,7 +194,7 @@ class Rollout:
             one for one in targets if is_storing(one.setup) and not members[one.node].storage
         ]:
             drained = [one.id for one in self.cluster.layout().nodes]
-            if any(one.node not in drained for one in new):
+            if self._waited_s < STORAGE_WAIT_S and any(one.node not in drained for one in new):
                 return "new nodes store data after half a minute"
         status = self.cluster.status()
         is_down = any(one.storage and one.id not in alive for one in members.values())
@@ -214,7 +219,7 @@ class Rollout:
         target.done("drain", "other nodes have all its data")
         target.remove(with_data=True)
         self._wait([target], "remove", lambda: self._remembered(target))
-        target.done("remove", "the node and its data are removed")
+        target.done("remove", "the cluster no longer expects it")
 
     def _undrained(self, target: Target) -> str:
         assert self.cluster is not None
@@ -252,8 +257,9 @@ class Rollout:
         self, targets: Sequence[Target], step: str, obstacle: Callable[[], str], polls: int = 1
     ) -> None:
         """Until there was no obstacle for so many polls in a row. Raises HostFailed."""
-        deadline, calm = time.monotonic() + self._timeout_s, 0
+        began, calm = time.monotonic(), 0
         while True:
+            self._waited_s = time.monotonic() - began
             try:
                 why = obstacle()
             except (NoCluster, Unavailable) as error:
@@ -261,7 +267,7 @@ class Rollout:
             calm = 0 if why else calm + 1
             if calm >= polls:
                 return
-            if why and time.monotonic() > deadline:
+            if why and self._waited_s > self._timeout_s:
                 raise HostFailed(
                     f"still waiting after {self._timeout_s:g} s: {why}. See `peerdisco status`, "
                     "then repeat this command, perhaps with a longer --timeout"

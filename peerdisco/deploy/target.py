@@ -197,7 +197,9 @@ class Target:
         self._call("remove", with_data=with_data)
         if self.setup is None:
             self.done("remove", "no node is deployed there")
-        elif not with_data:
+        elif with_data:
+            self.done("remove", "the node and its data are removed")
+        else:
             self.done("remove", f"the node is removed; its data stays in {self.setup.data}")
 
     def close(self) -> None:
