@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import random
 import ssl
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
@@ -299,6 +299,12 @@ class Deployer(Protocol):
         """Run the command for the cluster of a client string. Raises OSError."""
 
 
+async def no_installer() -> AsyncGenerator[bytes, None]:
+    """For a machine that has no installation."""
+    raise OSError("this node cannot pack its build")
+    yield b""  # makes it a generator
+
+
 class TransportSecurity(Protocol):
     """How peers authenticate each other on TCP.
 
@@ -462,6 +468,7 @@ class Machine:
         options: Lists the options that the node was started with, and the changed settings.
         start_exporter: Starts the processes that make previews and downloads.
         deployer: None unless the operator has given the node a key.
+        pack_installer: Yields this build as one file that installs itself. Raises OSError.
     """
 
     disk: Disk
@@ -482,3 +489,4 @@ class Machine:
     options: Callable[[], Sequence[Setting]] = tuple
     start_exporter: StartExporter = no_exporter
     deployer: Deployer | None = None
+    pack_installer: Callable[[], AsyncGenerator[bytes, None]] = no_installer

@@ -22,6 +22,7 @@ from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
 from peerdisco.api.exporting import Exporting
 from peerdisco.api.exports import ExportsApi
+from peerdisco.api.installer import InstallerApi
 from peerdisco.api.items import ItemsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.metrics import MetricsApi
@@ -118,6 +119,7 @@ class Api:
         self.nodes = add(NodesApi(cluster, pauses, slots))
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
+        add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
         self.blobs = add(BlobsApi(storage))
         self.tags = add(TagsApi(storage, self.blobs))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))

@@ -91,7 +91,7 @@ class TokensApi:
         wish = await _wish(request)
         if wish == _PLAIN and self._access.is_open:
             return json_response(ClientString(client=self._issuer.client_string()))
-        grant, entry = await self._create(request, TokenKind.CLIENT, wish)
+        grant, entry = await self.create(request, TokenKind.CLIENT, wish)
         return json_response(
             ClientString(
                 client=self._issuer.client_string(grant), id=entry.id, notices=self._older(entry)
@@ -102,13 +102,13 @@ class TokensApi:
         wish = await _wish(request)
         if wish.read_only:
             raise BadRequest("a join token cannot be read-only: every node can do everything")
-        grant, entry = await self._create(request, TokenKind.JOIN, wish)
+        grant, entry = await self.create(request, TokenKind.JOIN, wish)
         command = self._issuer.join_command(grant)
         return json_response(JoinCommand(command=command, id=entry.id, notices=self._older(entry)))
 
     async def _create_session(self, request: web.Request) -> web.Response:
         wish = await _wish(request)
-        grant, entry = await self._create(request, TokenKind.SESSION, wish)
+        grant, entry = await self.create(request, TokenKind.SESSION, wish)
         link = self.logins.link(grant, wish.ttl_s or SESSION_LIFE_S)
         return json_response(LoginLink(link=link, id=entry.id))
 
@@ -149,9 +149,10 @@ class TokensApi:
         notices = () if entry.read_only else (*_remains(entry, entries), *self._older())
         return Revoked(token=_view(entry), notices=notices)
 
-    async def _create(
+    async def create(
         self, request: web.Request, kind: TokenKind, wish: NewToken
     ) -> tuple[str, Entry]:
+        """A new grant for the caller of a request, and its entry in the list."""
         grant, entry = self._access.issue(
             kind, wish.ttl_s or LIFE_S[kind], read_only=wish.read_only, strict=wish != _PLAIN
         )

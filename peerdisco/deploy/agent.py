@@ -136,20 +136,9 @@ class Agent:
 
     def unpack(self, build: str, size: int) -> None:
         """Add the files of the archive that follows on standard input."""
-        folder = self._build(build)
-        (site,) = folder.glob("lib/python*/site-packages")
-        places = {"site": site, "bin": folder / "bin"}
-        with tempfile.TemporaryFile(dir=folder) as file:
+        with tempfile.TemporaryFile(dir=self._build(build)) as file:
             _receive(size, file)
-            with tarfile.open(fileobj=file, mode="r|gz") as archive:
-                for entry in archive:
-                    place, _, name = entry.name.partition("/")
-                    path, source = places[place] / name, archive.extractfile(entry)
-                    assert source is not None
-                    path.parent.mkdir(parents=True, exist_ok=True)
-                    path.write_bytes(source.read())
-                    path.chmod(entry.mode)
-                    os.utime(path, (entry.mtime, entry.mtime))
+            self._extract(build, file)
 
     def fetch(self, build: str, requirements: list[str], pins: list[str]) -> None:
         """Install libraries from this machine's index."""
@@ -225,6 +214,20 @@ class Agent:
             (self._root / name).unlink(missing_ok=True)
         with suppress(OSError):  # data may be left in it
             self._root.rmdir()
+
+    def _extract(self, build: str, file: IO[bytes]) -> None:
+        folder = self._build(build)
+        (site,) = folder.glob("lib/python*/site-packages")
+        places = {"site": site, "bin": folder / "bin"}
+        with tarfile.open(fileobj=file, mode="r|gz") as archive:
+            for entry in archive:
+                place, _, name = entry.name.partition("/")
+                path, source = places[place] / name, archive.extractfile(entry)
+                assert source is not None
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(source.read())
+                path.chmod(entry.mode)
+                os.utime(path, (entry.mtime, entry.mtime))
 
     def _prepare(self, setup: Json) -> None:
         """Make what the service needs, before a running node is touched."""

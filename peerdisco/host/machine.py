@@ -17,6 +17,7 @@ from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.environments import HostEnvironments
 from peerdisco.host.exporters import start_exporter
 from peerdisco.host.installation import HostInstallation
+from peerdisco.host.installers import pack_installer
 from peerdisco.host.meter import HostMeter
 from peerdisco.host.own_platform import own_platform
 from peerdisco.host.reserve import Reserve
@@ -69,6 +70,7 @@ def host_machine(
             installation=HostInstallation(root),
             meter=HostMeter(),
             start_exporter=start_exporter,
+            pack_installer=pack_installer,
         )
     finally:
         owners.close()

@@ -154,6 +154,7 @@ def busy(members, jobs, monkeypatch):
 
 
 PAGES = ["/", "/jobs", "/jobs/bad", "/data", "/data/t", "/no/such/page", "/jobs?prefix=%3Cb%3E"]
+PAGES += ["/settings", "/settings?q=%3Cimg+src%3Dx", "/nodes/add"]
 
 
 @pytest.mark.parametrize("path", PAGES)
@@ -332,5 +333,5 @@ async def test_an_administrator_can_pause_and_resume_nodes(members, whole_node):
         ):
             async with web.get("/", headers={"Authorization": f"Bearer {token}"}) as response:
                 html = await response.text()
-            assert expected == re.findall(r'class="action" data-path="([^"]*)"', html)
+            assert expected == re.findall(r'data-path="([^"]*/(?:pause|resume))"', html)
             assert "<small>its disk is slow</small>" in html

@@ -44,6 +44,7 @@ def test_only_harmless_routes_are_public(whole_node):
     public = {route.path for route in whole_node.app()[ROUTES] if route.access is Access.PUBLIC}
     assert public == {
         "/healthz", "/readyz", "/ca.pem", "/static/{name}", "/favicon.ico", "/login", LOGIN, LOGOUT,
+        "/api/v1/installer",  # it checks a join token itself
     }  # fmt: skip
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from peerdisco_webui.rest.deployments import DeploymentList
 from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
 from peerdisco_webui.rest.messages import (
     BlobView,
@@ -18,7 +19,10 @@ from peerdisco_webui.rest.messages import (
     TagPage,
     TagView,
 )
+from peerdisco_webui.rest.settings import SettingList
+from peerdisco_webui.rest.space import RetentionView
 from peerdisco_webui.rest.tasks import JobTimeline, TaskList
+from peerdisco_webui.rest.tokens import TokenPage
 from peerdisco_webui.rest.upkeep import LayoutPlan, LayoutRequest
 
 
@@ -88,6 +92,34 @@ class Storage(Protocol):
         """What a change of the layout would move."""
 
 
+class Space(Protocol):
+    """What takes space."""
+
+    async def retention(self) -> RetentionView:
+        """When ended jobs are purged, and what the latest sweep did."""
+
+
+class Deployments(Protocol):
+    """The machines that this node installs."""
+
+    def deployments(self) -> DeploymentList:
+        """Whether and where this node deploys, and its latest deployments."""
+
+
+class Settings(Protocol):
+    """What this node was started with."""
+
+    def list(self) -> SettingList:
+        """All options and settings."""
+
+
+class Tokens(Protocol):
+    """The tokens of the cluster."""
+
+    async def tokens(self) -> TokenPage:
+        """The valid ones, without their secrets."""
+
+
 class Views(Protocol):
     """All that the pages show."""
 
@@ -114,3 +146,19 @@ class Views(Protocol):
     @property
     def storage(self) -> Storage:
         """The layout and its upkeep."""
+
+    @property
+    def space(self) -> Space:
+        """What takes space, and the retention of jobs."""
+
+    @property
+    def deployments(self) -> Deployments:
+        """The machines that this node installs."""
+
+    @property
+    def settings(self) -> Settings:
+        """The options of this node."""
+
+    @property
+    def tokens(self) -> Tokens:
+        """The tokens of the cluster."""

@@ -121,8 +121,9 @@ def test_a_login_link_works_on_another_machine(node, browser, until):
     assert browser.address == f"{node.url}/"
     assert "peerdisco" not in browser.script("document.cookie"), "a script can read the session"
 
-    browser.script("document.getElementById('join').click()")
-    until(lambda: "peerdisco --join pd1." in browser.text, "the page may change something")
+    browser.click("Add a machine")
+    browser.click("Show the lines")
+    until(lambda: "--join pd1." in browser.text, "the page may change something")
     for path, words in (("/jobs", "No jobs"), ("/data", "Data"), ("/api/v1/status", "verdict")):
         browser.open(node.url + path)
         until(lambda words=words: words in browser.text, f"{path} opens")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from peerdisco_common.urls import INPUT_TAG, JOB_TAG
+from peerdisco_common.urls import INPUT_TAG, JOB_TAG, lists_code
 from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import may_write
 from peerdisco_webui.http.wire import tag_name
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Views
@@ -38,7 +39,8 @@ class DataPages:
         page = await self._views.tags.list(prefix, after=after, limit=TAGS_PER_PAGE)
         if not prefix:
             page = await self._without_jobs(page)
-        rows = await self._sizes.of_tags(page.names)
+        names = [name for name in page.names if may_write(request) or not lists_code(name)]
+        rows = await self._sizes.of_tags(names)
         return Page("data.html", page=page, rows=rows, prefix=prefix)
 
     async def _without_jobs(self, page: TagPage) -> TagPage:

@@ -13,7 +13,7 @@ from aiohttp import hdrs, web
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import GRANTED, Access
+from peerdisco_webui.http.security import GRANTED, Access, session_cookie
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE
 from peerdisco_webui.ports import Cluster
 from peerdisco_webui.rest.errors import ApiError, NotFound
@@ -138,6 +138,7 @@ class Frame:
             "scheme": request.scheme,
             "path": request.rel_url.raw_path,
             "query": dict(request.query),
+            "is_logged_in": session_cookie(request) in request.cookies,
             "may_write": access >= Access.WRITE,
             "may_manage": access >= Access.ADMIN,
         }

@@ -85,3 +85,21 @@ class HostKeyConfirmation(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/deployments/{id}/confirm`: the fingerprint that was shown."""
 
     fingerprint: str
+
+
+class JoinLines(View, frozen=True, kw_only=True):
+    """The response to `POST /api/v1/join-lines`: how to add a machine by hand.
+
+    Attributes:
+        lines: For a shell there; they install the responding node's build, and join.
+        fetches: Whether they fetch the installer; else it must be copied there first.
+        token: The new join token in them, with which `GET /api/v1/installer` works too.
+        id: Of that token.
+    """
+
+    lines: str
+    fetches: bool
+    token: str
+    id: str
+    expires_at: float
+    notices: tuple[str, ...] = ()

@@ -49,7 +49,7 @@ function fieldsOf(form) {
   const fields = {};
   for (const field of form.elements) {
     if (!field.name || !field.value || (field.type === "radio" && !field.checked)) continue;
-    const typed = { checkbox: field.checked, number: Number(field.value) };
+    const typed = { checkbox: field.checked, boolean: field.value === "true", number: Number(field.value) };
     fields[field.name] = typed[field.dataset.type ?? field.type] ?? field.value;
   }
   return fields;
@@ -92,9 +92,4 @@ document.addEventListener("submit", (event) => {
   if (!form.matches("[data-path]")) return;
   event.preventDefault();
   act(form, event.submitter, fieldsOf(form));
-});
-document.getElementById("join")?.addEventListener("click", async () => {
-  const place = document.getElementById("join-command");
-  place.querySelector("code").textContent = (await call("POST", "/api/v1/join-command")).command;
-  place.hidden = false;
 });

@@ -1,19 +1,26 @@
-// Exchanges the token after # for a session, and leaves no trace of it in the address bar.
+// Exchanges a token for a session: one that is pasted, or the one after #, which leaves no trace
+// in the address bar.
 
 const TIMEOUT_MS = 10000;
 
-async function logIn() {
+function followLink() {
   const token = location.hash.slice(1);
-  if (!token) return;
+  if (!token || location.pathname !== "/login") return; // elsewhere it names a part of the page
   history.replaceState(null, "", location.pathname);
+  logIn(token);
+}
+
+async function logIn(token) {
+  if (!/^[ -~]+$/.test(token)) return say("This is no token: copy it again, in full.");
   try {
     const response = await fetch("/api/v1/login", {
       method: "POST",
       headers: { "X-Peerdisco": "1", Authorization: `Bearer ${token}` },
       signal: AbortSignal.timeout(TIMEOUT_MS),
     });
-    if (response.ok) location.replace("/");
-    else say((await response.json()).detail);
+    if (!response.ok) say((await response.json()).detail.replaceAll("`", ""));
+    else if (location.pathname === "/login") location.replace("/");
+    else location.reload(); // the page that had asked for the login
   } catch {
     say("The node did not respond in time.");
   }
@@ -26,5 +33,9 @@ function say(text) {
 }
 
 // A link that is opened where this page is already open changes nothing but what is after #.
-addEventListener("hashchange", logIn);
-logIn();
+addEventListener("hashchange", followLink);
+document.getElementById("paste").addEventListener("submit", (event) => {
+  event.preventDefault();
+  logIn(document.getElementById("token").value.trim().split("/login#").at(-1));
+});
+followLink();

@@ -21,6 +21,11 @@ export async function page(address, request = { signal: AbortSignal.timeout(TIME
   return new DOMParser().parseFromString(text, "text/html");
 }
 
+// A download that needs headers, as a Blob.
+export async function file(address, headers) {
+  return (await checked(address, { headers })).blob().catch(silent);
+}
+
 async function checked(address, request) {
   const response = await fetch(address, request).catch(silent);
   if (response.ok) return response;

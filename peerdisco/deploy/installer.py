@@ -1,0 +1,110 @@
+"""What runs on a machine that is added by hand: the `__main__` of the archive of `pack.py`.
+
+It installs the build in the archive once, as a deployment would, and then is that `peerdisco`. Like
+`agent.py`, it imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import platform
+import shutil
+import sys
+import zipfile
+from contextlib import suppress
+from pathlib import Path
+
+from peerdisco.deploy.agent import PYTHON, Agent, Failed, Json
+
+ROOT = "~/.local/share/peerdisco-builds"
+LINK = "~/.local/bin/peerdisco"
+OLDEST, NEWEST = (3, 11), (3, 15)
+
+
+class _Installer(Agent):
+    """Makes builds, and keeps no state of a node."""
+
+    def __init__(self, root: Path, archive: zipfile.ZipFile) -> None:
+        super().__init__()
+        self._root, self._archive = root, archive
+
+    def install(self, name: str, about: Json) -> str:
+        """Returns why the build has no compiled module, if so."""
+        if about["fits"] == [PYTHON, sys.platform, platform.machine()]:
+            self.create(name)
+            self._add(name, "own", "libraries")
+            with suppress(Failed):  # the imports decide
+                return self.finish(name, about["modules"])
+        _say("fetching libraries from this machine's index, since the node's do not work here")
+        self.create(name)
+        self.fetch(name, about["requirements"], about["pins"])
+        self._add(name, "own")
+        return self.finish(name, about["modules"])
+
+    def _add(self, name: str, *parts: str) -> None:
+        for part in parts:
+            with self._archive.open(part) as file:
+                self._extract(name, file)
+
+    def _build(self, name: str) -> Path:
+        return self._root / name
+
+    def _save(self) -> None:
+        pass
+
+
+def main() -> None:
+    """Install, unless that is done, and run `peerdisco` with the arguments."""
+    with zipfile.ZipFile(sys.argv[0]) as archive:
+        about = json.loads(archive.read("build.json"))
+        _choose_python(about["python"])
+        root = Path(ROOT).expanduser()
+        folder = root / f"{about['id']}-py{PYTHON}-{platform.machine()}"
+        root.mkdir(parents=True, exist_ok=True)
+        with (root / "lock").open("a") as lock:  # machines may share a home
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not (folder / "complete").exists():
+                _say(f"installing into {folder}")
+                if missing := _Installer(root, archive).install(folder.name, about):
+                    _say(f"without the compiled module, jobs take more CPU time: {missing}")
+            program = _link(root, folder / "bin/peerdisco")
+    _say(f"installed as {program}")
+    if sys.argv[1:]:
+        os.execv(program, [str(program), *sys.argv[1:]])  # noqa: S606
+
+
+def _choose_python(wanted: str) -> None:
+    """Continue with the node's version of Python if it is here, since jobs need that."""
+    if wanted == PYTHON:
+        return
+    other = shutil.which(f"python{wanted}")
+    if other and os.path.realpath(other) != os.path.realpath(sys.executable):
+        os.execv(other, [other, *sys.argv])  # noqa: S606
+    if not OLDEST <= sys.version_info[:2] <= NEWEST:
+        raise Failed(f"it does not run on Python {PYTHON}: install Python {wanted}")
+    _say(f"this is Python {PYTHON}; jobs from Python {wanted} need that version here")
+
+
+def _link(root: Path, program: Path) -> Path:
+    """Put the program on the user's PATH, in place of an earlier build but of nothing else."""
+    link = Path(LINK).expanduser()
+    with suppress(OSError):
+        if link.is_symlink() and link.readlink().is_relative_to(root):
+            link.unlink()
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to(program)
+        return link
+    return program
+
+
+def _say(text: str) -> None:
+    sys.stderr.write(f"peerdisco: {text}\n")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (Failed, OSError) as error:
+        sys.exit(f"peerdisco: cannot install: {error}")

@@ -1,0 +1,39 @@
+"""Has a process pack this build for another machine (`deploy/pack.py`), which takes seconds."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import tempfile
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+
+PIECE_BYTES = 1 << 18
+SAID_BYTES_MAX = 4096
+
+
+async def pack_installer() -> AsyncGenerator[bytes, None]:
+    """The pieces of the archive. Raises OSError."""
+    with (
+        tempfile.TemporaryDirectory(prefix="peerdisco-installer-") as folder,
+        tempfile.TemporaryFile() as said,
+    ):
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "peerdisco.deploy.pack", folder),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=said,
+            limit=PIECE_BYTES,
+        )
+        assert process.stdout is not None
+        try:
+            while piece := await process.stdout.read(PIECE_BYTES):
+                yield piece
+            if status := await process.wait():
+                said.seek(0)
+                reason = said.read(SAID_BYTES_MAX).decode(errors="replace").strip()
+                raise OSError(f"this node cannot pack its build: {reason or f'status {status}'}")
+        finally:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()  # a full pipe would keep `wait` waiting

@@ -1,0 +1,74 @@
+"""The page of settings: the cluster's tokens and retention, and the options of this node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from functools import cached_property
+from typing import TypeVar
+
+from aiohttp import web
+
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page, access_of
+from peerdisco_webui.ports import Views
+from peerdisco_webui.rest.errors import ApiError
+from peerdisco_webui.rest.settings import SettingView
+from peerdisco_webui.rest.tokens import TokenPage
+
+WAIT_S = 1.0
+TOKENS_MAX = 100
+
+T = TypeVar("T")
+
+
+class SettingsPages:
+    """Its handler."""
+
+    def __init__(self, frame: Frame, views: Views) -> None:
+        self._frame = frame
+        self._views = views
+
+    def routes(self) -> tuple[Route, ...]:
+        return (self._frame.route("/settings", self.settings),)
+
+    async def settings(self, request: web.Request) -> Page:
+        """The options that have all words of `q`, changed ones first."""
+        tokens, retention = await asyncio.gather(
+            self._tokens(request), _briefly(self._views.space.retention())
+        )
+        words = request.query.get("q", "").lower().split()
+        # A refresh takes only the live parts, and the options are most of the page.
+        options = () if REFRESH_HEADER in request.headers else self._options
+        found = [one for one in options if all(word in _text(one) for word in words)]
+        return Page(
+            "settings.html",
+            tokens=tokens,
+            tokens_max=TOKENS_MAX,
+            retention=retention,
+            changed=[one for one in found if one.origin != "default"],
+            unchanged=[one for one in found if one.origin == "default"],
+        )
+
+    async def _tokens(self, request: web.Request) -> TokenPage | None:
+        if access_of(request) < Access.ADMIN:
+            return None
+        return await _briefly(self._views.tokens.tokens())
+
+    @cached_property
+    def _options(self) -> tuple[SettingView, ...]:
+        return self._views.settings.list().settings
+
+
+async def _briefly(answer: Awaitable[T]) -> T | None:
+    """None if the nodes that have it do not respond."""
+    try:
+        async with asyncio.timeout(WAIT_S):
+            return await answer
+    except (ApiError, OSError):
+        return None
+
+
+def _text(one: SettingView) -> str:
+    return f"--{one.name.replace('set.', 'set ', 1)} {one.value} {one.origin} {one.meaning}".lower()
