@@ -40,16 +40,16 @@ class Selection:
     older_than_s: float | None
 
     def has(self, job: JobSummary, now: float) -> bool:
-        """Whether name and age match. A pattern may leave out the name's part from `@` on."""
+        """Whether name and age match."""
         since = max(job.finished_at, job.submitted_at)
         if self.older_than_s is not None and not 0 < since < now - self.older_than_s:
             return False
-        names = job.name, job.name.partition("@")[0]
-        return not self.patterns or any(
-            fnmatchcase(name, pattern) if is_pattern(pattern) else job.name == pattern
-            for pattern in self.patterns
-            for name in names
-        )
+        return not self.patterns or any(_matches(job.name, one) for one in self.patterns)
+
+
+def _matches(name: str, pattern: str) -> bool:
+    """Only a pattern with `@` sees what follows it: else `run-*5` would match random digits."""
+    return fnmatchcase(name if "@" in pattern else name.partition("@")[0], pattern)
 
 
 def is_pattern(name: str) -> bool:

@@ -126,6 +126,8 @@ def test_many_jobs_are_purged_but_active_ones_only_on_request(run, jobs):
     assert "Keeping 1 active job" in dry.stderr
     assert ["etl-busy"] == plain(run("job", "purge", "@", "--dry-run"))
     assert [] == plain(run("job", "purge", "--older-than", "1h"))
+    assert [] == plain(run("job", "purge", "etl-*[0-9]*"))  # only the ids have digits
+    assert ["etl-bad"] == plain(run("job", "purge", "*bad@*[0-9]*", "--dry-run"))
     for wrong in ([], ["--owner", ""], ["*", "--owner", ""], ["--older-than", "7"], ["x@1", "*"]):
         assert run("job", "purge", *wrong).exit_code != 0
     assert everything == jobs.names()
