@@ -157,7 +157,7 @@ def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
             one.tags,
             size(one.bytes),
             "incomplete" if one.problems else "complete",
-            " ".join([*(one.patterns or ["*"]), *(f"--exclude {it}" for it in one.exclude)]),
+            one.selection,
         )
         for one in found
     ]

@@ -100,7 +100,7 @@ class Backups:
                 backup. Default: `DDFS_WRITE_TOKEN`.
             progress: See `create`.
         """
-        selection, chosen = Selection.of(patterns, exclude), choose(self._target, backup)
+        selection, chosen = Selection.of(patterns, exclude), self._choose(backup)
         tally = Tally(chosen, progress)
         Restorer(
             files=_files(peer),
@@ -117,7 +117,7 @@ class Backups:
 
     def verify(self, backup: str | None = None, *, progress: Progress | None = None) -> Report:
         """Read all of a backup, and compare each blob with its hash. It needs no cluster."""
-        tally = Tally(choose(self._target, backup), progress)
+        tally = Tally(self._choose(backup), progress)
         upkeep.verify(self._target, Manifest(self._target, tally.report.backup), tally)
         return _complete(tally.report, "cannot be restored completely")
 
@@ -153,6 +153,21 @@ class Backups:
             others = [one for one in self.list() if one.id not in ids]
             ids.update(upkeep.expired(others, keep, older_than_s))
         return upkeep.prune(self._target, sorted(ids), dry_run=dry_run)
+
+    def _choose(self, backup: str | None) -> str:
+        """Warns if the default is a backup of some tags, which could be taken for one of all."""
+        chosen = choose(self._target, backup)
+        if backup is not None:
+            return chosen
+        newest = Manifest(self._target, chosen).backup()
+        if newest.patterns or newest.exclude:
+            others = [one.id for one in self.list() if one.series != newest.series]
+            if others:
+                warn(
+                    f"the newest backup, {chosen}, has only {newest.selection}; for other tags, "
+                    f"name another one, such as {others[-1]}: see `peerdisco backup list`"
+                )
+        return chosen
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(self) -> list[Backup]:

@@ -7,6 +7,7 @@ that was cut short never does.
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Iterable, Iterator, Sequence
 
 from peerdisco.client.backup.folders import Target
@@ -15,6 +16,7 @@ from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import Chunker
 
 BLOBS = "blobs"
+LOCKS = 1024
 _FILE = re.compile(r"(b3-[0-9a-f]{64})\.(0|[1-9][0-9]{0,18})")
 
 
@@ -39,6 +41,17 @@ def blobs_in(entries: Iterable[Sequence[str]]) -> list[str]:
     """The ids of the blobs in the entries of a tag, each once."""
     urls = (url for entry in entries for url in entry if url.startswith(BLOB))
     return list(dict.fromkeys(map(blob_id, urls)))
+
+
+class BlobLocks:
+    """Keeps the threads of several tags from transferring the same blob at once."""
+
+    def __init__(self) -> None:
+        self._locks = [threading.Lock() for _ in range(LOCKS)]
+
+    def of(self, blob: str) -> threading.Lock:
+        """The lock of a blob, which it shares with a few others."""
+        return self._locks[hash(blob) % LOCKS]
 
 
 class WrongContent(PeerdiscoError):

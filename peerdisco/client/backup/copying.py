@@ -10,8 +10,9 @@ import tempfile
 import threading
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from http import HTTPStatus
 
-from peerdisco.client.backup.blob_files import blob_path, blobs_in, verified, whole_blobs
+from peerdisco.client.backup.blob_files import BlobLocks, blob_path, blobs_in, verified, whole_blobs
 from peerdisco.client.backup.claims import Claim, Work, is_running
 from peerdisco.client.backup.folders import Target
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag, manifest_path
@@ -25,20 +26,21 @@ from peerdisco.client.errors import (
     Refused,
     TimedOut,
     TokenNeeded,
+    Unavailable,
 )
 from peerdisco.client.parallel import Pool
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
-from peerdisco_common.urls import BLOB, JOB, RAW, SEGMENT, TAG, TEXT
+from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RAW, SEGMENT, TAG, TEXT
 from peerdisco_webui.rest.messages import TagView
 
 VERSIONS_MAX = 4
 """How often a tag is read, if its blobs keep vanishing."""
 PRUNE_WAIT_S_MAX, PRUNE_POLL_S = 3600.0, 1.0
-BLOB_LOCKS = 1024
 NAMES_SHOWN = 5
-BAD_NAME = 400
+OF_RESULTS = (JOB, SEGMENT, DIR, DISCO)
+"""URLs that are read through a job, unless their entry also has a blob."""
 
 
 @dataclass(slots=True)
@@ -54,9 +56,7 @@ class Copier:
     _needed: dict[str, int] = field(default_factory=dict)
     _outside: list[str] = field(default_factory=list)
     _blob_pool: Pool = field(default_factory=Pool)
-    _locks: list[threading.Lock] = field(
-        default_factory=lambda: [threading.Lock() for _ in range(BLOB_LOCKS)]
-    )
+    _locks: BlobLocks = field(default_factory=BlobLocks)
 
     def run(self) -> None:
         """Make it. If this raises, there is no new backup."""
@@ -121,27 +121,42 @@ class Copier:
 
     def _save(self, name: str) -> SavedTag | None:
         """One version of a tag, once its blobs are copied; None if it is gone or has a problem."""
-        problems, failed, lost = self.tally.report.problems, None, ""
+        try:
+            return self._save_version(name)
+        except TokenNeeded:
+            problem = "it is protected: give its token, or exclude it"
+        except Refused as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            problem = "it holds a job's code, which a read-only token cannot read: exclude it"
+        self.tally.report.problems[name] = problem
+        return None
+
+    def _save_version(self, name: str) -> SavedTag | None:
+        failed, problem = None, ""
         for _ in range(VERSIONS_MAX):
-            try:
-                tag = self._read(name)
-            except TokenNeeded:
-                problems[name] = "it is protected: give its token, or exclude it"
-                return None
-            if tag is None:
+            if (tag := self._read(name)) is None:
                 return None
             if tag.version == failed:
                 break
             blobs = blobs_in(tag.urls)
-            absent = [blob for blob in blobs if blob not in self._present]
-            for _ in self._blob_pool.map(self._copy, absent):
-                pass
-            lost = next((blob for blob in absent if blob not in self._present), "")
-            if not lost:
+            if not (problem := self._copy_all(blobs)):
                 return _saved_tag(tag, {blob: self._present[blob] for blob in blobs})
             failed = tag.version
-        problems[name] = f"the cluster has lost its blob {lost}: restore it, or remove that entry"
+        self.tally.report.problems[name] = problem
         return None
+
+    def _copy_all(self, blobs: list[str]) -> str:
+        """Why some could not be copied; empty if all are. One tag must not prevent a backup."""
+        absent = [blob for blob in blobs if blob not in self._present]
+        try:
+            for _ in self._blob_pool.map(self._copy, absent):
+                pass
+        except Unavailable as error:  # if it is the whole cluster, the next read of the tag raises
+            return f"its data cannot be read now: {error}"
+        if lost := next((blob for blob in absent if blob not in self._present), None):
+            return f"the cluster has lost its blob {lost}: restore it, or remove that entry"
+        return ""
 
     def _read(self, name: str) -> TagView | None:
         token = self.files.read_token(TagRef(name), token_of(name, self.tokens))
@@ -152,12 +167,13 @@ class Copier:
                 raise PeerdiscoError(f"cannot read tag {name}: {error}") from error
             return None
         except Refused as error:
-            if error.status != BAD_NAME:  # an entry may refer to a tag that cannot exist
+            # An entry may refer to a tag that cannot exist.
+            if error.status != HTTPStatus.BAD_REQUEST:
                 raise
             return None
 
     def _copy(self, blob: str) -> None:
-        with self._locks[hash(blob) % BLOB_LOCKS]:  # several tags may have it
+        with self._locks.of(blob):
             if blob in self._present:
                 return
             try:
@@ -177,9 +193,9 @@ class Copier:
     def _check_entries(self, tag: SavedTag) -> None:
         """Note the entries whose data is not in the backup."""
         urls = [entry[0] for entry in tag.urls if not any(url.startswith(BLOB) for url in entry)]
-        if any(url.startswith((JOB, SEGMENT)) for url in urls):
+        if any(url.startswith(OF_RESULTS) for url in urls):
             self.tally.report.problems[tag.name] = (
-                "it lists temporary results of a job, which are not copied: use save=True"
+                "it links to results of a job, which are not copied: use save=True"
             )
         elif not all(url.startswith((TAG, RAW, TEXT)) for url in urls):
             self._outside.append(tag.name)

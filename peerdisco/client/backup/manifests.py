@@ -56,6 +56,16 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     bytes: _Count
     problems: dict[str, str] = {}
 
+    @property
+    def series(self) -> tuple[frozenset[str], frozenset[str]]:
+        """Equal for backups that replace each other."""
+        return frozenset(self.patterns), frozenset(self.exclude)
+
+    @property
+    def selection(self) -> str:
+        """Its patterns, as on a command line."""
+        return " ".join([*(self.patterns or ["*"]), *(f"--exclude {it}" for it in self.exclude)])
+
 
 class SavedTag(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One version of a tag, without its tokens; `blobs` has the size of each of its blobs."""

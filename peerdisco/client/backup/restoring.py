@@ -16,7 +16,7 @@ from itertools import accumulate, chain
 
 from msgspec.structs import replace
 
-from peerdisco.client.backup.blob_files import WrongContent, blob_path, damaged
+from peerdisco.client.backup.blob_files import BlobLocks, WrongContent, blob_path, damaged
 from peerdisco.client.backup.folders import Missing, Target
 from peerdisco.client.backup.manifests import Manifest, SavedTag
 from peerdisco.client.backup.reports import Tally
@@ -58,6 +58,9 @@ class Restorer:
     overwrite: bool
     unprotected: bool
     _blob_pool: Pool = field(default_factory=Pool)
+    _locks: BlobLocks = field(default_factory=BlobLocks)
+    _stored: set[tuple[str, str]] = field(default_factory=set)
+    """The blobs that the cluster is known to have, each with the replicas that were asked for."""
 
     def run(self) -> None:
         """Restore all that can be; nothing if the manifest is damaged."""
@@ -171,7 +174,16 @@ class Restorer:
 
     def _upload(self, tag: SavedTag, *, ask: bool) -> int:
         """Send the blobs that the cluster lacks; their number."""
-        return sum(self._blob_pool.map(partial(self._send, tag, ask), tag.blobs))
+        return sum(self._blob_pool.map(partial(self._send_once, tag, ask), tag.blobs))
+
+    def _send_once(self, tag: SavedTag, ask: bool, blob: str) -> bool:
+        """Copies of a tag share their blobs."""
+        with self._locks.of(blob):
+            if _stored_key(tag, blob) in self._stored:
+                return False
+            is_sent = self._send(tag, ask, blob)
+            self._stored.add(_stored_key(tag, blob))
+            return is_sent
 
     def _send(self, tag: SavedTag, ask: bool, blob: str) -> bool:
         cluster, size = self.files.cluster, tag.blobs[blob]
@@ -217,6 +229,7 @@ class Restorer:
             try:
                 return change()
             except NotFound:  # blobs were collected since their upload
+                self._stored.difference_update([_stored_key(tag, blob) for blob in tag.blobs])
                 self._upload(tag, ask=True)
         return change()
 
@@ -241,6 +254,10 @@ class Restorer:
         for key, value in tag.attributes.items() - had.items():
             self.files.cluster.set_attribute(tag.name, key, value, token=token)
         return had != tag.attributes
+
+
+def _stored_key(tag: SavedTag, blob: str) -> tuple[str, str]:
+    return blob, tag.attributes.get(REPLICAS, "")
 
 
 def _lists(tag: SavedTag) -> list[list[str]]:

@@ -59,9 +59,7 @@ def expired(backups: Sequence[Backup], keep: int | None, older_than_s: float | N
     now = datetime.now(UTC)
     series: dict[object, list[Backup]] = {}
     for backup in backups:
-        series.setdefault((frozenset(backup.patterns), frozenset(backup.exclude)), []).append(
-            backup
-        )
+        series.setdefault(backup.series, []).append(backup)
     ids: list[str] = []
     for some in series.values():
         last_complete = [one.id for one in some if not one.problems][-1:]

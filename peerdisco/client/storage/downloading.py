@@ -95,7 +95,7 @@ def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
         taken.add(_key(chosen))
         reserved.add(_key(chosen))
         names.append(chosen)
-        if "/".join(chosen) != name:
+        if "/".join(chosen) != name.removeprefix("./"):  # as the files of a table begin
             notes.append(f"{printable_name(name):.200} is written as {'/'.join(chosen)}")
         if file.name is not None and file.name.part is not None and file.name.part.first:
             notes.append(f"{'/'.join(chosen)} is only a part of the file that was stored")

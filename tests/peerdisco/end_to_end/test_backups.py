@@ -96,6 +96,9 @@ def test_a_destroyed_cluster_comes_back_byte_for_byte(nodes, connect_to, peerdis
     again = Backups(target).create(peer=files.cluster, tokens={"*": "s3cret"})
     assert (len(names), 0) == (first["tags"], again.blobs)
     assert b"s3cret" not in gzip.decompress(next(tmp_path.glob("backups/backups/*")).read_bytes())
+    files.tag("link", [f"tag://disco:job:{job.name}"])
+    done = peerdisco("backup", str(tmp_path / "linked"), "link", "sales", peer=reader, code=6)
+    assert "a read-only token cannot read" in done.stderr
     old.kill()
     shutil.rmtree(old.root)
 
@@ -172,7 +175,7 @@ def test_some_tags_are_restored_under_a_prefix_with_their_inner_ones(files, own,
     assert [b"then"] == read(files, f"r{own}outer")
     assert 2 == len(list(files.list("r" + own)))
     with pytest.raises(BadInput, match=r"no tag in backup .* matches typo"):
-        backups.restore(["*outer", "typo"], peer=files.cluster)
+        backups.restore(["*outer", "typo"], backup=chosen, peer=files.cluster)
 
 
 def test_a_tag_that_differs_is_overwritten_only_when_asked(files, own, backups, peerdisco, three):
@@ -270,8 +273,43 @@ def test_tags_that_change_vanish_or_lose_blobs_meanwhile(files, own, backups, mo
 def test_data_that_is_not_copied_is_named(files, own, backups):
     files.tag(own + "web", ["https://example.org/a", "file:///etc/hostname"])
     files.tag(own + "kept", ["job://node/name/0/0/0"])
+    files.tag(own + "index", ["dir://node/disco/node/00/name/.disco/map-0.results"])
     with pytest.warns(UserWarning, match=f"not their contents, in 1 tag: {own}web"):
-        assert [own + "kept"] == list(problems(backups.create, own + "*", peer=files.cluster))
+        found = problems(backups.create, own + "*", peer=files.cluster)
+    assert {own + "kept", own + "index"} == found.keys()
+
+
+def test_a_tag_that_cannot_be_read_does_not_prevent_a_backup(files, own, backups, monkeypatch):
+    push(files, own + "good", b"good")
+    [[away, _]] = push(files, own + "away", b"on a node that is down")
+    open_blob = files.cluster.open_blob
+
+    def partly_down(blob):
+        if blob in away:
+            raise Unavailable("cannot reach enough replicas")
+        return open_blob(blob)
+
+    monkeypatch.setattr(files.cluster, "open_blob", partly_down)
+    assert [own + "away"] == list(problems(backups.create, own + "*", peer=files.cluster))
+    assert [own + "good"] == [tag.name for tag in backups.tags()]
+
+
+def test_blobs_that_tags_share_are_restored_once(files, own, backups):
+    urls = push(files, own, b"1", b"2", b"3")
+    for number in range(10):
+        files.put(f"{own}{number}", urls)
+    backups.create(own + "*", peer=files.cluster)
+    assert 3 == backups.restore(prefix="r", peer=files.cluster).blobs
+
+
+def test_a_backup_of_some_tags_is_not_taken_for_one_of_all(files, own, backups):
+    for name in "ab":
+        push(files, own + name, b"x")
+    whole = backups.create(own + "*", peer=files.cluster).backup
+    backups.create(own + "a", peer=files.cluster)
+    for call in (backups.verify, lambda: backups.restore(peer=files.cluster)):
+        with pytest.warns(UserWarning, match=f"has only {own}a; .* such as {whole}"):
+            call()
 
 
 def test_the_tags_of_jobs_are_copied_only_when_asked(files, own, backups):
@@ -409,6 +447,13 @@ def test_pull_makes_names_harmless(files, own, tmp_path):
     written = ["up", "abs", "_", "d~2", "d/e", "x", "x~3", "x~2", "a_b", "é" * 125 + ".txt"]
     expected = {f"out/{name}": b"%d" % n for n, name in enumerate([*written, f"{own}-11"])}
     assert expected == contents(tmp_path)
+
+
+@pytest.mark.filterwarnings("error")
+def test_pull_gives_a_partitioned_table_back_without_warnings(files, own, tmp_path):
+    files.push(own, [(io.BytesIO(b"x"), "./y=1/part-0.parquet")])
+    files.download(own, tmp_path)
+    assert {"y=1/part-0.parquet": b"x"} == contents(tmp_path)
 
 
 def test_pull_overwrites_nothing_unasked_and_follows_no_link(files, own, tmp_path):
