@@ -250,6 +250,15 @@ class Prepared:
     versions: Mapping[str, str]
 
 
+@dataclass(frozen=True, slots=True)
+class EnvironmentState:
+    """An environment that is warm, or being prepared."""
+
+    name: str
+    is_ready: bool
+    is_in_use: bool
+
+
 class Environments(Protocol):
     """The Python environments that jobs bring."""
 
@@ -264,6 +273,9 @@ class Environments(Protocol):
         All who want the same one share one build, and its failure; a later call tries again. If it
         is there and was used recently, entering neither waits nor reports progress.
         """
+
+    def states(self) -> Sequence[EnvironmentState]:
+        """Of those that are warm or being prepared; others may be on the disk."""
 
 
 class NoEnvironments:
@@ -280,6 +292,9 @@ class NoEnvironments:
     ) -> AbstractAsyncContextManager[Prepared]:
         del environment, read_blob, on_progress
         raise NoEnvironment(self._reason)
+
+    def states(self) -> Sequence[EnvironmentState]:
+        return ()
 
 
 class DeployRun(Protocol):

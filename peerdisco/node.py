@@ -43,9 +43,12 @@ from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
 from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, says_ephemeral
+from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads, Weakest
+from peerdisco.status.lookout import Lookout
 from peerdisco.status.member_log import MemberLog
 from peerdisco.status.pauses import Pauses
+from peerdisco.status.reports import Outlook, Reports
 from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
 from peerdisco.status.usage import UsageReader
@@ -202,9 +205,24 @@ class Node:
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
         self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
-        jobs = self.coordination.groups
-        self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
+        self._make_observers()
         self.api = self._make_api()
+
+    def _make_observers(self) -> None:
+        """What monitoring and the pages know about this node and the others."""
+        machine, me, jobs = self._machine, self.identity.node_id, self.coordination.groups
+
+        def outlook() -> Outlook:
+            return Outlook(tuple(self.membership.lasting()), self.storage.layout.epoch)
+
+        self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
+        self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
+        self._lookout = Lookout(
+            me, self.peers, self.membership, machine.wall_time, outlook, self._name_of
+        )
+        self._feed = Feed(me, machine.wall_time, self._name_of)
+        self.membership.subscribe(self._feed.on_member)
+        self.storage.subscribe(self._feed.on_layout)
 
     def _connect_membership(self) -> None:
         self.peers.serve(EXCHANGE, self.membership.serve_exchange)
@@ -355,6 +373,8 @@ class Node:
             retention=self.retention,
             loads=self.loads,
             usage=self.usage,
+            lookout=self._lookout,
+            feed=self._feed,
             settings=self.settings,
             invitations=self,
             name_of=self._name_of,
@@ -386,6 +406,8 @@ class Node:
                     self.layout_group.run(),
                     self.loads.run(),
                     self._machine.meter.run(),
+                    self._reports.run(),
+                    self._lookout.run(),
                     announce_single_copies(self.storage, self.membership),
                     self.pauses.run(),
                     self.access.tokens.run(),
@@ -425,6 +447,7 @@ class Node:
         if not reopened and not self.entrance.knows_others and self.storage.layout.epoch == 0:
             await self.layout_group.found()
         await self.layout_group.known()
+        self._feed.begin(self.storage.layout)
         return [
             tasks.create_task(service)
             for service in (
@@ -514,6 +537,7 @@ class Node:
             platform=self._machine.platform,
             revokes=True,
             is_ephemeral=self.config.is_ephemeral,
+            has_tls=not is_loopback(self.config.http_host),
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
 

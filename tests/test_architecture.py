@@ -43,6 +43,7 @@ PURE = (
     "**/facts.py",
     "**/messages.py",
     "**/quorum.py",
+    "webui/peerdisco_webui/rest/activity.py",
     "webui/peerdisco_webui/rest/cache.py",
     "peerdisco/export_messages.py",
     "webui/peerdisco_webui/rest/exports.py",

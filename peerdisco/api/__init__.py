@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
+from peerdisco.api.activity import ActivityApi
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.cache import CacheApi
 from peerdisco.api.cluster import ClusterApi
@@ -48,7 +49,9 @@ from peerdisco.layout_group import LayoutGroup
 from peerdisco.machine import Machine
 from peerdisco.overrides import with_overrides
 from peerdisco.reuse.entries import Entries
+from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads
+from peerdisco.status.lookout import Lookout
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.slots import Slots
 from peerdisco.status.usage import UsageReader
@@ -94,6 +97,8 @@ class Api:
         retention: Retention,
         loads: Loads,
         usage: UsageReader,
+        lookout: Lookout,
+        feed: Feed,
         settings: SettingsApi,
         invitations: Issuer,
         name_of: Callable[[str], str],
@@ -111,12 +116,14 @@ class Api:
             asyncio.get_running_loop().time,
             name_of,
             layout_group.join_after_s,
+            feed.since,
         )
 
         self.cluster = add(cluster)
         self.metrics = add(MetricsApi(cluster, usage))
         self.settings = add(settings)
         self.nodes = add(NodesApi(cluster, pauses, slots))
+        self.activity = add(ActivityApi(cluster, self.nodes, lookout, feed))
         self.tokens = add(TokensApi(machine, access, invitations, membership.members))
         self.deployments = add(DeploymentsApi(machine, config, access, invitations))
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
@@ -136,14 +143,8 @@ class Api:
         self.rerun = add(RerunApi(storage, coordination, submissions.unique_name))
         self.cache = add(CacheApi(entries, coordination.details))
         self.raft = add(RaftApi(raft, name_of))
-
-        disco_tags = DiscoTags(self.tags, self.storage, access.policy().verify)
-        self._add_disco(
-            DiscoBlobs(self.blobs, cluster.members, machine.wall_time, disco_tags.who),
-            disco_tags,
-            DiscoJobs(jobs, self.jobs, outputs, storage, submissions, self.outputs),
-            DiscoNodes(storage, cluster, self.nodes, self.storage, self.jobs),
-        )
+        disco_jobs = DiscoJobs(jobs, self.jobs, outputs, storage, submissions, self.outputs)
+        self._add_disco(disco_jobs, machine, storage, access)
 
     def routes(self) -> tuple[Route, ...]:
         """The routes of all subjects."""
@@ -153,7 +154,16 @@ class Api:
         self._routes += subject.routes()
         return subject
 
-    def _add_disco(self, *subjects: Subject) -> None:
+    def _add_disco(
+        self, jobs: DiscoJobs, machine: Machine, storage: Storage, access: ClientAccess
+    ) -> None:
         """Add subjects of Disco's REST, whose clients may also address a node as their proxy."""
+        tags = DiscoTags(self.tags, self.storage, access.policy().verify)
+        subjects: tuple[Subject, ...] = (
+            DiscoBlobs(self.blobs, self.cluster.members, machine.wall_time, tags.who),
+            tags,
+            jobs,
+            DiscoNodes(storage, self.cluster, self.nodes, self.storage, self.jobs),
+        )
         routes = [route for subject in subjects for route in subject.routes()]
         self._routes += [*routes, *map(proxied, routes)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 from aiohttp import web
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -21,6 +21,7 @@ from peerdisco.messages import GPU
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.status.facts import (
     FACTS_KEY,
+    FACTS_MAX,
     NodeLoad,
     facts_of,
     facts_of_workers,
@@ -60,6 +61,7 @@ class ClusterApi:
         now: The loop's clock.
         name_of: The display name of a node, by its id.
         join_after_s: How long a node must be alive before it stores data.
+        since: When a member got its state.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class ClusterApi:
         now: Callable[[], float],
         name_of: Callable[[str], str] = lambda node: node[:8],
         join_after_s: float = 0.0,
+        since: Callable[[str], float] = lambda _: 0.0,
     ) -> None:
         self._identity = identity
         self._config = config
@@ -80,6 +83,7 @@ class ClusterApi:
         self._layout = layout
         self._awaited = awaited
         self._now = now
+        self._since = since
         self._moved_at = -math.inf
         """When a lasting member last joined or left."""
         self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
@@ -240,4 +244,13 @@ class ClusterApi:
             ephemeral=member.is_ephemeral,
             drain="" if state in (None, NodeState.UP) else DRAIN[bool(load.is_drained)],
             removed=state is NodeState.GONE,
+            since=self._since(member.id),
+            url=_url(facts.http, facts.has_tls),
         )
+
+
+@lru_cache(FACTS_MAX)
+def _url(http: str, has_tls: bool) -> str:
+    """Beyond loopback, every release has TLS."""
+    is_plain = not has_tls and is_loopback(http.rpartition(":")[0].strip("[]"))
+    return f"{'http' if is_plain else 'https'}://{http}" if http else ""

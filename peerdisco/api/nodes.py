@@ -83,12 +83,12 @@ class NodesApi:
         return msgspec.structs.replace(node, paused=reason)
 
     def _living(self, name: str) -> MemberView:
-        node = self._node(name)
+        node = self.find(name)
         if node.state not in (MemberState.ALIVE, MemberState.SUSPECT):
             raise Unavailable(f"node {node.name} is not responding, and runs no tasks")
         return node
 
-    def _node(self, name: str) -> MemberView:
+    def find(self, name: str) -> MemberView:
         """A node by its name or id."""
         found = [node for node in self._cluster.members() if name in (node.id, node.name)]
         living = [node for node in found if node.state is not MemberState.DEAD]

@@ -111,9 +111,9 @@ class JobGroups:
         hosted = self._hosted.get(job)
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
-    def count_active(self) -> int:
-        """How many unfinished jobs this node coordinates."""
-        return sum(1 for one in self._hosted.values() if one.coordinator and not one.has_ended)
+    def active(self) -> list[str]:
+        """The unfinished jobs that this node coordinates."""
+        return [job for job, one in self._hosted.items() if one.coordinator and not one.has_ended]
 
     # Joining and leaving groups.
 

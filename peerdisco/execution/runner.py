@@ -74,7 +74,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.peers import Peers
-from peerdisco.resources import Taken, taken_by, task_variables
+from peerdisco.resources import Taken, reserved, taken_by, task_variables
 from peerdisco.worker.messages import (
     Check,
     Extent,
@@ -300,6 +300,7 @@ class Runner:
         self.client = ""
         self.ended = (0, 0, 0)
         self.totals = Totals()
+        self._busy_s = 0.0
 
     @property
     def slots(self) -> int:
@@ -386,7 +387,7 @@ class Runner:
             self._count(outcome)
             return outcome
         finally:
-            del self._running[number]
+            self._busy_s += self._slot_seconds(self._running.pop(number))
             self._discard([*garbage, spool.directory] if spool.is_used else garbage)
 
     def _count(self, outcome: Outcome) -> None:
@@ -405,6 +406,14 @@ class Runner:
         """What these attempts have of the node."""
         tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
         return taken_by(tasks, self.capacity)
+
+    def busy_s(self) -> float:
+        """For how long slots were taken since the start, summed over the slots."""
+        return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
+
+    def _slot_seconds(self, one: Running) -> float:
+        slots = reserved(one.assignment.resources, self.capacity).slots
+        return slots * (asyncio.get_running_loop().time() - one.started_at)
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Lines that running attempts of a job have printed since the last call, by number."""

@@ -6,7 +6,8 @@ nodes. Small calls share a stream too (`calls.py`); everything else is a request
 protocol lives here: methods are names, bodies are bytes.
 """
 
+from peerdisco.peers.calls import NotServed
 from peerdisco.peers.links import Links
 from peerdisco.peers.service import Peers
 
-__all__ = ["Peers", "Links"]
+__all__ = ["Peers", "Links", "NotServed"]

@@ -37,6 +37,10 @@ _REQUEST = struct.Struct(">QH")
 _RESPONSE = struct.Struct(">QB")
 
 
+class NotServed(ConnectionError):
+    """The peer does not know the method: it runs an earlier release."""
+
+
 class Outcome(enum.IntEnum):
     """What became of a call."""
 
@@ -90,7 +94,7 @@ class _Stream:
         if outcome == Outcome.DONE:
             future.set_result(frame[_RESPONSE.size :])
         elif outcome == Outcome.NOT_SERVED:
-            future.set_exception(ConnectionError("the peer does not support this call"))
+            future.set_exception(NotServed("the peer does not support this call"))
         else:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))
 

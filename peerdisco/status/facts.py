@@ -38,6 +38,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         platform: Decides which wheels run there; empty if unknown.
         revokes: Whether it knows the list of tokens.
         is_ephemeral: Whether it only runs tasks, and may vanish at any time.
+        has_tls: Whether clients need TLS; an earlier release does not say so.
     """
 
     name: str = ""
@@ -58,6 +59,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
     platform: str = ""
     revokes: bool = False
     is_ephemeral: bool = False
+    has_tls: bool = False
 
     @property
     def for_tasks(self) -> Capacity:

@@ -32,7 +32,8 @@ class Usage(Message, frozen=True, array_like=True):
         repair_blobs: Copies that it has yet to send; `repair_bytes` are theirs.
         repaired_bytes: Counter of the copies that it has sent.
         corrupt_blobs: Copies that it has set aside, and has no good one for.
-        node_cpu_s: As in `MachineUsage`, like all that follow.
+        node_cpu_s: As in `MachineUsage`, like all that follow up to `loop_lag_s`.
+        slots_busy_s: Counter of the seconds for which each slot was taken.
     """
 
     at: float = 0.0
@@ -66,6 +67,7 @@ class Usage(Message, frozen=True, array_like=True):
     memory_bytes: int = 0
     memory_available_bytes: int = 0
     loop_lag_s: float = 0.0
+    slots_busy_s: float = 0.0
 
 
 class Jobs(Protocol):
@@ -74,8 +76,8 @@ class Jobs(Protocol):
     ended: Counter[str]
     """How many have ended in each phase."""
 
-    def count_active(self) -> int:
-        """How many are unfinished."""
+    def active(self) -> list[str]:
+        """The names of the unfinished ones."""
 
 
 class UsageReader:
@@ -106,11 +108,12 @@ class UsageReader:
             started_at=self._started_at,
             slots=self._runner.slots,
             slots_busy=self._runner.taken().slots,
+            slots_busy_s=self._runner.busy_s(),
             attempts_succeeded=succeeded,
             attempts_failed_transiently=transient,
             attempts_failed_permanently=permanent,
             stored_bytes=self._health.stored_bytes,
-            jobs_active=self._jobs.count_active(),
+            jobs_active=len(self._jobs.active()),
             jobs_ready=ended["ready"],
             jobs_dead=ended["dead"],
             jobs_killed=ended["killed"],

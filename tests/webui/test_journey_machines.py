@@ -30,7 +30,7 @@ def until(condition):
 
 
 def page_of(node, seen_from):
-    return f"http://{seen_from.address}/"
+    return f"http://{seen_from.address}/nodes/{node.node.identity.node_id}"
 
 
 def test_people_pause_a_node_and_set_its_slots(whole_node, browser):

@@ -155,6 +155,7 @@ def busy(members, jobs, monkeypatch):
 
 PAGES = ["/", "/jobs", "/jobs/bad", "/data", "/data/t", "/no/such/page", "/jobs?prefix=%3Cb%3E"]
 PAGES += ["/settings", "/settings?q=%3Cimg+src%3Dx", "/nodes/add"]
+PAGES += ["/?nodes=tiles", "/nodes/node-a", "/nodes/node-b", "/nodes/node-c", "/events"]
 
 
 @pytest.mark.parametrize("path", PAGES)
@@ -201,7 +202,7 @@ async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
     members[1] = msgspec.structs.replace(members[1], rebuild_bytes=3 << 30, rebuild_s=65)
     async with web.get("/") as response:
         text = await response.text()
-    assert "<small>read-only</small>" in text
+    assert ">disk full</small>" in text
     assert "<small>sends 3.2 GB, 1 min 5 s left</small>" in text
     assert text.count("<small>sends") == 1
 
@@ -331,7 +332,9 @@ async def test_an_administrator_can_pause_and_resume_nodes(members, whole_node):
             ("writes", []),
             ("manages", ["/api/v1/nodes/node-a/pause", "/api/v1/nodes/node-b/resume"]),
         ):
-            async with web.get("/", headers={"Authorization": f"Bearer {token}"}) as response:
-                html = await response.text()
+            html = ""
+            for path in ("/", *(f"/nodes/{member.id}" for member in members)):
+                async with web.get(path, headers={"Authorization": f"Bearer {token}"}) as response:
+                    html += await response.text()
             assert expected == re.findall(r'data-path="([^"]*/(?:pause|resume))"', html)
             assert "<small>its disk is slow</small>" in html

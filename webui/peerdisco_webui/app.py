@@ -16,6 +16,7 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
 
 from peerdisco_webui.disco_errors import disco_error_response
+from peerdisco_webui.elsewhere import MemberOrigins
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
@@ -89,7 +90,7 @@ def make_app(
         *(login_routes(logins, pages.frame) if logins else ()),
     )
     table = tuple(route for route in every if serves(route.path))
-    guard = Guard(hosts, authorize)
+    guard = Guard(hosts, authorize, MemberOrigins(views.cluster.members))
     access = {(route.method, route.path): route.access for route in table}
     app = web.Application(middlewares=[_gatekeeper(views, guard, access, pages.frame)])
     app[GUARD] = guard
@@ -185,6 +186,8 @@ def _gatekeeper(
             return await _error_response(request, _as_api_error(request, error), guard, frame)
         if needed is not None and needed > Access.PUBLIC and not response.prepared:
             response.headers[CLUSTER_HEADER] = cluster
+        if guard.is_probe(request):
+            response.headers[hdrs.ACCESS_CONTROL_ALLOW_ORIGIN] = request.headers[hdrs.ORIGIN]
         return response
 
     return middleware

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from peerdisco_webui.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
 from peerdisco_webui.rest.deployments import DeploymentList
 from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
 from peerdisco_webui.rest.messages import (
@@ -37,6 +38,28 @@ class Cluster(Protocol):
 
     async def refresh(self) -> None:
         """Ask the members how busy they are, for the next `members`."""
+
+
+class Activity(Protocol):
+    """What nodes do and did. Other nodes are waited for `wait_s` at most."""
+
+    def find(self, name: str) -> MemberView:
+        """A member by its id or name; raises NotFound."""
+
+    def events(self, node: str = "") -> Sequence[ClusterEvent]:
+        """What has happened to the cluster, or to the node with this id; newest first."""
+
+    async def node(self, member: MemberView, wait_s: float) -> NodeView:
+        """What a member does now."""
+
+    async def log(self, member: MemberView, wait_s: float) -> NodeLog | str:
+        """Its latest lines, or why there are none."""
+
+    async def history(self, node: str, wait_s: float) -> History:
+        """The last hour of the node with this id, or of all; the same object until it changes."""
+
+    async def agreement(self, wait_s: float) -> Agreement:
+        """Whether a few other nodes see the cluster as this one does."""
 
 
 class Jobs(Protocol):
@@ -126,6 +149,10 @@ class Views(Protocol):
     @property
     def cluster(self) -> Cluster:
         """The cluster and its nodes."""
+
+    @property
+    def activity(self) -> Activity:
+        """What they do and did."""
 
     @property
     def jobs(self) -> Jobs:

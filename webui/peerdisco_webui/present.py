@@ -229,6 +229,7 @@ def percent(part: int, whole: int) -> int:
 
 
 FILTERS: dict[str, Callable[..., object]] = {
+    "few": few,
     "size": size,
     "span": span,
     "moment": moment,

@@ -18,7 +18,7 @@ from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.environments.building import Build, Contents, name_of
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.task_processes import HostProcesses, kill_leftovers, mark_of
-from peerdisco.machine import NoEnvironment, OnProgress, Prepared, ReadBlob
+from peerdisco.machine import EnvironmentState, NoEnvironment, OnProgress, Prepared, ReadBlob
 from peerdisco.messages import Environment
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco_common.background import Spawn, background, set_within
@@ -134,6 +134,13 @@ class HostEnvironments:
             if not entry.users and (self._is_too_large or entry.prepared is None):
                 self._is_trim_due = True
             self._changed.set()
+
+    def states(self) -> list[EnvironmentState]:
+        return [
+            EnvironmentState(name, entry.prepared is not None, bool(entry.users))
+            for name, entry in self._entries.items()
+            if entry.prepared is not None or entry.preparation is not None
+        ]
 
     def _begin(self, entry: _Entry, environment: Environment, read_blob: ReadBlob) -> _Preparation:
         assert self._spawn is not None

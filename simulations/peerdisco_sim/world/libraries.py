@@ -59,6 +59,9 @@ class SimInstallation:
             self._built[environment.lock] = None
         yield Prepared(self._processes, environment.python, {name: one for name, _, one in pins})
 
+    def states(self) -> tuple[()]:
+        return ()
+
     def _is_named(self, prefix: str, name: str) -> bool:
         return name in (prefix + self._node.name, prefix + ALL)
 

@@ -6,6 +6,7 @@ Everything is refused unless it passes all of these, in this order:
 2. `Origin` and `Sec-Fetch-Site`, if a browser sent them, show that the request comes from our own
    page. Links from other sites may only open pages in a window. Over plain HTTP beyond loopback
    browsers send neither, so Disco's routes refuse a browser that sends no `Sec-Fetch-Site`.
+   Pages of other members may read `/healthz`, and nothing else (`elsewhere.py`).
 3. A write has a JSON content type or the header `X-Peerdisco`: a foreign page can send neither
    without a CORS preflight, which we never approve. For Disco's clients see `_is_from_disco`.
 4. The caller has the access that the route requires, by a token or, on loopback, by being the user
@@ -49,6 +50,7 @@ ISOLATING_HEADERS = {
     "X-Frame-Options": "DENY",
 }
 """On every response, so that a browser without fetch metadata hides it from other sites."""
+PROBE_PATH = "/healthz"
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/(ddfs|disco)/")
 _PROGRAM = re.compile(
@@ -185,16 +187,21 @@ class Guard:
         hosts: Names and addresses, besides loopback, by which clients reach this node; the
             collection may grow.
         authorize: Determines a caller's access.
+        is_member: Whether an origin is that of the pages of a node of this cluster.
     """
 
-    def __init__(self, hosts: Collection[str], authorize: Policy) -> None:
+    def __init__(
+        self, hosts: Collection[str], authorize: Policy, is_member: Callable[[str], bool]
+    ) -> None:
+        self._is_member = is_member
         self._hosts = hosts
         self.authorize = authorize
 
     async def admit(self, request: web.Request, needed: Access | None) -> None:
         """Raises an ApiError or OSError to refuse a request; None means that no route matched."""
         self._check_host(request)
-        self._check_origin(request)
+        if not self.is_probe(request):
+            self._check_origin(request)
         self._check_write(request)
         if needed is None or needed is Access.PUBLIC:
             return
@@ -204,6 +211,12 @@ class Guard:
             if token_of(request) and granted is not Access.PUBLIC:
                 raise _lacking(granted, needed)
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
+
+    def is_probe(self, request: web.Request) -> bool:
+        """Whether a page of another member asks if this node responds."""
+        if request.path != PROBE_PATH or request.method != hdrs.METH_GET:
+            return False
+        return hdrs.ORIGIN in request.headers and self._is_member(request.headers[hdrs.ORIGIN])
 
     async def _confirm(self, request: web.Request) -> None:
         token = token_of(request)

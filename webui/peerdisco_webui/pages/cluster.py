@@ -2,12 +2,29 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from aiohttp import web
 
+from peerdisco_common.background import both
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_webui.charts import Chart, charts
 from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
 from peerdisco_webui.job_lists import NewestJobs
-from peerdisco_webui.pages.frame import Frame, Page
+from peerdisco_webui.node_tiles import tile, tiles
+from peerdisco_webui.pages.frame import Frame, Page, access_of
 from peerdisco_webui.ports import Views
+from peerdisco_webui.rest.activity import History, NodeLog
+
+WAIT_S = 0.15
+"""How long a page waits for other nodes; what comes later is in its next refresh."""
+TABLE_NODES_MAX = 8
+"""More nodes are tiles, unless the table is asked for."""
+TILES_MAX = 400
+EVENTS_SHOWN_MIN, EVENTS_SHOWN_MAX = 7, 20
+"""The feed stands beside the nodes, and grows with them."""
+CHARTS_CACHED_MAX = 16
 
 
 class ClusterPages:
@@ -17,12 +34,68 @@ class ClusterPages:
         self._frame = frame
         self._views = views
         self._newest = newest
+        self._drawn: BoundedDict[str, tuple[History, tuple[Chart, ...]]]
+        self._drawn = BoundedDict(CHARTS_CACHED_MAX)
 
     def routes(self) -> tuple[Route, ...]:
-        return (self._frame.route("/", self.cluster),)
+        return (
+            self._frame.route("/", self.cluster),
+            self._frame.route("/events", self.events),
+            self._frame.route("/nodes/{name}", self.node),
+        )
 
     async def cluster(self, request: web.Request) -> Page:
-        """Verdict, members, newest jobs."""
+        """Verdict, charts, members, the feed, newest jobs."""
+        activity = self._views.activity
+        (_, newest), (history, agreement) = await both(
+            partial(both, self._views.cluster.refresh, self._newest.get),
+            partial(both, partial(self._history, ""), partial(activity.agreement, WAIT_S)),
+        )
+        _, members = self._frame.survey(request)
+        usual = "table" if len(members) <= TABLE_NODES_MAX else "tiles"
+        return Page(
+            "cluster.html",
+            newest=newest,
+            agreement=agreement,
+            tiles=tiles(members)[:TILES_MAX],
+            as_table=request.query.get("nodes", usual) == "table",
+            events=activity.events()[: min(max(len(members), EVENTS_SHOWN_MIN), EVENTS_SHOWN_MAX)],
+            **history,
+        )
+
+    async def events(self, request: web.Request) -> Page:
+        """The whole feed."""
         del request
-        await self._views.cluster.refresh()
-        return Page("cluster.html", newest=await self._newest.get())
+        return Page("cluster_events.html", events=self._views.activity.events())
+
+    async def node(self, request: web.Request) -> Page:
+        """One node, by its id or name."""
+        activity, name = self._views.activity, request.match_info["name"]
+        member = activity.find(name)
+
+        async def read_log() -> NodeLog | str | None:
+            may_read = access_of(request) >= Access.WRITE
+            return await activity.log(member, WAIT_S) if may_read else None
+
+        (_, history), (node, log) = await both(
+            partial(both, self._views.cluster.refresh, partial(self._history, member.id)),
+            partial(both, partial(activity.node, member, WAIT_S), read_log),
+        )
+        _, members = self._frame.survey(request)
+        return Page(
+            "node.html",
+            tile=tile(next((one for one in members if one.id == member.id), member)),
+            activity=node.activity,
+            missing=node.missing,
+            log=log,
+            events=activity.events(member.id)[:EVENTS_SHOWN_MAX],
+            **history,
+        )
+
+    async def _history(self, node: str) -> dict[str, object]:
+        """The values of `cluster_parts.html`; a history is drawn once."""
+        history = await self._views.activity.history(node, WAIT_S)
+        drawn = self._drawn.get(node)
+        if drawn is None or drawn[0] is not history:
+            drawn = self._drawn[node] = history, charts(history)
+        return {"history": history, "charts": drawn[1]}

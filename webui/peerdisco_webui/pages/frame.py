@@ -12,6 +12,7 @@ from aiohttp import hdrs, web
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.assets import Assets
+from peerdisco_webui.elsewhere import Offer, offers
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access, session_cookie
 from peerdisco_webui.http.wire import BROWSER_CHALLENGE
@@ -25,6 +26,8 @@ REFRESH_HEADER = "X-Peerdisco-Refresh"
 SHARED_S = 0.3
 """For how long. All tabs of a browser refresh at the same moment."""
 SHARED_MAX = 32
+_SURVEY: web.RequestKey[tuple[ClusterView, Sequence[MemberView]]] = web.RequestKey("survey", tuple)
+_OFFERS: web.RequestKey[list[Offer]] = web.RequestKey("offers", list)
 
 PAGE_HEADERS = {
     "Content-Security-Policy": (
@@ -83,7 +86,7 @@ class Frame:
     async def problem(self, request: web.Request, error: ApiError) -> web.Response:
         """A failure as a page."""
         page = Page("problem.html", problem=error.problem())
-        return _html(await self._framed(request, page), error.status)
+        return self._permit_probes(request, _html(await self._framed(request, page), error.status))
 
     async def login(self, request: web.Request) -> web.Response:
         """The target of login links; reveals nothing about the cluster."""
@@ -103,10 +106,20 @@ class Frame:
         else:
             html = await self._framed(request, await handler(request))
         etag = f'"{hashlib.sha256(html).hexdigest()[:32]}"'
-        if request.headers.get(hdrs.IF_NONE_MATCH) == etag:
-            return web.Response(status=304, headers=PAGE_HEADERS | {hdrs.ETAG: etag})
-        response = _html(html)
+        is_known = request.headers.get(hdrs.IF_NONE_MATCH) == etag
+        response = web.Response(status=304, headers=PAGE_HEADERS) if is_known else _html(html)
         response.headers[hdrs.ETAG] = etag
+        return self._permit_probes(request, response)
+
+    def _offers(self, request: web.Request) -> list[Offer]:
+        if _OFFERS not in request:
+            request[_OFFERS] = offers(request, self.survey(request)[1])
+        return request[_OFFERS]
+
+    def _permit_probes(self, request: web.Request, response: web.Response) -> web.Response:
+        sources = ["connect-src", *(offer.probe for offer in self._offers(request) if offer.probe)]
+        policy = response.headers["Content-Security-Policy"]
+        response.headers["Content-Security-Policy"] = policy.replace(sources[0], " ".join(sources))
         return response
 
     async def _refreshed(self, handler: PageHandler, request: web.Request) -> bytes:
@@ -120,12 +133,15 @@ class Frame:
 
     def survey(self, request: web.Request) -> tuple[ClusterView, Sequence[MemberView]]:
         """The verdict and the members, which take milliseconds in a large cluster."""
+        if _SURVEY in request:
+            return request[_SURVEY]
         now = asyncio.get_running_loop().time()
         known = self._surveyed
         if known is None or now >= known[0] or REFRESH_HEADER not in request.headers:
             members = self._cluster.members()
             summary = summarize(self._cluster.status(), members)
             known = self._surveyed = now + SHARED_S, summary, members
+        request[_SURVEY] = known[1:]
         return known[1:]
 
     async def _framed(self, request: web.Request, page: Page) -> bytes:
@@ -136,6 +152,7 @@ class Frame:
             "members": members,
             "now": self.wall_time(),
             "scheme": request.scheme,
+            "elsewhere": self._offers(request),
             "path": request.rel_url.raw_path,
             "query": dict(request.query),
             "is_logged_in": session_cookie(request) in request.cookies,

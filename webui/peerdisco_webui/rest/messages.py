@@ -62,6 +62,8 @@ class MemberView(View, frozen=True, kw_only=True):
         ephemeral: Whether it only runs tasks, and may vanish; it is not listed after that.
         drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
         removed: Whether it was removed from the layout, and still runs.
+        since: When the responding node learned of its state; 0 if that was before it joined.
+        url: Of its pages, without a path; empty when unknown.
     """
 
     id: str
@@ -91,6 +93,8 @@ class MemberView(View, frozen=True, kw_only=True):
     ephemeral: bool = False
     drain: str = ""
     removed: bool = False
+    since: float = 0.0
+    url: str = ""
 
 
 class PauseRequest(View, frozen=True, kw_only=True):

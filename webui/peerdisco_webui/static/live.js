@@ -2,6 +2,7 @@
 // focus, selection, scroll positions, open details and typed text stay. Rows that can move need an
 // id. Pauses in hidden tabs, and reports when the node refuses or stops responding.
 
+import { offer, remember } from "./elsewhere.js";
 import { SILENT, page } from "./rest.js";
 
 const PERIOD_MS = 1500;
@@ -29,9 +30,11 @@ export async function refresh(headers = {}) {
   if (mine !== latest) return;
   const problem = fresh instanceof Error ? fresh.message : "";
   if (!problem) for (const part of document.querySelectorAll("[data-live]")) morph(part, fresh);
+  if (!problem) remember(fresh);
   failures = problem === SILENT ? failures + 1 : 0;
   showRefusal(problem === SILENT ? "" : problem);
   document.getElementById("silence").hidden = failures < FAILURES_UNTIL_NOTICE;
+  if (failures) offer();
   schedule();
 }
 

@@ -1,0 +1,137 @@
+"""The pages of the cluster and of nodes, and where they lead when their node dies."""
+
+import re
+from unittest.mock import AsyncMock
+
+import pytest
+from msgspec.structs import replace
+
+from peerdisco.api.cluster import ClusterApi
+from peerdisco.machine import LogLine, NoLog
+from peerdisco_webui import Access, by_token
+from peerdisco_webui.charts import charts
+from peerdisco_webui.rest.activity import Agreement, Disagreement, History, Point
+from peerdisco_webui.rest.messages import MemberState, MemberView
+
+HOSTILE = "<img src=x onerror=alert(2)>"
+
+
+@pytest.fixture
+def others(monkeypatch):
+    """Members besides the real node."""
+    added: list[MemberView] = []
+    real = ClusterApi.members
+    monkeypatch.setattr(ClusterApi, "members", lambda api: [*real(api), *added])
+    return added
+
+
+def node(name, url="", address="10.0.0.2:8990", state=MemberState.ALIVE, **more):
+    http = url.partition("//")[2]
+    return MemberView(id=name, name=name, address=address, state=state, url=url, http=http, **more)
+
+
+async def page(web, path, **headers):
+    async with web.get(path, headers=headers) as response:
+        assert response.status == 200
+        return await response.text()
+
+
+def test_a_chart_leaves_out_the_steps_without_samples():
+    busy = {255: 4, 270: 4, 300: 1}
+    points = tuple(Point(at=at, nodes=1, slots=4, slots_busy=count) for at, count in busy.items())
+    slots = charts(History(step_s=15, until=300, points=points))[0]
+    assert (slots.minutes, slots.steps, slots.top) == (5, 20, "4")
+    curve = slots.curves[0]
+    assert (curve.line, curve.latest, curve.mean, curve.peak) == (
+        "M16 0H18M19 75H20",
+        "1",
+        "3",
+        "4",
+    )
+    assert charts(History(step_s=15, until=600, points=points))[0].curves[0].latest == "\N{EN DASH}"
+
+
+async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
+    others += [node(f"n{number:03}", slots=8) for number in range(199)]
+    others[150] = replace(others[150], state=MemberState.DEAD)
+    others[100] = replace(others[100], paused="slow")
+    others[170] = replace(others[170], space="read-only")
+    html = await page(web, "/")
+    names = re.findall(r'<li id="node-[^>]*><a [^>]*><b>([^<]*)', html)
+    assert (len(names), names[:3]) == (200, ["n150", "n170", "n100"])
+    assert (await page(web, "/?nodes=table")).count('<tr id="node-') == 200
+
+
+async def test_a_disagreement_is_shown(whole_node, web, monkeypatch):
+    found = Agreement(agree=("c",), disagree=(Disagreement(name=HOSTILE, lacks=("c",), epoch=9),))
+    monkeypatch.setattr(whole_node.node.api.activity, "agreement", AsyncMock(return_value=found))
+    html = await page(web, "/")
+    assert "&gt; disagrees with node-a." in html
+    assert "It does not see c alive." in html
+    assert "This is the view of node-a; c sees the same." in html
+
+
+async def test_a_read_only_session_sees_no_log_and_no_buttons(whole_node, monkeypatch):
+    line = LogLine(1.0, "error", "peerdisco", f"private \udcff {HOSTILE}", HOSTILE)
+    monkeypatch.setattr(NoLog, "recent", lambda _: (line,))
+    policy = by_token({"reads": Access.READ, "manages": Access.ADMIN}.__getitem__)
+    async with whole_node.client(whole_node.app(authorize=policy)) as web:
+        for token, status in (("manages", 200), ("reads", 403)):
+            headers = {"Authorization": f"Bearer {token}"}
+            async with web.get("/api/v1/nodes/node-a/log", headers=headers) as response:
+                assert response.status == status
+            html = await page(web, "/nodes/node-a", **headers)
+            assert ("private" in html, "data-path" in html) == (status == 200,) * 2
+            assert HOSTILE not in html
+
+
+async def test_rest_has_what_the_pages_show(others, web):
+    others.append(node("gone", state=MemberState.DEAD))
+
+    async def get(path):
+        async with web.get(f"/api/v1/{path}") as response:
+            return await response.json() if response.ok else response.status
+
+    assert (await get("nodes/node-a"))["activity"]["memory_used_bytes"] > 0
+    assert (await get("nodes/gone"))["missing"] == "it is not running, or cannot be reached"
+    assert (await get("nodes/gone/log"), await get("nodes/nobody")) == (503, 404)
+    assert (await get("cluster/history"))["missing"] == []
+    assert (await get("nodes/node-a/history"))["step_s"] == 15
+    assert (await get("cluster/events?node=node-a"))["events"][-1]["kind"] == "started"
+    assert await get("cluster/agreement") == {"agree": [], "disagree": [], "undecided": []}
+
+
+async def test_only_nodes_that_the_browser_can_reach_are_offered(others, web, whole_node):
+    version = whole_node.do(whole_node.node.api.cluster.status).version
+    others += [
+        node("beside", "http://127.0.0.1:1", "127.0.0.1:2", version=version),
+        node("loopback-of-another", "http://127.0.0.1:3"),
+        node("dead", "https://10.0.0.3:8989", state=MemberState.DEAD),
+        node("older", "https://10.0.0.2:8989", version="0.0.1"),
+        node("odd", "https://a; script-src *:1", version=version),
+    ]
+    async with web.get("/jobs") as response:
+        html, policy = await response.text(), response.headers["Content-Security-Policy"]
+    offered = r'href="(\w+://[^"]*)" data-probe'
+    assert re.findall(offered, html) == ["http://127.0.0.1:1/jobs", "https://10.0.0.2:8989/jobs"]
+    assert "connect-src http://127.0.0.1:1/healthz 'self';" in policy
+    tunnelled = await page(web, "/jobs", Host="localhost:9")
+    assert re.findall(offered, tunnelled) == ["https://10.0.0.2:8989/jobs"]
+
+
+@pytest.mark.parametrize(
+    ("origin", "path", "is_allowed"),
+    [
+        ("https://10.0.0.2:8989", "/healthz", True),
+        ("https://10.0.0.2:8989", "/api/v1/status", False),
+        ("https://10.0.0.2:8990", "/healthz", False),
+        ("null", "/healthz", False),
+    ],
+)
+async def test_pages_of_members_may_only_ask_for_health(others, web, origin, path, is_allowed):
+    others.append(node("dead", "https://10.0.0.2:8989", state=MemberState.DEAD))
+    async with web.get(
+        path, headers={"Origin": origin, "Sec-Fetch-Site": "cross-site"}
+    ) as response:
+        answer = response.status, response.headers.get("Access-Control-Allow-Origin")
+    assert answer == ((200, origin) if is_allowed else (403, None))

@@ -1,0 +1,129 @@
+"""The charts of a `History`, as paths and words for `templates/cluster_parts.html`. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from peerdisco_webui.present import size
+from peerdisco_webui.rest.activity import History, Point
+
+HEIGHT = 100
+"""Of the picture; its width is the number of steps."""
+WINDOWS_MIN = (5, 15, 30, 60)
+"""A chart spans the shortest of these that has all points."""
+
+
+@dataclass(frozen=True, slots=True)
+class Curve:
+    """One quantity. `line` and `area` are paths, which leave out steps without a point."""
+
+    label: str
+    kind: str
+    line: str
+    area: str
+    latest: str
+    mean: str
+    peak: str
+
+
+@dataclass(frozen=True, slots=True)
+class Chart:
+    """Curves on one scale, from 0 to `top`."""
+
+    title: str
+    top: str
+    steps: int
+    minutes: int
+    curves: tuple[Curve, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """`curves` has the field of a point, the label and the kind of each; `least` the lowest top."""
+
+    title: str
+    curves: tuple[tuple[str, str, str], ...]
+    words: Callable[[float], str]
+    least: float
+    factor: float = 1.0
+
+
+def amount(value: float) -> str:
+    """A number with as many digits as matter: `0.04`, `2.5`, `1,200`."""
+    if value >= 9.95:
+        return f"{value:,.0f}"
+    return f"{round(value, 2 if value < 0.1 else 1):g}"
+
+
+def _bytes(value: float) -> str:
+    return size(round(value)).replace(".0 ", " ")
+
+
+_PLANS = (
+    _Plan("Slots", (("slots_busy", "busy", "main"), ("slots", "in all", "limit")), amount, 1),
+    _Plan(
+        "Tasks a minute",
+        (("tasks_done", "done", "done"), ("tasks_failed", "failed", "failed")),
+        amount,
+        10,
+        factor=60,
+    ),
+    _Plan(
+        "Bytes a second",
+        (("read_bytes", "read", "main"), ("written_bytes", "written", "second")),
+        _bytes,
+        1000,
+    ),
+    _Plan("CPU", (("cpus_used", "cores", "main"),), amount, 1),
+    _Plan("Memory", (("memory_bytes", "resident", "main"),), _bytes, 1e6),
+)
+
+
+def charts(history: History) -> tuple[Chart, ...]:
+    """All five; none without points."""
+    if not history.points:
+        return ()
+    age_min = (history.until - history.points[0].at + history.step_s) / 60
+    minutes = next((one for one in WINDOWS_MIN if one >= age_min), WINDOWS_MIN[-1])
+    steps = round(minutes * 60 / history.step_s)
+    ends = [steps - round((history.until - point.at) / history.step_s) for point in history.points]
+    return tuple(_chart(plan, history.points, ends, steps, minutes) for plan in _PLANS)
+
+
+def _chart(
+    plan: _Plan, points: Sequence[Point], ends: Sequence[int], steps: int, minutes: int
+) -> Chart:
+    series = [[getattr(one, name) * plan.factor for one in points] for name, _, _ in plan.curves]
+    highest = max(plan.least, *map(max, series))
+    top = highest if plan.curves[-1][2] == "limit" else _round_up(highest)
+    curves = []
+    for (_, label, kind), values in zip(plan.curves, series, strict=True):
+        line, area = _paths(ends, [round(HEIGHT * (1 - value / top)) for value in values])
+        if kind == "failed" and not any(values):  # a red line would alarm
+            line = area = ""
+        latest = plan.words(values[-1]) if ends[-1] >= steps - 1 else "\N{EN DASH}"
+        mean, peak = plan.words(sum(values) / len(values)), plan.words(max(values))
+        curves.append(Curve(label, kind, line, area, latest, mean, peak))
+    return Chart(plan.title, plan.words(top), steps, minutes, tuple(curves))
+
+
+def _paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
+    """Each value is level over its step, since it is the mean of that step."""
+    runs: list[tuple[int, int, list[str]]] = []
+    for index, (end, y) in enumerate(zip(ends, heights, strict=True)):
+        if index == 0 or end != ends[index - 1] + 1:
+            runs.append((end - 1, y, [f"H{end}"]))
+        elif y == heights[index - 1]:
+            runs[-1][2][-1] = f"H{end}"
+        else:
+            runs[-1][2].extend((f"V{y}", f"H{end}"))
+    line = "".join(f"M{x} {y}{''.join(moves)}" for x, y, moves in runs)
+    area = "".join(f"M{x} {HEIGHT}V{y}{''.join(moves)}V{HEIGHT}Z" for x, y, moves in runs)
+    return line, area
+
+
+def _round_up(value: float) -> float:
+    unit = 10.0 ** math.floor(math.log10(value))
+    return next(unit * digit for digit in (1, 2, 3, 4, 5, 6, 8, 10, 20) if unit * digit >= value)

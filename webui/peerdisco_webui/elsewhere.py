@@ -1,0 +1,81 @@
+"""Where a browser can go on when the node that serves its page dies.
+
+A page lists a few nodes that the browser may reach, and `static/elsewhere.js` then asks each for
+`/healthz`. For that alone the page may connect to them, and they answer pages of members.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from aiohttp import web
+
+from peerdisco_webui.http.security import PROBE_PATH, host_of, is_loopback
+from peerdisco_webui.rest.messages import MemberState, MemberView
+
+OFFERS_MAX = 5
+ORIGINS_FRESH_S = 1.0
+_ORIGIN = re.compile(r"https?://([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):\d+")
+_IN_POLICY = re.compile(r"https?://[A-Za-z0-9.-]+:\d+")
+"""A content security policy cannot name an address of IPv6."""
+
+
+class Offer(NamedTuple):
+    """Another node; `probe` is empty if a page cannot ask it."""
+
+    name: str
+    origin: str
+    probe: str
+
+
+def offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
+    """Living nodes, lasting ones first, without those on the loopback of another machine."""
+    me = next((member for member in members if member.me), None)
+    if me is None:
+        return []
+    alive = [one for one in members if one.state is MemberState.ALIVE and one.http != me.http]
+    alive.sort(key=lambda one: one.ephemeral)
+    return list(islice(_reachable(me, alive, is_here=_is_on_this_machine(request)), OFFERS_MAX))
+
+
+def _reachable(me: MemberView, others: Sequence[MemberView], *, is_here: bool) -> Iterator[Offer]:
+    machine = host_of(f"//{me.address}")
+    for other in others:
+        if not _ORIGIN.fullmatch(other.url):
+            continue
+        if is_loopback(host_of(other.url)):
+            theirs = host_of(f"//{other.address}")
+            if not (is_here and (theirs == machine or is_loopback(theirs))):
+                continue
+        answers = other.version == me.version and _IN_POLICY.fullmatch(other.url)
+        yield Offer(other.name, other.url, other.url + PROBE_PATH if answers else "")
+
+
+def _is_on_this_machine(request: web.Request) -> bool:
+    """A browser that names another port than ours comes through a tunnel or a proxy."""
+    bound = request.get_extra_info("sockname") or ("", 0)
+    return is_loopback(host_of(f"//{request.host}")) and request.host.endswith(f":{bound[1]}")
+
+
+class MemberOrigins:
+    """Tells whether an origin is that of a member's pages, also of a dead one."""
+
+    def __init__(self, members: Callable[[], Sequence[MemberView]]) -> None:
+        self._members = members
+        self._origins: frozenset[str] = frozenset()
+        self._until = -math.inf
+
+    def __call__(self, origin: str) -> bool:
+        """Anybody can ask, so the members are not listed each time."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._until:
+            self._origins = frozenset(one.url.lower() for one in self._members() if one.url)
+            self._until = now + ORIGINS_FRESH_S
+        return not self._origins.isdisjoint(
+            (origin, origin.replace("//localhost:", "//127.0.0.1:"))
+        )
