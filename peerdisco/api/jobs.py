@@ -322,7 +322,7 @@ class JobsApi:
         )
 
     def _view(self, job: JobStatus) -> JobView:
-        stages, summary = tuple(map(_stage, job.stages)), job_summary(job)
+        stages, summary = tuple(_stage(one, job.error) for one in job.stages), job_summary(job)
         return JobView(
             name=job.name,
             owner=job.owner,
@@ -353,7 +353,7 @@ class JobsApi:
             forecasts=forecasts_in(job.events),
             warnings=_warnings(job),
             preparing=preparing_in(job),
-            sampling=tuple(map(_stage, job.sampling)),
+            sampling=tuple(_stage(one, job.error) for one in job.sampling),
             ranges=job.ranges,
             wire=job.wire,
             resumable_until=job.resumable_until,
@@ -392,7 +392,8 @@ def _left_out(after: int, number: int, at: float) -> EventView:
     return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
 
 
-def _stage(stage: StageStatus) -> StageView:
+def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
+    is_blamed = error is not None and error.stage == stage.name  # earlier releases do not count
     return StageView(
         name=stage.name,
         waiting=stage.waiting,
@@ -401,6 +402,14 @@ def _stage(stage: StageStatus) -> StageView:
         done=stage.done,
         failed=stage.failed,
         reused=stage.reused,
+        failed_tasks=stage.failed_tasks or int(is_blamed and min(stage.pending, stage.failed) > 0),
+        skipped=stage.skipped,
+        records_in=stage.records_in,
+        records_out=stage.records_out,
+        bytes_in=stage.bytes_in,
+        bytes_out=stage.bytes_out,
+        ends_at=stage.estimate.ends_at if stage.estimate else 0.0,
+        estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from aiohttp import web
 
@@ -10,6 +10,7 @@ from peerdisco.api.jobs import translated_jobs
 from peerdisco.coordination.details.messages import (
     SlowTask,
     Span,
+    Spread,
     Survey,
     TaskDetail,
     TaskFilter,
@@ -26,8 +27,10 @@ from peerdisco_webui.rest.tasks import (
     AttemptState,
     CoordinatorChange,
     JobTimeline,
+    Quantiles,
     SlowTaskView,
     SpanView,
+    SpreadView,
     StageTimes,
     TaskList,
     TaskState,
@@ -89,22 +92,27 @@ class TasksApi:
             survey = await self._details.survey(name)
         return JobTimeline(
             at=survey.at,
-            stages=tuple(
-                StageTimes(
-                    name=stage.name,
-                    started_at=stage.opened_at,
-                    tasks=stage.tasks,
-                    median_s=stage.median_s,
-                    median_bytes=stage.median_bytes,
-                )
-                for stage in survey.stages
-            ),
+            stages=tuple(self._stage(survey, number) for number in range(len(survey.stages))),
             spans=tuple(self._span(survey, span) for span in survey.spans),
             coordinators=tuple(
                 CoordinatorChange(at=at, node=self._name_of(node))
                 for at, node in survey.coordinators
             ),
             slow=tuple(self._slow(survey, one) for one in survey.slow),
+        )
+
+    def _stage(self, survey: Survey, number: int) -> StageTimes:
+        stage = survey.stages[number]
+        slow = stage.slow or [one for one in survey.slow if one.stage == number]  # earlier releases
+        return StageTimes(
+            name=stage.name,
+            started_at=stage.opened_at,
+            tasks=stage.tasks,
+            median_s=stage.median_s,
+            median_bytes=stage.median_bytes,
+            spread=_spread(stage.spread) if stage.spread else None,
+            slow=tuple(self._slow(survey, one) for one in slow),
+            large=tuple(self._slow(survey, one) for one in stage.large),
         )
 
     def _name(self, node: str) -> str:
@@ -161,6 +169,7 @@ class TasksApi:
             reason=span.reason,
             backup=span.backup,
             retry=span.retry,
+            stage_number=span.stage,
         )
 
     def _slow(self, survey: Survey, task: SlowTask) -> SlowTaskView:
@@ -176,3 +185,17 @@ class TasksApi:
             median_bytes=stage.median_bytes,
             backup=self._name(task.backup),
         )
+
+
+def _spread(spread: Spread) -> SpreadView:
+    return SpreadView(
+        tasks=spread.tasks,
+        duration_s=_quantiles(spread.took_s),
+        bytes_in=_quantiles(spread.bytes_in),
+        records_in=_quantiles(spread.records_in),
+        bytes_out=_quantiles(spread.bytes_out),
+    )
+
+
+def _quantiles(values: Sequence[float]) -> Quantiles:
+    return Quantiles(**dict(zip(Quantiles.__struct_fields__, values, strict=True)))

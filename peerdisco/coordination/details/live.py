@@ -6,8 +6,14 @@ import asyncio
 from collections.abc import Generator
 from typing import TypeVar
 
-from peerdisco.coordination.details.messages import Survey, TaskArchive, TaskPage, TasksRequest
-from peerdisco.coordination.details.survey import TASKS_MAX, survey
+from peerdisco.coordination.details.messages import (
+    Survey,
+    TaskArchive,
+    TaskFilter,
+    TaskPage,
+    TasksRequest,
+)
+from peerdisco.coordination.details.survey import TASKS_MAX, Surveyor
 from peerdisco.coordination.details.tasks import task_detail, task_page
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
@@ -15,33 +21,26 @@ from peerdisco_common.codec import encode
 
 T = TypeVar("T")
 
-TASKS_PER_S = 5_000
-"""A survey is cached for one second per this many tasks, since making it takes time."""
 ARCHIVED_BYTES_MAX = 48 << 20
 """Limit for the archived details of tasks; readers refuse more than `RECORD_BYTES_MAX` in all."""
 
 
 class LiveDetails:
-    """Caches the last survey, however many requests there are."""
+    """Costs nothing until it is asked, and then as much as has changed since the last time."""
 
     def __init__(self) -> None:
-        self._survey = Survey(0.0)
-        self._until = float("-inf")
+        self._surveyor = Surveyor()
         self._turn = asyncio.Lock()
 
     async def survey(self, state: JobState, now: float) -> Survey:
         """A survey of all attempts. `now` is wall time."""
-        loop = asyncio.get_running_loop()
         async with self._turn:
-            if loop.time() >= self._until:
-                self._survey = await _in_steps(survey(state, now))
-                tasks = sum(len(stage.tasks) for stage in state.stages)
-                self._until = loop.time() + tasks / TASKS_PER_S
-            return self._survey
+            return await _in_steps(self._surveyor.survey(state, now))
 
     async def page(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
         """A page of tasks of one stage; empty when it has not begun."""
-        found = await self.survey(state, now)
+        is_ranked = request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST)
+        found = await self.survey(state, now) if is_ranked else Survey(now)
         stage = request.stage
         if not 0 <= stage < len(state.stages):
             return TaskPage((), 0)
@@ -54,7 +53,7 @@ class LiveDetails:
 
 async def archived_tasks(state: JobState) -> bytes:
     """A `TaskArchive` of an ended job; if the tasks take too much space, it has only the survey."""
-    found = await _in_steps(survey(state, state.ended_at))
+    found = await _in_steps(Surveyor().survey(state, state.ended_at))
     blocks, bytes_left = [], ARCHIVED_BYTES_MAX
     for number, stage in enumerate(state.stages):
         encoded = []

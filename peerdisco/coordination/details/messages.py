@@ -88,6 +88,34 @@ class TaskPage(Message, frozen=True, array_like=True):
     total: int
 
 
+class SlowTask(Message, frozen=True, array_like=True, gc=False):
+    """A task that takes or took much longer, or read much more, than most of its stage.
+
+    Attributes:
+        runs: Whether it still runs.
+        bytes_in: How much it read; 0 when unknown.
+        backup: Node that runs a second copy of it.
+    """
+
+    stage: int
+    task: int
+    node: str
+    took_s: float
+    runs: bool = False
+    bytes_in: int = 0
+    backup: str = ""
+
+
+class Spread(Message, frozen=True, array_like=True):
+    """Measures of so many tasks: minimum, the quantiles of 25, 50, 75 and 95 %, and maximum."""
+
+    tasks: int
+    took_s: tuple[float, ...]
+    bytes_in: tuple[float, ...]
+    records_in: tuple[float, ...]
+    bytes_out: tuple[float, ...]
+
+
 class StageSurvey(Message, frozen=True, array_like=True):
     """A summary of a stage's tasks.
 
@@ -97,6 +125,9 @@ class StageSurvey(Message, frozen=True, array_like=True):
         median_bytes: The median size of their inputs.
         slowest: Numbers of the tasks that took longest (the first hundred).
         failed: Numbers of tasks of which an attempt failed or was lost (the first 10,000).
+        spread: Of its done tasks that were not reused; None if there are none.
+        slow: The tasks that stand out most by their duration.
+        large: Those that do by the size of their inputs.
     """
 
     name: str
@@ -106,6 +137,9 @@ class StageSurvey(Message, frozen=True, array_like=True):
     median_bytes: int = 0
     slowest: tuple[int, ...] = ()
     failed: tuple[int, ...] = ()
+    spread: Spread | None = None
+    slow: tuple[SlowTask, ...] = ()
+    large: tuple[SlowTask, ...] = ()
 
 
 class Span(Message, frozen=True, array_like=True, gc=False):
@@ -134,24 +168,6 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     reason: str = ""
     backup: bool = False
     retry: bool = False
-
-
-class SlowTask(Message, frozen=True, array_like=True, gc=False):
-    """A task that takes, or took, much longer than most of its stage.
-
-    Attributes:
-        runs: Whether it still runs.
-        bytes_in: How much it read; 0 when unknown.
-        backup: Node that runs a second copy of it.
-    """
-
-    stage: int
-    task: int
-    node: str
-    took_s: float
-    runs: bool = False
-    bytes_in: int = 0
-    backup: str = ""
 
 
 class Survey(Message, frozen=True, array_like=True):

@@ -1,51 +1,45 @@
-"""A survey of all attempts of a job: the data of a timeline, and the slow tasks. Pure.
+"""`Surveyor`: the data of a job's timeline, its quantiles, and the tasks that stand out. Pure.
 
-There may be 100,000 tasks. So it is made in steps, between which its caller yields, and has a
-limited size: when a node ran too many attempts to show, consecutive ones are merged into one span.
+There may be 100,000 tasks. So a surveyor remembers what it has seen and looks only at tasks that
+have changed since, in steps between which its caller yields. It may be abandoned between any two.
 """
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Generator, Sequence
+from bisect import insort
+from collections.abc import Generator, Iterator, Sequence
+from operator import attrgetter
 from typing import NamedTuple
 
-from peerdisco.coordination.details.messages import SlowTask, Span, StageSurvey, Survey
+from peerdisco.coordination.details.lanes import Lanes
+from peerdisco.coordination.details.messages import SlowTask, Span, Spread, StageSurvey, Survey
 from peerdisco.coordination.details.tasks import running_attempt
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Stage
+from peerdisco.coordination.state.tasks import Task
 
-STEP_TASKS = 1000
+STEP_TASKS = 500
 """Tasks looked at in one step: a few milliseconds."""
-SPANS_MAX = 3000
-"""Spans of all nodes together, as long as no node has more than a few lanes of them."""
 TASKS_MAX = 200_000
 """In a job with more tasks, only failed attempts, their retries and backups have spans."""
 SLOWEST_MAX = 100
 FAILED_MAX = 10_000
 SLOW_SHOWN_MAX = 5
 
-SLOW_FACTOR = 3.0
-"""A slow task takes at least this multiple of its stage's median duration."""
+SKEW_FACTOR = 3.0
+"""A task that stands out takes, or reads, at least this multiple of its stage's median."""
 SLOW_S = 2.0
-"""A slow task also exceeds the median by at least this many seconds."""
+LARGE_BYTES = 1_000_000
+"""It also exceeds the median by at least so many seconds, or bytes."""
 KNOWN_MIN = 3
-"""Minimum number of successful tasks in a stage before any counts as slow."""
+"""Minimum number of successful tasks in a stage before any stands out."""
+QUANTILES = (0.0, 0.25, 0.5, 0.75, 0.95, 1.0)
 
 BAD = (AttemptState.FAILED, AttemptState.LOST)
-SEVERITY = (
-    AttemptState.DONE,
-    AttemptState.STOPPED,
-    AttemptState.RUNNING,
-    AttemptState.LOST,
-    AttemptState.FAILED,
-)
-"""The states of attempts, the most severe last."""
 
 
 class _Success(NamedTuple):
-    """The attempt whose outputs count."""
+    """An attempt that has done its task."""
 
     took_s: float
     task: int
@@ -53,92 +47,158 @@ class _Success(NamedTuple):
     bytes_in: int
 
 
-class _StageSummary(NamedTuple):
-    """The survey of a stage."""
+class Surveyor:
+    """Follows one job."""
 
-    survey: StageSurvey
-    slow: list[SlowTask]
+    def __init__(self) -> None:
+        self._forget()
 
+    def _forget(self) -> None:
+        self._stages: list[_SeenStage] = []
+        self._lanes = Lanes()
+        self._unplaced: list[Span] = []
 
-def survey(state: JobState, now: float) -> Generator[None, None, Survey]:
-    """Visit all tasks; returns the survey. `now` is wall time."""
-    spans: dict[str, list[Span]] = {}
-    stages: list[_StageSummary] = []
-    opened = list(state.stages)  # it may change between two steps
-    is_whole = sum(len(stage.tasks) for stage in opened) <= TASKS_MAX
-    for number, stage in enumerate(opened):
-        scan = _scan_stage(number, stage, spans, is_whole=is_whole)
-        stages.append(_summarize_stage(state, number, now, *(yield from scan)))
-    for number, attempt in state.attempts.items():
-        if attempt.stage >= len(opened):
-            continue
-        key = attempt.stage, attempt.task
-        is_retry = any(one.state in BAD for one in state.task(key).past)
-        span = _span(*key, running_attempt(number, attempt), is_retry=is_retry)
-        spans.setdefault(attempt.node, []).append(span)
-    slow = [one for stage in stages for one in stage.slow]
-    return Survey(
-        at=now,
-        stages=tuple(stage.survey for stage in stages),
-        spans=(yield from _merged(spans, (state.ended_at or now) - state.submitted_at, now)),
-        coordinators=tuple(state.coordinators),
-        slow=tuple(heapq.nlargest(SLOW_SHOWN_MAX, slow, key=lambda one: one.took_s)),
-    )
-
-
-def _scan_stage(
-    number: int, stage: Stage, spans: dict[str, list[Span]], *, is_whole: bool
-) -> Generator[None, None, tuple[Stage, list[_Success], list[int]]]:
-    """The successes of a stage and its tasks with failures; spans go to those of their nodes."""
-    successes: list[_Success] = []
-    failed: list[int] = []
-    for task_number, task in enumerate(list(stage.tasks)):
-        if task_number % STEP_TASKS == STEP_TASKS - 1:
+    def survey(self, state: JobState, now: float) -> Generator[None, None, Survey]:
+        """Catch up with the state; returns the survey. `now` is wall time."""
+        opened = list(state.stages)  # it may change between two steps
+        names = [state.stage_name(number) for number in range(len(opened))]
+        known = [(seen.name, seen.opened_at) for seen in self._stages]
+        present = [(name, stage.opened_at) for name, stage in zip(names, opened, strict=True)]
+        if known != present[: len(known)]:  # the job began again after its sampling
+            self._forget()
+        for number in range(len(self._stages), len(opened)):
+            self._stages.append(_SeenStage(number, *present[number]))
+        is_whole = sum(len(stage.tasks) for stage in opened) <= TASKS_MAX
+        for seen, stage in zip(self._stages, opened, strict=True):
+            for spans in seen.catch_up(stage.tasks):
+                self._unplaced += (s for s in spans if is_whole or s.bad or s.retry or s.backup)
+                yield
+        self._unplaced.sort(key=attrgetter("until"), reverse=True)
+        while step := self._unplaced[-STEP_TASKS:]:
+            del self._unplaced[-STEP_TASKS:]
+            self._lanes.add(reversed(step), (state.ended_at or now) - state.submitted_at)
             yield
+        stages = tuple(seen.summary(state, now) for seen in self._stages)
+        slow = [one for stage in stages for one in stage.slow]
+        return Survey(
+            at=now,
+            stages=stages,
+            spans=(*self._lanes, *_running(state, len(stages))),
+            coordinators=tuple(state.coordinators),
+            slow=_longest(slow),
+        )
+
+
+class _SeenStage:
+    """What the attempts of a stage's tasks add up to. Reused tasks tell nothing of the work."""
+
+    def __init__(self, number: int, name: str, opened_at: float) -> None:
+        self.name, self.opened_at = name, opened_at
+        self._number = number
+        self._tasks: list[list[Task]] = []
+        """As they were last seen, a list for each step."""
+        self._measures: tuple[list[float], ...] = ([], [], [], [])
+        """Those of `Spread`, of each success."""
+        self._spread: Spread | None = None
+        self._slowest: list[_Success] = []
+        self._largest: list[_Success] = []
+        self._failed: list[int] = []
+
+    def catch_up(self, tasks: Sequence[Task]) -> Iterator[list[Span]]:
+        """Count the attempts that have ended since the last time; yields their spans in steps."""
+        for step, start in enumerate(range(0, len(tasks), STEP_TASKS)):
+            if step == len(self._tasks):
+                self._tasks.append([])
+            before, present = self._tasks[step], list(tasks[start : start + STEP_TASKS])
+            if before == present:  # quick, since a task that has not changed is the same object
+                continue
+            spans: list[Span] = []
+            successes: list[_Success] = []
+            for place, task in enumerate(present):
+                seen = before[place].past if place < len(before) else ()
+                if task.past is not seen:
+                    self._count(start + place, task, seen, spans, successes)
+            self._tasks[step] = present
+            self._slowest = sorted(self._slowest + successes, reverse=True)[:SLOWEST_MAX]
+            by_size = sorted(self._largest + successes, key=attrgetter("bytes_in"), reverse=True)
+            self._largest = by_size[:SLOW_SHOWN_MAX]
+            yield spans
+        if self._spread is None and self._measures[0]:
+            for values in self._measures:
+                values.sort()
+                yield []
+            self._spread = Spread(len(self._measures[0]), *map(_quantiles, self._measures))
+
+    def _count(
+        self,
+        number: int,
+        task: Task,
+        seen: Sequence[TaskAttempt],
+        spans: list[Span],
+        successes: list[_Success],
+    ) -> None:
         is_bad = False
         for attempt in task.past:
-            span = _span(number, task_number, attempt, is_retry=is_bad)
-            if is_whole or span.bad or span.retry or span.backup:
-                spans.setdefault(attempt.node, []).append(span)
+            if attempt not in seen:
+                spans.append(_span(self._number, number, attempt, is_retry=is_bad))
+                if attempt.state is AttemptState.DONE and not task.made_by:
+                    took_s = attempt.until - attempt.since
+                    successes.append(_Success(took_s, number, attempt.node, task.bytes_in))
+                    measures = took_s, task.bytes_in, task.records_in, task.bytes_out
+                    for values, value in zip(self._measures, measures, strict=True):
+                        values.append(value)
+                    self._spread = None
             is_bad = is_bad or attempt.state in BAD
-            if attempt.state is AttemptState.DONE and not task.made_by:  # it tells nothing of work
-                took_s = attempt.until - attempt.since
-                successes.append(_Success(took_s, task_number, attempt.node, task.bytes_in))
-        if is_bad:
-            failed.append(task_number)
-    yield
-    return stage, successes, failed
+        is_listed = any(one.state in BAD for one in seen) if is_bad else True
+        if not is_listed and len(self._failed) < FAILED_MAX:
+            insort(self._failed, number)
+
+    def summary(self, state: JobState, now: float) -> StageSurvey:
+        """The survey of the stage."""
+        spread = self._spread
+        median_s, median_bytes = (spread.took_s[2], spread.bytes_in[2]) if spread else (0.0, 0)
+        slow: list[SlowTask] = []
+        large: list[SlowTask] = []
+        if spread and spread.tasks >= KNOWN_MIN:
+            limit_s = max(SKEW_FACTOR * median_s, median_s + SLOW_S)
+            slow = [self._named(one) for one in self._slowest if one.took_s > limit_s]
+            slow += _slow_now(state, self._number, now, limit_s)
+            limit_bytes = max(SKEW_FACTOR * median_bytes, median_bytes + LARGE_BYTES)
+            if state.items is None:  # whose batches differ in size on purpose
+                large = [self._named(one) for one in self._largest if one.bytes_in > limit_bytes]
+        return StageSurvey(
+            self.name,
+            self.opened_at,
+            sum(map(len, self._tasks)),
+            median_s,
+            int(median_bytes),
+            tuple(dict.fromkeys(one.task for one in self._slowest)),
+            tuple(dict.fromkeys(self._failed)),
+            spread,
+            _longest(slow),
+            tuple(large),
+        )
+
+    def _named(self, one: _Success) -> SlowTask:
+        return SlowTask(self._number, one.task, one.node, one.took_s, bytes_in=one.bytes_in)
 
 
-def _summarize_stage(
-    state: JobState,
-    number: int,
-    now: float,
-    stage: Stage,
-    successes: list[_Success],
-    failed: list[int],
-) -> _StageSummary:
-    assert state.spec is not None
-    median_s = _median([one.took_s for one in successes])
-    slowest = heapq.nlargest(SLOWEST_MAX, successes)
-    found = StageSurvey(
-        state.spec.stages[number].name,
-        stage.opened_at,
-        len(stage.tasks),
-        median_s,
-        int(_median([one.bytes_in for one in successes])),
-        tuple(dict.fromkeys(one.task for one in slowest)),
-        tuple(failed[:FAILED_MAX]),
-    )
-    if len(successes) < KNOWN_MIN:
-        return _StageSummary(found, [])
-    limit = max(SLOW_FACTOR * median_s, median_s + SLOW_S)
-    slow = [
-        SlowTask(number, one.task, one.node, one.took_s, bytes_in=one.bytes_in)
-        for one in slowest
-        if one.took_s > limit
-    ]
-    return _StageSummary(found, slow + _slow_now(state, number, now, limit))
+def _quantiles(ordered: Sequence[float]) -> tuple[float, ...]:
+    last = len(ordered) - 1
+    return tuple(float(ordered[min(int(share * len(ordered)), last)]) for share in QUANTILES)
+
+
+def _longest(tasks: list[SlowTask]) -> tuple[SlowTask, ...]:
+    return tuple(sorted(tasks, key=attrgetter("took_s"), reverse=True)[:SLOW_SHOWN_MAX])
+
+
+def _running(state: JobState, stages: int) -> Iterator[Span]:
+    """The spans of the attempts that run in the first stages."""
+    for number, attempt in state.attempts.items():
+        if attempt.stage < stages:
+            key = attempt.stage, attempt.task
+            is_retry = any(one.state in BAD for one in state.task(key).past)
+            yield _span(*key, running_attempt(number, attempt), is_retry=is_retry)
 
 
 def _slow_now(state: JobState, stage: int, now: float, limit: float) -> list[SlowTask]:
@@ -171,69 +231,4 @@ def _span(stage: int, task: int, attempt: TaskAttempt, *, is_retry: bool) -> Spa
         reason=attempt.reason if is_bad else "",
         backup=attempt.backup,
         retry=is_retry and not attempt.backup,
-    )
-
-
-def _median(values: Sequence[float]) -> float:
-    return sorted(values)[len(values) // 2] if values else 0.0
-
-
-def _merged(
-    spans: dict[str, list[Span]], length: float, now: float
-) -> Generator[None, None, tuple[Span, ...]]:
-    """The spans of all nodes, merged to a number that can be shown."""
-    lanes: list[list[Span]] = []
-    for node in sorted(spans):
-        lanes += _lanes(spans[node], now)
-        yield
-    if sum(map(len, lanes)) <= SPANS_MAX:
-        return tuple(span for lane in lanes for span in lane)
-    # Of two spans that follow each other in a lane, at least one is as long as this, or there is a
-    # gap between them: so no lane has more than its share.
-    shortest = 2 * length * len(lanes) / SPANS_MAX
-    merged: list[Span] = []
-    for lane in lanes:
-        last: Span | None = None
-        for span in lane:
-            if last is None:
-                last = span
-            elif (span.until or now) - last.since <= shortest:
-                last = _joined(last, span)
-            else:
-                merged.append(last)
-                last = span
-        if last is not None:
-            merged.append(last)
-        yield
-    return tuple(merged)
-
-
-def _lanes(spans: list[Span], now: float) -> list[list[Span]]:
-    """The spans of a node, such that those in a lane follow each other."""
-    lanes: list[list[Span]] = []
-    free: list[tuple[float, int]] = []
-    for span in sorted(spans, key=lambda span: span.since):
-        if free and free[0][0] <= span.since:
-            _, lane = heapq.heappop(free)
-        else:
-            lane = len(lanes)
-            lanes.append([])
-        lanes[lane].append(span)
-        heapq.heappush(free, (span.until or now, lane))
-    return lanes
-
-
-def _joined(first: Span, second: Span) -> Span:
-    return Span(
-        first.node,
-        first.since,
-        second.until,
-        first.stage,
-        first.task,
-        max(first.state, second.state, key=SEVERITY.index),
-        first.attempts + second.attempts,
-        first.bad + second.bad,
-        first.reason or second.reason,
-        first.backup or second.backup,
-        first.retry or second.retry,
     )

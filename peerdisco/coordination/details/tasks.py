@@ -81,7 +81,7 @@ def _state(state: JobState, stage: int, number: int, task: Task) -> TaskState:
         return TaskState.DONE
     if task.running:
         return TaskState.RUNNING
-    if state.ended and task.past and task.past[-1].state is AttemptState.FAILED:
+    if state.has_failed((stage, number)):
         return TaskState.FAILED
     is_ready = not state.ended and state.may_begin((stage, number))
     return TaskState.WAITING if is_ready else TaskState.PENDING

@@ -39,6 +39,13 @@ class Event(Message, frozen=True, array_like=True):
     number: int = 0
 
 
+class Estimate(Message, frozen=True, array_like=True):
+    """The wall time at which a stage should be done, and until which that may be believed."""
+
+    ends_at: float
+    expires_at: float
+
+
 class StageStatus(Message, frozen=True, array_like=True):
     """A stage in Disco's five counts, and what it has processed so far.
 
@@ -50,6 +57,8 @@ class StageStatus(Message, frozen=True, array_like=True):
         records_in: Records that the done tasks read.
         opened: Whether its tasks are known yet.
         reused: Done tasks whose outputs an earlier job has made.
+        failed_tasks: Pending tasks of an ended job that have failed.
+        skipped: Done tasks that have failed, and whose inputs the job does without.
     """
 
     name: str
@@ -63,6 +72,11 @@ class StageStatus(Message, frozen=True, array_like=True):
     cpu_s: float = 0.0
     opened: bool = False
     reused: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    failed_tasks: int = 0
+    skipped: int = 0
+    estimate: Estimate | None = None
 
 
 class RunningAttempt(Message, frozen=True, array_like=True):

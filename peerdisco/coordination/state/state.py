@@ -25,7 +25,7 @@ from peerdisco.coordination.state.kept_outputs import (
     output_urls,
 )
 from peerdisco.coordination.state.log_events import JobPhase, Printed
-from peerdisco.coordination.state.messages import InputsRequest
+from peerdisco.coordination.state.messages import AttemptState, InputsRequest
 from peerdisco.coordination.state.output_stage import is_committing, stored_outputs
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
@@ -267,6 +267,15 @@ class JobState:
     def task(self, key: TaskKey) -> Task:
         """The task with this stage and number."""
         return self.stages[key[0]].tasks[key[1]]
+
+    def has_failed(self, key: TaskKey) -> bool:
+        """Whether an undone task of an ended job is to blame, or its last attempt failed."""
+        task, error = self.task(key), self.error
+        if not self.ended or task.done:
+            return False
+        if error is not None and (error.stage, error.task) == (self.stage_name(key[0]), key[1]):
+            return bool(task.attempts)
+        return bool(task.past) and task.past[-1].state is AttemptState.FAILED
 
     def item_range(self, task: int) -> tuple[int, int]:
         """The first item of a task's batch, and their number."""

@@ -5,6 +5,7 @@ Tasks and attempts never change: `JobState` replaces them, so copies of a state 
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -229,13 +230,25 @@ class Stage(msgspec.Struct, array_like=True):
 
 @dataclass(slots=True)
 class Totals:
-    """What the done tasks of a stage have processed."""
+    """What the done tasks of a stage have processed.
+
+    Attributes:
+        measured: How many of them ran and succeeded, and were not reused.
+        work_s: The sum of their durations.
+        since: When the first of them began.
+        until: When the last ended.
+    """
 
     records_in: int = 0
     records_out: int = 0
     cpu_s: float = 0.0
     bytes_out: int = 0
     reused: int = 0
+    bytes_in: int = 0
+    measured: int = 0
+    work_s: float = 0.0
+    since: float = math.inf
+    until: float = 0.0
 
     def add(self, task: Task, times: int = 1) -> None:
         """Another task is done; with -1, it is not any more."""
@@ -244,6 +257,14 @@ class Totals:
         self.cpu_s += times * task.cpu_s
         self.bytes_out += times * task.bytes_out
         self.reused += times * bool(task.made_by)
+        self.bytes_in += times * task.bytes_in
+        for attempt in reversed(task.past):
+            if attempt.state is AttemptState.DONE and not task.made_by:
+                self.measured += times
+                self.work_s += times * (attempt.until - attempt.since)
+                self.since = min(self.since, attempt.since)
+                self.until = max(self.until, attempt.until)
+                break
 
 
 class Idle:

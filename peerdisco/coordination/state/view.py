@@ -19,6 +19,7 @@ from peerdisco.coordination.state.messages import (
     RunningAttempt,
     StageStatus,
 )
+from peerdisco.coordination.state.pace import estimate
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import JobSpec, SideResults, TaskError
 from peerdisco.sampling import STAGE_NAMES
@@ -169,6 +170,7 @@ def _stage(state: JobState, number: int) -> StageStatus:
         ready = len(idle)
     else:
         ready = sum(state.may_begin((number, task)) for task in idle)
+    tried = (*idle.again, *idle.pausing) if state.ended else ()
     return StageStatus(
         name=state.stage_name(number),
         pending=len(idle) - ready,
@@ -181,6 +183,11 @@ def _stage(state: JobState, number: int) -> StageStatus:
         cpu_s=totals.cpu_s,
         opened=True,
         reused=totals.reused,
+        bytes_in=totals.bytes_in,
+        bytes_out=totals.bytes_out,
+        failed_tasks=sum(state.has_failed((number, task)) for task in tried),
+        skipped=0 if number else state.failed_inputs,
+        estimate=estimate(state, number),
     )
 
 

@@ -15,7 +15,7 @@ from peerdisco.coordination.details.messages import (
     TasksRequest,
     TaskState,
 )
-from peerdisco.coordination.details.survey import survey
+from peerdisco.coordination.details.survey import Surveyor
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -155,7 +155,7 @@ async def test_a_survey_tells_who_ran_what_and_who_coordinated():
 
 async def test_a_stage_that_opens_during_a_survey_is_left_for_the_next():
     job = Job(1)
-    steps = survey(job.state, 5.0)
+    steps = Surveyor().survey(job.state, 5.0)
     attempt = job.begin(0, "n1", 1.0)
     next(steps)
     job.finish(attempt, 2.0)
@@ -199,7 +199,7 @@ async def test_slow_tasks_stand_out_from_their_stage():
 
 
 async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypatch):
-    monkeypatch.setattr("peerdisco.coordination.details.survey.SPANS_MAX", 100)
+    monkeypatch.setattr("peerdisco.coordination.details.lanes.SPANS_MAX", 100)
     job = Job(400)
     for task in range(400):
         attempt = job.begin(task, f"n{task % 2}", float(task))

@@ -51,6 +51,11 @@ class StageView(View, frozen=True, kw_only=True):
         pending: Tasks whose inputs are not there yet.
         failed: Attempts of this stage that failed; not a number of tasks.
         reused: Those of the done tasks that were taken over from a resumed job or the cache.
+        failed_tasks: Those of the pending tasks of an ended job that have failed.
+        skipped: Those of the done tasks that have failed, as `max_failed_inputs` allows.
+        records_in: What the done tasks have read; likewise the next three. 0 if it is unknown.
+        ends_at: When the stage should be done at its pace so far; 0 if that cannot be told.
+        estimate_expires_at: If no task has ended by then, `ends_at` is void.
     """
 
     name: str
@@ -61,6 +66,14 @@ class StageView(View, frozen=True, kw_only=True):
     done: int = 0
     failed: int = 0
     reused: int = 0
+    failed_tasks: int = 0
+    skipped: int = 0
+    records_in: int = 0
+    records_out: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    ends_at: float = 0.0
+    estimate_expires_at: float = 0.0
 
     @property
     def total(self) -> int:

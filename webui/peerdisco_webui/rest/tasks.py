@@ -100,59 +100,8 @@ class TaskList(View, frozen=True, kw_only=True):
     next: int = -1
 
 
-class StageTimes(View, frozen=True, kw_only=True):
-    """A stage that has begun.
-
-    Attributes:
-        started_at: When its tasks became known.
-        median_s: The median duration of its tasks; 0 before one is done.
-        median_bytes: The median size of their input.
-    """
-
-    name: str
-    started_at: float
-    tasks: int
-    median_s: float = 0.0
-    median_bytes: int = 0
-
-
-class SpanView(View, frozen=True, kw_only=True):
-    """An attempt in the timeline, or several short ones that a node ran one after the other.
-
-    Attributes:
-        started_at: When the first began.
-        finished_at: When the last ended; 0 while it runs.
-        stage: Stage of the first one's task.
-        task: Number of that task.
-        state: Of several attempts, the worst.
-        failed: How many of them failed or were lost.
-        reason: The reason of the first of these.
-        backup: Whether a second copy of a slow attempt is among them.
-        retry: Whether one follows a failed or lost attempt of its task.
-    """
-
-    node: str
-    started_at: float
-    finished_at: float
-    stage: str
-    task: int
-    state: AttemptState
-    attempts: int = 1
-    failed: int = 0
-    reason: str = ""
-    backup: bool = False
-    retry: bool = False
-
-
-class CoordinatorChange(View, frozen=True, kw_only=True):
-    """A node began to coordinate the job."""
-
-    at: float
-    node: str
-
-
 class SlowTaskView(View, frozen=True, kw_only=True):
-    """A task that takes, or took, much longer than most of its stage.
+    """A task that takes or took much longer, or read much more, than most of its stage.
 
     Attributes:
         median_s: The median duration of the stage's tasks.
@@ -170,6 +119,86 @@ class SlowTaskView(View, frozen=True, kw_only=True):
     bytes_in: int = 0
     median_bytes: int = 0
     backup: str = ""
+
+
+class Quantiles(View, frozen=True, kw_only=True):
+    """How a measure is spread over tasks; each value is that of one of them."""
+
+    min: float
+    p25: float
+    median: float
+    p75: float
+    p95: float
+    max: float
+
+
+class SpreadView(View, frozen=True, kw_only=True):
+    """The quantiles of so many tasks: those that are done, and were not reused."""
+
+    tasks: int
+    duration_s: Quantiles
+    bytes_in: Quantiles
+    records_in: Quantiles
+    bytes_out: Quantiles
+
+
+class StageTimes(View, frozen=True, kw_only=True):
+    """A stage that has begun.
+
+    Attributes:
+        started_at: When its tasks became known.
+        median_s: The median duration of its tasks; 0 before one is done.
+        median_bytes: The median size of their input.
+        spread: Null before a task is done, and for jobs that ran on earlier releases.
+        slow: The tasks that stand out most by their duration, at most five.
+        large: Those that do by the size of their input.
+    """
+
+    name: str
+    started_at: float
+    tasks: int
+    median_s: float = 0.0
+    median_bytes: int = 0
+    spread: SpreadView | None = None
+    slow: tuple[SlowTaskView, ...] = ()
+    large: tuple[SlowTaskView, ...] = ()
+
+
+class SpanView(View, frozen=True, kw_only=True):
+    """An attempt in the timeline, or several short ones that a node ran one after the other.
+
+    Attributes:
+        started_at: When the first began.
+        finished_at: When the last ended; 0 while it runs.
+        stage: Stage of the first one's task.
+        task: Number of that task.
+        state: Of several attempts, the worst.
+        failed: How many of them failed or were lost.
+        reason: The reason of the first of these.
+        backup: Whether a second copy of a slow attempt is among them.
+        retry: Whether one follows a failed or lost attempt of its task.
+        stage_number: The place of its stage in `stages`.
+    """
+
+    node: str
+    started_at: float
+    finished_at: float
+    stage: str
+    task: int
+    state: AttemptState
+    attempts: int = 1
+    failed: int = 0
+    reason: str = ""
+    backup: bool = False
+    retry: bool = False
+    stage_number: int = 0
+
+
+class CoordinatorChange(View, frozen=True, kw_only=True):
+    """A node began to coordinate the job."""
+
+    at: float
+    node: str
 
 
 class JobTimeline(View, frozen=True, kw_only=True):

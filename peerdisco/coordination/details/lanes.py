@@ -1,0 +1,86 @@
+"""`Lanes`: the ended attempts of a job as the spans of a timeline, limited in number. Pure.
+
+When the nodes ran too many attempts to show, consecutive ones of a stage are merged into one span.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right, insort
+from collections.abc import Iterable, Iterator
+
+from peerdisco.coordination.details.messages import Span
+from peerdisco.coordination.state.messages import AttemptState
+
+SPANS_MAX = 3000
+"""Spans of all nodes together, as long as no node has more than a few lanes of them."""
+
+SEVERITY = (
+    AttemptState.DONE,
+    AttemptState.STOPPED,
+    AttemptState.RUNNING,
+    AttemptState.LOST,
+    AttemptState.FAILED,
+)
+"""The states of attempts, the most severe last."""
+
+
+class Lanes:
+    """For each node lists of spans that follow each other, in the order of their ends."""
+
+    def __init__(self) -> None:
+        self._lanes: dict[str, list[list[Span]]] = {}
+        self._grain_s = 0.0
+        """Spans are merged up to this length."""
+
+    def __iter__(self) -> Iterator[Span]:
+        return (span for node in sorted(self._lanes) for lane in self._lanes[node] for span in lane)
+
+    def add(self, spans: Iterable[Span], length_s: float) -> None:
+        """Add spans, best in the order of their ends, to a timeline of that length."""
+        for span in spans:
+            lanes = self._lanes.setdefault(span.node, [])
+            free = bisect_right(lanes, span.since, key=_end)
+            lane = lanes.pop(free - 1) if free else []
+            self._append(lane, span)
+            insort(lanes, lane, key=_end)
+        every = [lane for lanes in self._lanes.values() for lane in lanes]
+        if sum(map(len, every)) > SPANS_MAX:
+            # Of two spans that follow each other in a lane, at least one is as long as this, or
+            # there is a gap between them: so no lane has more than its share.
+            self._coarsen(every, 2 * length_s * len(every) / SPANS_MAX)
+
+    def _coarsen(self, lanes: list[list[Span]], grain_s: float) -> None:
+        if grain_s <= 1.1 * self._grain_s:  # it would hardly merge any
+            return
+        self._grain_s = grain_s
+        for lane in lanes:
+            spans, lane[:] = list(lane), []
+            for span in spans:
+                self._append(lane, span)
+
+    def _append(self, lane: list[Span], span: Span) -> None:
+        if lane and lane[-1].stage == span.stage and span.until - lane[-1].since < self._grain_s:
+            lane[-1] = _joined(lane[-1], span)
+        else:
+            lane.append(span)
+
+
+def _end(lane: list[Span]) -> float:
+    return lane[-1].until
+
+
+def _joined(first: Span, second: Span) -> Span:
+    is_alike = first.state is second.state
+    return Span(
+        first.node,
+        first.since,
+        second.until,
+        first.stage,
+        first.task,
+        first.state if is_alike else max(first.state, second.state, key=SEVERITY.index),
+        first.attempts + second.attempts,
+        first.bad + second.bad,
+        first.reason or second.reason,
+        first.backup or second.backup,
+        first.retry or second.retry,
+    )
