@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import datetime as dt
+import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 
 from peerdisco_common.plural import plural
 from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, JobView, StageView
 from peerdisco_webui.rest.messages import MemberState, MemberView
-from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState
+from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
 
 UNKNOWN = "\N{EN DASH}"
 BAR_WIDTH = 1000
 PIECE_MIN = 8
+HUES = 6
+"""Colours of stages, `--stage-0` and so on in `static/stages.css`."""
 _SIZE_UNITS = ("kB", "MB", "GB", "TB", "PB")
 
 _SYMBOLS = {
@@ -86,6 +90,11 @@ def span(seconds: float) -> str:
     return f"{whole} s"
 
 
+def brief_span(seconds: float) -> str:
+    """A duration that may be short: `12 ms`, and from a second on as `span`."""
+    return f"{max(seconds, 0.0) * 1000:.0f} ms" if seconds < 0.9995 else span(seconds)
+
+
 def moment(at: float) -> str:
     """A point in time, UTC, to the second; 0 is unknown."""
     if at <= 0:
@@ -126,10 +135,29 @@ def lasted(job: JobSummary, now: float) -> str:
 
 
 def time_left(job: JobSummary, now: float) -> str:
-    """`about 3 min left`; empty if the job has ended or nothing honest can be said."""
-    if not job.items_done or job.items_done >= job.items or job.state.is_final:
+    """`about 3 min left`, and `in map` if other stages follow, whose time is unknown.
+
+    It is empty if nothing honest can be said.
+    """
+    undone = (stage for stage in job.stages if stage.done < stage.total or stage.ends_at)
+    stage = next(undone, None)
+    if job.state.is_final or stage is None or now >= min(stage.ends_at, stage.estimate_expires_at):
         return ""
-    return f"about {span((now - job.submitted_at) * (job.items / job.items_done - 1))} left"
+    where = "" if stage is job.stages[-1] else f" in {stage.name}"
+    return f"about {_roughly(stage.ends_at - now)} left{where}"
+
+
+def _roughly(seconds: float) -> str:
+    if seconds < 55:
+        return f"{5 * math.ceil(seconds / 5)} s"
+    if seconds < 90 * 60:
+        return f"{round(seconds / 60)} min"
+    return f"{round(seconds / 3600)} h" if seconds < 48 * 3600 else f"{round(seconds / 86400)} d"
+
+
+def hue(stage: int) -> int:
+    """The number of a stage's colour."""
+    return stage % HUES
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,49 +169,52 @@ class Piece:
     width: int
 
 
-def bar(stages: StageView | Iterable[StageView]) -> list[Piece]:
-    """Done, running and the rest of one or of many stages as pieces of a bar.
-
-    The running piece has a minimum width, so that one task among thousands is visible.
-    """
-    chosen = [stages] if isinstance(stages, StageView) else list(stages)
-    total = sum(stage.total for stage in chosen)
-    if total == 0:
-        return []
-    done = BAR_WIDTH * sum(stage.done for stage in chosen) // total
-    busy = sum(stage.running for stage in chosen)
-    running = min(max(BAR_WIDTH * busy // total, PIECE_MIN), BAR_WIDTH - done) if busy else 0
-    waiting = BAR_WIDTH * sum(stage.waiting for stage in chosen) // total
-    waiting = min(waiting, BAR_WIDTH - done - running)
-    pieces = [
-        Piece("done", 0, done),
-        Piece("running", done, running),
-        Piece("waiting", done + running, waiting),
-    ]
-    return [piece for piece in pieces if piece.width > 0]
-
-
-def tally(stages: StageView | Iterable[StageView]) -> str:
-    """Progress as text: `7 of 16 tasks done, 4 running, 1 failed attempt`."""
-    chosen = [stages] if isinstance(stages, StageView) else list(stages)
-    total = sum(stage.total for stage in chosen)
-    if total == 0:
-        return "no tasks yet"
-    words = [f"{sum(stage.done for stage in chosen)} of {plural(total, 'task')} done"]
-    if running := sum(stage.running for stage in chosen):
-        words.append(f"{running} running")
-    if failed := sum(stage.failed for stage in chosen):
-        words.append(plural(failed, "failed attempt"))
-    return ", ".join(words)
+def bar(stage: StageView) -> list[Piece]:
+    """The tasks of a stage as pieces of a bar; pending ones leave it empty."""
+    counts = {
+        "reused": stage.reused,
+        "done": stage.done - stage.reused - stage.skipped,
+        "failed": stage.failed_tasks + stage.skipped,
+        "running": stage.running,
+        "waiting": stage.waiting,
+        "": stage.pending - stage.failed_tasks,
+    }
+    return _pieces(counts)
 
 
 def item_bar(job: JobSummary) -> list[Piece]:
-    """The items that have a value and those that have failed, of which even one is visible."""
-    done = BAR_WIDTH * job.items_done // job.items
-    failed = max(BAR_WIDTH * job.items_failed // job.items, PIECE_MIN) if job.items_failed else 0
-    returned = max(done - failed, 0)
-    pieces = [Piece("done", 0, returned), Piece("failed", returned, failed)]
-    return [piece for piece in pieces if piece.width > 0]
+    """The items that have a value, and those that have failed, alone or with their task."""
+    failed = job.items_failed + sum(stage.failed_tasks for stage in job.stages)
+    returned = job.items_done - job.items_failed
+    return _pieces({"done": returned, "failed": failed, "": job.items - returned - failed})
+
+
+def _pieces(counts: dict[str, int]) -> list[Piece]:
+    """Each kind has a minimum width, at the cost of the largest: one among thousands is visible."""
+    counts = {kind: count for kind, count in counts.items() if count > 0}
+    total = sum(counts.values())
+    widths = {kind: max(BAR_WIDTH * count // total, PIECE_MIN) for kind, count in counts.items()}
+    if widths:
+        widths[max(widths, key=widths.__getitem__)] += BAR_WIDTH - sum(widths.values())
+    starts = accumulate(widths.values(), initial=0)
+    return [Piece(kind, x, widths[kind]) for kind, x in zip(widths, starts, strict=False) if kind]
+
+
+def tally(stage: StageView) -> str:
+    """Progress as text: `7 of 16 tasks done, 4 running, 1 failed attempt`."""
+    if stage.total == 0:
+        return "no tasks"
+    tasks = f"{many(stage.total)} task{'s' * (stage.total != 1)}"
+    words = [f"{many(stage.done - stage.skipped)} of {tasks} done"]
+    if stage.reused:
+        words[0] += f" ({many(stage.reused)} reused)"
+    if stage.running:
+        words.append(f"{many(stage.running)} running")
+    if failed := stage.failed_tasks + stage.skipped:
+        words.append(f"{many(failed)} failed")
+    elif stage.failed:
+        words.append(plural(stage.failed, "failed attempt"))
+    return ", ".join(words)
 
 
 def item_tally(job: JobSummary) -> str:
@@ -207,15 +238,26 @@ def place(error: ErrorView) -> str:
     return " ".join(words)
 
 
-def slowness(task: SlowTaskView) -> str:
-    """Why a task stands out: `map 9 took 8.3 s on node-b, 21 times the median`."""
+def skew(task: SlowTaskView) -> str:
+    """Why a task stands out: `took 8.3 s on node-b, 21 times the median`."""
     verb = "has been running for" if task.running else "took"
-    times = task.duration_s / max(task.median_s, 0.1)
-    words = f"{task.stage} {task.task} {verb} {span(task.duration_s)} on {task.node}"
-    words += f", {times:.0f} times the median"
-    if task.median_bytes and task.bytes_in >= 2 * task.median_bytes:
-        words += f"; it read {task.bytes_in / task.median_bytes:.0f} times the median"
+    words = f"{verb} {brief_span(task.duration_s)} on {task.node}"
+    if task.duration_s >= 2 * task.median_s > 0:
+        words += f", {task.duration_s / task.median_s:,.0f} times the median"
+    if task.bytes_in and task.bytes_in >= 2 * task.median_bytes:
+        words += f"; it read {size(task.bytes_in)}, the median task {size(task.median_bytes)}"
     return f"{words}; a second copy runs on {task.backup}" if task.backup else words
+
+
+def task_state(task: TaskView, job: JobSummary) -> str:
+    """The state of a task for people."""
+    if task.state is TaskState.DONE:
+        if task.made_by:
+            return "reused"
+        has_failed = task.history and not any(a.state is AttemptState.DONE for a in task.history)
+        return "failed" if has_failed else "done"
+    is_left = job.state.is_final and task.state is not TaskState.FAILED
+    return "unfinished" if is_left else task.state.value
 
 
 def many(count: int) -> str:
@@ -244,7 +286,10 @@ FILTERS: dict[str, Callable[..., object]] = {
     "item_tally": item_tally,
     "percent": percent,
     "place": place,
-    "slowness": slowness,
+    "skew": skew,
+    "task_state": task_state,
+    "brief_span": brief_span,
+    "hue": hue,
     "many": many,
     "memory": memory,
     "gpus": gpus,

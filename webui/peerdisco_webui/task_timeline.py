@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from peerdisco_webui.present import hue
 from peerdisco_webui.rest.jobs import JobSummary
 from peerdisco_webui.rest.tasks import AttemptState, JobTimeline, SpanView
 from peerdisco_webui.timeline import Bar, Look, Mark, Row, Timeline
@@ -14,7 +15,6 @@ LOOKS = {
     AttemptState.STOPPED: Look.QUIET,
 }
 LEGEND = {
-    Look.GOOD: "done",
     Look.ACTIVE: "running",
     Look.FAILED: "failed",
     Look.WARNING: "lost",
@@ -29,20 +29,23 @@ SIGNS = {
 
 
 def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
-    """A row for each node that ran something or coordinated the job."""
+    """A row for each node that ran something or took over as coordinator."""
     start = job.submitted_at
     end = max((job.finished_at or times.at) - start, 0.0)
-    nodes = {span.node for span in times.spans} | {change.node for change in times.coordinators}
+    takeovers = times.coordinators[1:]
+    nodes = {span.node for span in times.spans} | {change.node for change in takeovers}
     bars: dict[str, list[Bar]] = {node: [] for node in sorted(nodes)}
     marks: dict[str, list[Mark]] = {node: [] for node in bars}
     for span in times.spans:
         began = max(span.started_at - start, 0.0)
         ended = span.finished_at - start if span.finished_at else end
-        bars[span.node].append(Bar(_at(began), _at(ended), LOOKS[span.state], _label(span)))
+        look = LOOKS[span.state]
+        colour = hue(span.stage_number) if look in (Look.GOOD, Look.ACTIVE) else -1
+        bars[span.node].append(Bar(_at(began), _at(ended), look, _label(span), colour))
         marks[span.node] += _marks(span, _at(began), _at(ended))
-    for number, change in enumerate(times.coordinators):
-        words = "took over as coordinator" if number else "coordinates the job"
-        marks[change.node].append(Mark(_at(max(change.at - start, 0.0)), Look.CHANGE, words))
+    for change in takeovers:
+        at = _at(max(change.at - start, 0.0))
+        marks[change.node].append(Mark(at, Look.CHANGE, "took over as coordinator"))
     shown = {bar.look for row in bars.values() for bar in row}
     signs = {mark.look for row in marks.values() for mark in row}
     return Timeline(
@@ -54,6 +57,7 @@ def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
         legend={look: words for look, words in LEGEND.items() if look in shown},
         signs={look: words for look, words in SIGNS.items() if look in signs},
         phases=tuple((_at(max(one.started_at - start, 0.0)), one.name) for one in times.stages),
+        hues=tuple((hue(number), one.name) for number, one in enumerate(times.stages)),
     )
 
 

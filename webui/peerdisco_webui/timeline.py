@@ -23,13 +23,18 @@ class Look(enum.StrEnum):
     CHANGE = "change"
 
 
-class Bar(msgspec.Struct, frozen=True, array_like=True):
-    """An interval, such as an attempt; overlapping bars are drawn below each other."""
+class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """An interval, such as an attempt; overlapping bars are drawn below each other.
+
+    Attributes:
+        hue: The number of a colour of `static/stages.css`, in place of that of its look.
+    """
 
     start: float
     end: float
     look: Look
     text: str
+    hue: int = -1
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True):
@@ -72,6 +77,7 @@ class Timeline(msgspec.Struct, frozen=True):
         signs: What the looks of the marks mean here.
         phases: Moments that concern all rows, with a label.
         links: Messages between rows.
+        hues: What the colours of bars mean here.
     """
 
     end: float
@@ -80,11 +86,17 @@ class Timeline(msgspec.Struct, frozen=True):
     signs: dict[Look, str] = {}
     phases: tuple[tuple[float, str], ...] = ()
     links: tuple[Link, ...] = ()
-
-    def __html__(self) -> str:
-        """For templates, which escape everything else."""
-        return self.encode()
+    hues: tuple[tuple[int, str], ...] = ()
 
     def encode(self) -> str:
         """JSON that cannot end the script element around it."""
         return msgspec.json.encode(self).decode().replace("<", "\\u003c")
+
+
+class Encoded(str):
+    """The result of `Timeline.encode`, for templates, which escape everything else."""
+
+    __slots__ = ()
+
+    def __html__(self) -> str:
+        return self

@@ -1,49 +1,101 @@
-"""The page of a stage and its tasks, and what the page of a job shows of its stages."""
+"""The pages of a stage and of a task, and what the page of a job shows of its stages."""
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+import contextlib
+from dataclasses import dataclass, field, replace
 
 from aiohttp import web
 
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.wire import query_int
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Tasks, Views
 from peerdisco_webui.rest.errors import ApiError, NotFound
 from peerdisco_webui.rest.jobs import JobView
-from peerdisco_webui.rest.tasks import JobTimeline
+from peerdisco_webui.rest.tasks import JobTimeline, SlowTaskView, StageTimes, TaskList
+from peerdisco_webui.stage_picture import Picture, picture_of
 from peerdisco_webui.task_timeline import timeline_of
-from peerdisco_webui.timeline import Timeline
+from peerdisco_webui.timeline import Encoded
 
-TASKS_PER_PAGE = 100
+TASKS_PER_PAGE = 50
+NUMBER_DIGITS_MAX = 9
+SKEWED_SHOWN_MAX = 5
 REPORT_TIMEOUT_S = 1.5
-"""How long a page waits for the report before it is rendered without one."""
+"""How long a page waits for a report before it is rendered with the previous one, or none."""
+REPORTS_MAX = 16
+SPANS_PER_S = 200
+"""A running job's report is kept for a second per so many spans, since making it takes time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What the macros of `stage_parts.html` show; empty if it is not available in time."""
+    """What the macros of `stage_parts.html` show.
 
-    times: JobTimeline | None = None
-    timeline: Timeline | None = None
+    Attributes:
+        stages: By their numbers; only those that have begun.
+        is_missing: Whether the job's nodes did not respond in time.
+    """
+
+    job: str = ""
+    picture: Picture | None = None
+    stages: dict[int, StageTimes] = field(default_factory=dict)
+    timeline: Encoded | None = None
+    is_missing: bool = False
+
+    def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
+        """The tasks that stand out most, with the numbers of their stages; running ones first."""
+        found = {
+            (number, task.task): task
+            for number, stage in self.stages.items()
+            if only in (None, number)
+            for task in (*stage.large, *stage.slow)
+        }
+        ranked = sorted(found.items(), key=lambda one: (not one[1].running, -one[1].duration_s))
+        return [(number, task) for (number, _), task in ranked[:SKEWED_SHOWN_MAX]]
+
+
+@dataclass(slots=True)
+class _Kept:
+    """The latest report on a job, and the end of the job at that time: 0 while it ran."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    report: Report = field(default_factory=Report)
+    finished_at: float = 0.0
+    until: float = 0.0
 
 
 class StageReports:
-    """Fetches reports."""
+    """Makes reports: once for an ended job, and for a running one as often as its size allows."""
 
     def __init__(self, tasks: Tasks) -> None:
         self._tasks = tasks
+        self._kept: BoundedDict[tuple[str, float], _Kept] = BoundedDict(REPORTS_MAX)
 
     async def of(self, job: JobView) -> Report:
         """The report on a job."""
-        try:
-            async with asyncio.timeout(REPORT_TIMEOUT_S):
-                times = await self._tasks.timeline(job.name)
-        except (ApiError, OSError):
-            return Report()
-        return Report(times, timeline_of(times, job))
+        key = job.name, job.submitted_at  # the name of a purged job may be used again
+        kept = self._kept.use(key) or self._kept.setdefault(key, _Kept())
+        now = asyncio.get_running_loop().time
+        is_missing = True
+        with contextlib.suppress(ApiError, OSError):
+            async with asyncio.timeout(REPORT_TIMEOUT_S), kept.lock:
+                if now() >= kept.until or kept.finished_at != job.finished_at:
+                    times = await self._tasks.timeline(job.name)
+                    kept.report, kept.finished_at = _report(times, job), job.finished_at
+                    keep_s = float("inf") if job.finished_at else len(times.spans) / SPANS_PER_S
+                    kept.until = now() + keep_s
+                is_missing = False
+        return replace(kept.report, job=job.name, picture=picture_of(job), is_missing=is_missing)
+
+
+def _report(times: JobTimeline, job: JobView) -> Report:
+    return Report(
+        stages={} if job.sampling else dict(enumerate(times.stages)),
+        timeline=Encoded(timeline_of(times, job).encode()) if times.spans else None,
+    )
 
 
 class StagePages:
@@ -55,17 +107,48 @@ class StagePages:
         self._reports = reports
 
     def routes(self) -> tuple[Route, ...]:
-        return (self._frame.route("/jobs/{name}/stages/{stage}", self.stage),)
+        return (
+            self._frame.route("/jobs/{name}/stages/{stage}", self.stage),
+            self._frame.route("/jobs/{name}/stages/{stage}/tasks/{task}", self.task),
+        )
 
     async def stage(self, request: web.Request) -> Page:
-        """The tasks of one stage of a job, a page at a time."""
-        job = await self._views.jobs.status(request.match_info["name"])
-        number = request.match_info["stage"]
-        if not number.isdecimal() or len(number) > 9 or int(number) >= len(job.stages):
-            raise NotFound(f"job {job.name} has no stage {number[:20]}")
+        """The quantiles of a stage, and its tasks, a page at a time."""
+        job, number = await self._stage(request)
         only = request.query.get("only", "all")
-        first = query_int(request, "first", 0, most=10**9)
-        tasks = await self._views.tasks.tasks(
-            job.name, int(number), only=only, first=first, limit=TASKS_PER_PAGE
+        first = query_int(request, "first", 0, most=10**NUMBER_DIGITS_MAX)
+        return Page(
+            "stage.html",
+            job=job,
+            number=number,
+            page=await self._tasks(job, number, only, first, TASKS_PER_PAGE),
+            report=await self._reports.of(job),
+            only=only,
+            first=first,
+            per_page=TASKS_PER_PAGE,
         )
-        return Page("stage.html", job=job, number=int(number), page=tasks, only=only, first=first)
+
+    async def task(self, request: web.Request) -> Page:
+        """One task with its attempts."""
+        job, number = await self._stage(request)
+        text = request.match_info["task"]
+        found = await self._tasks(job, number, "all", int(text), 1) if _is_number(text) else None
+        if found is None or not found.tasks:
+            raise NotFound(f"stage {number} of job {job.name} has no task {text[:20]}")
+        return Page("task.html", job=job, number=number, task=found.tasks[0])
+
+    async def _stage(self, request: web.Request) -> tuple[JobView, int]:
+        job = await self._views.jobs.status(request.match_info["name"])
+        text = request.match_info["stage"]
+        if not _is_number(text) or int(text) >= len(job.stages):
+            raise NotFound(f"job {job.name} has no stage {text[:20]}")
+        return job, int(text)
+
+    async def _tasks(self, job: JobView, stage: int, only: str, first: int, limit: int) -> TaskList:
+        if job.sampling:  # its tasks belong to none of the job's own stages
+            return TaskList(tasks=(), total=0)
+        return await self._views.tasks.tasks(job.name, stage, only=only, first=first, limit=limit)
+
+
+def _is_number(text: str) -> bool:
+    return text.isdecimal() and len(text) <= NUMBER_DIGITS_MAX

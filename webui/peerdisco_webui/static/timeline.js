@@ -29,13 +29,15 @@ const STYLE = `
   .failed { fill: var(--danger-soft); stroke: var(--danger); stroke-width: 2; }
   .absent { fill: none; stroke: var(--waiting); stroke-dasharray: 3 2; }
   .change { fill: light-dark(#ebe3f7, #3a2c52); stroke: light-dark(#7c4fb5, #bd9bf0); }
+  .hued { fill: color-mix(in srgb, var(--hue) 38%, var(--panel)); stroke: var(--hue); }
+  .hued.active { fill: color-mix(in srgb, var(--hue) 10%, var(--panel)); stroke-dasharray: 4 2; }
   .mark.good, .mark.active, .mark.quiet, .mark.absent { fill: var(--quiet); stroke: none; }
   .link { stroke: var(--link); opacity: 0.6; }
   .chosen { fill: none; stroke: var(--link); stroke-width: 2; }
   .tools { display: flex; flex-wrap: wrap; align-items: center; gap: 0.4rem 0.7rem; padding: 0.4rem 0.7rem; font-size: 0.86rem; }
   .tools svg { display: inline; width: 14px; height: 12px; vertical-align: -2px; }
   #legend { display: flex; flex-wrap: wrap; gap: 0.2rem 0.9rem; }
-  #legend span { white-space: nowrap; }
+  #legend span { overflow-wrap: anywhere; }
   .tools output { margin-left: auto; color: var(--quiet); font-variant-numeric: tabular-nums; }
   button { font: inherit; padding: 0.15rem 0.6rem; border: 1px solid var(--waiting); border-radius: 6px; background: var(--panel); color: inherit; }
   #about { padding: 0.3rem 0.8rem 0.5rem; white-space: pre-wrap; overflow-wrap: anywhere; }
@@ -48,6 +50,12 @@ function make(parent, tag, attributes = {}, text) {
   if (text !== undefined) element.textContent = text;
   parent.append(element);
   return element;
+}
+
+/** Paints a shape in the colour of a stage, which the page defines; with -1 in a neutral one. */
+function tint(shape, hue) {
+  shape.classList.add("hued");
+  shape.style.setProperty("--hue", `var(--stage-${hue}, var(--quiet))`);
 }
 
 /** Gives each bar the first lane that is free at its time; returns the number of lanes. */
@@ -136,11 +144,15 @@ class TimeLine extends HTMLElement {
     legend.replaceChildren();
     const add = (text, shape, attributes) => {
       const item = legend.appendChild(document.createElement("span"));
-      make(make(item, "svg"), shape, attributes);
+      const sign = make(make(item, "svg"), shape, attributes);
       item.append(` ${text}`);
+      return sign;
     };
+    const box = { x: 1, y: 1, width: 12, height: 10 };
+    for (const [hue, text] of this.data.hues) tint(add(text, "rect", box), hue);
     for (const [look, text] of Object.entries(this.data.legend)) {
-      add(text, "rect", { x: 1, y: 1, width: 12, height: 10, class: look });
+      const sign = add(text, "rect", { ...box, class: look });
+      if (look === "active" && this.data.hues.length) tint(sign, -1);
     }
     for (const [look, text] of Object.entries(this.data.signs)) {
       add(text, "path", { d: SHAPES[look] ?? SHAPES[""], transform: "translate(7 6)", class: `mark ${look}` });
@@ -192,19 +204,24 @@ class TimeLine extends HTMLElement {
       line(at, "");
       if (this.#x(at) < LEFT + this.#width - 20) make(axis, "text", { x: this.#x(at) + 3, y: 12 }, this.#clock(at, digits));
     }
+    let free = 0; // names of phases that begin close together must not overlap
     for (const [at, name] of this.data.phases) {
       if (!this.#sees(at)) continue;
       line(at, "phase");
-      make(axis, "text", { x: this.#x(at) + 3, y: 27 }, name);
+      const room = name.length * 6.5, x = Math.min(this.#x(at) + 3, LEFT + this.#width + RIGHT - room);
+      if (x < free) continue;
+      make(axis, "text", { x, y: 27 }, name);
+      free = x + room;
     }
   }
 
-  #drawBar([start, end, look, text], y) {
+  #drawBar([start, end, look, text, hue = -1], y) {
     if (!this.#sees(start, end)) return;
     const x = Math.max(this.#x(start), LEFT), width = Math.max(1, Math.min(this.#x(end), LEFT + this.#width) - x);
     const group = make(this.picture, "g", { class: "bar" });
     make(group, "title", {}, `${text}\n${this.#clock(start, 2)} to ${this.#clock(end, 2)}`);
-    make(group, "rect", { x, y, width, height: BAR, rx: 2, class: look });
+    const shape = make(group, "rect", { x, y, width, height: BAR, rx: 2, class: look });
+    if (hue >= 0) tint(shape, hue);
     const room = Math.floor((width - 8) / 6);
     if (text.length <= room) make(group, "text", { x: x + 4, y: y + 10 }, text);
     else if (room > 8) make(group, "text", { x: x + 4, y: y + 10 }, `${text.slice(0, room - 1)}…`);

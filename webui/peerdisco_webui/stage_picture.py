@@ -1,0 +1,73 @@
+"""The stages of a job as boxes, with what flows between them. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from peerdisco_webui.present import many, size
+from peerdisco_webui.rest.jobs import JobState, JobView, StageView
+
+
+@dataclass(frozen=True, slots=True)
+class Flow:
+    """What has gone along an arrow so far, as lines of text."""
+
+    label: str
+    lines: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Box:
+    """A stage, and the arrow that leaves it.
+
+    Attributes:
+        number: None for one that samples keys, and has no page.
+        state: In a word or two.
+    """
+
+    stage: StageView
+    number: int | None
+    state: str
+    output: Flow
+
+
+@dataclass(frozen=True, slots=True)
+class Picture:
+    """The arrow into the first box, and the boxes."""
+
+    input: Flow
+    boxes: tuple[Box, ...]
+
+
+def picture_of(job: JobView) -> Picture | None:
+    """None while the job has no stages."""
+    if not job.stages:
+        return None
+    boxes = [Box(one, None, _state(job, one), Flow("", ())) for one in job.sampling]
+    for number, stage in enumerate(job.stages):
+        label = "Results" if number == len(job.stages) - 1 else ""
+        output = Flow(label, _amounts(job, stage.records_out, stage.bytes_out, "value"))
+        boxes.append(Box(stage, number, _state(job, stage), output))
+    first = job.stages[0]
+    read = _amounts(job, first.records_in, first.bytes_in, "item")
+    return Picture(Flow("Input", read), tuple(boxes))
+
+
+def _amounts(job: JobView, records: int, size_bytes: int, of_items: str) -> tuple[str, ...]:
+    """Zeros are left out: workers in other languages and earlier releases do not count all."""
+    unit = of_items if job.items else "record"
+    lines = [f"{many(records)} {unit}{'s' * (records != 1)}"] if records else []
+    return (*lines, size(size_bytes)) if size_bytes else tuple(lines)
+
+
+def _state(job: JobView, stage: StageView) -> str:
+    if stage.failed_tasks:
+        return "failed"
+    is_done = job.items_done == job.items if job.items else 0 < stage.total == stage.done
+    if job.state is JobState.READY or (is_done and not stage.running):
+        return "reused" if 0 < stage.reused == stage.total else "done"
+    if job.state.is_final:
+        return "stopped" if stage.total else "not run"
+    if stage.running:
+        return "running"
+    return "waiting" if stage.waiting or stage.done else "pending"
