@@ -9,7 +9,7 @@ import pytest
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.tasks import TasksApi
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.present import slowness
+from peerdisco_webui.present import skew
 from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_webui.rest.tasks import (
     AttemptRecord,
@@ -37,7 +37,7 @@ JOB = JobView(
 )
 TIMES = JobTimeline(
     at=110.0,
-    stages=(StageTimes(name="map", started_at=101.0, tasks=200, median_s=2.0),),
+    stages=(StageTimes(name="map", started_at=101.0, tasks=200, median_s=2.0, slow=(SLOW,)),),
     spans=(
         SpanView(
             node="ada", started_at=101.0, finished_at=103.0, stage="map", task=1,
@@ -124,24 +124,26 @@ def test_a_timeline_has_a_row_for_each_node_and_marks_what_went_wrong():
     assert (Mark(5.0, Look.CHANGE, "took over as coordinator"),) == eve.marks
     assert ((1.0, "map"),) == found.phases
     assert 10.0 == found.end
-    assert {Look.FAILED, Look.GOOD, Look.ACTIVE} == set(found.legend)
+    assert {Look.FAILED, Look.ACTIVE} == set(found.legend)
+    assert ((0, "map"),) == found.hues
+    assert [Look.FAILED] == [mark.look for mark in ada.marks]
 
 
 def test_a_slow_task_is_described_in_words():
-    running = "map 1 has been running for 1 min 0 s on ada, 30 times the median"
-    assert running == slowness(SLOW)
+    running = "has been running for 1 min 0 s on ada, 30 times the median"
+    assert running == skew(SLOW)
     large = msgspec.structs.replace(
         SLOW, running=False, bytes_in=900, median_bytes=100, backup="bob"
     )
     assert (
-        "map 1 took 1 min 0 s on ada, 30 times the median; it read 9 times the median; "
+        "took 1 min 0 s on ada, 30 times the median; it read 900 B, the median task 100 B; "
         "a second copy runs on bob"
-    ) == slowness(large)
+    ) == skew(large)
 
 
 async def test_the_page_of_a_job_has_its_timeline_and_names_slow_tasks(job, web):
     html = await read(web, "/jobs/j")
-    assert slowness(SLOW) in html
+    assert skew(SLOW) in html
     found = re.search(r'<script type="application/json">(.*?)</script>', html, re.DOTALL)
     assert found is not None
     assert "ada" == json.loads(found[1])["rows"][0]["name"]
@@ -195,9 +197,9 @@ async def test_people_can_do_what_their_token_allows(job, whole_node, state, can
 
 async def test_the_tasks_of_a_large_stage_come_in_pages(job, web):
     html = await read(web, "/jobs/j/stages/0?first=200&only=slowest")
-    assert {"name": "j", "stage": 0, "only": "slowest", "first": 200, "limit": 100} == job.asked
+    assert {"name": "j", "stage": 0, "only": "slowest", "first": 200, "limit": 50} == job.asked
     assert "201 to 300 of 50,000" in html
-    assert 'rel="prev" href="/jobs/j/stages/0?only=slowest&amp;first=100"' in html
+    assert 'rel="prev" href="/jobs/j/stages/0?only=slowest&amp;first=150"' in html
     assert 'rel="next" href="/jobs/j/stages/0?only=slowest&amp;first=100"' in html
 
 
@@ -207,6 +209,7 @@ async def test_a_task_lists_the_attempts_that_did_not_help(job, web):
             attempt=7, node="ada", started_at=1.0, finished_at=4.0,
             state=AttemptState.FAILED, reason=HOSTILE,
         ),
+        AttemptRecord(attempt=8, node="bob", started_at=5, finished_at=6, state=AttemptState.DONE),
     )  # fmt: skip
     result = task(0, bytes_out=2000, outputs=1, results=("blob:b3-1",), history=history)
     job.page = TaskList(tasks=(result,), total=1)
@@ -234,6 +237,27 @@ async def test_a_stage_that_a_job_does_not_have_is_not_found(job, web, stage):
     assert "has no stage" in await read(web, f"/jobs/j/stages/{stage}", 404)
 
 
+@pytest.mark.parametrize("number", ["7", "x", "9" * 30])
+async def test_a_task_that_a_stage_does_not_have_is_not_found(job, web, number):
+    job.page = TaskList(tasks=(), total=0)
+    assert "has no task" in await read(web, f"/jobs/j/stages/0/tasks/{number}", 404)
+
+
+async def test_names_in_the_pages_of_stages_are_only_text(job, web):
+    job.view = msgspec.structs.replace(JOB, stages=(StageView(name=HOSTILE, done=1),))
+    attempt = AttemptRecord(
+        attempt=1,
+        node=HOSTILE,
+        started_at=1,
+        finished_at=2,
+        state=AttemptState.LOST,
+        reason=HOSTILE,
+    )
+    job.page = TaskList(tasks=(task(0, made_by=HOSTILE, history=(attempt,)),), total=1)
+    for path in ("/jobs/j", "/jobs/j/stages/0", "/jobs/j/stages/0/tasks/0"):
+        assert "<img src=x" not in await read(web, path)
+
+
 async def test_a_job_over_items_is_shown_in_items(web, job):
     job.view = msgspec.structs.replace(
         JOB, stages=JOB.stages[:1], items=100_000, items_done=25_000, items_failed=1
@@ -242,4 +266,4 @@ async def test_a_job_over_items_is_shown_in_items(web, job):
         page = await read(web, path)
         assert "25,000 of 100,000 items done, 1 of them failed" in page
         pieces = re.findall(r'<rect class="(\w+)" x="\d+" y="0" width="(\d+)"', page)
-        assert [("done", "242"), ("failed", "8")] == pieces
+        assert [("done", "249"), ("failed", "8")] == pieces

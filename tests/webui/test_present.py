@@ -16,6 +16,7 @@ from peerdisco_webui.present import (
     size,
     span,
     tally,
+    time_left,
 )
 from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
 
@@ -84,10 +85,38 @@ def test_one_running_task_among_thousands_is_visible():
     assert [piece.kind for piece in bar(stage)] == ["done", "running", "waiting"]
 
 
+def test_a_bar_is_full_only_if_all_is_done():
+    assert BAR_WIDTH > sum(one.width for one in bar(StageView(name="m", done=10**6, pending=1)))
+
+
+def test_a_failed_task_is_red_and_not_pending():
+    stage = StageView(name="map", done=2, reused=1, pending=2, failed_tasks=1, failed=3)
+    assert [("reused", 250), ("done", 250), ("failed", 250)] == [
+        (piece.kind, piece.width) for piece in bar(stage)
+    ]
+    assert "2 of 4 tasks done (1 reused), 1 failed" == tally(stage)
+
+
 def test_tallies():
-    stages = [StageView(name="map", done=7, running=4, pending=5, failed=1), StageView(name="r")]
-    assert tally(stages) == "7 of 16 tasks done, 4 running, 1 failed attempt"
-    assert tally([]) == "no tasks yet"
+    stage = StageView(name="map", done=7, running=4, pending=5, failed=1)
+    assert tally(stage) == "7 of 16 tasks done, 4 running, 1 failed attempt"
+    assert tally(StageView(name="map", done=7, skipped=2)) == "5 of 7 tasks done, 2 failed"
+    assert tally(StageView(name="reduce")) == "no tasks"
+
+
+@pytest.mark.parametrize(
+    ("now", "later", "words"),
+    [
+        (100, (), "about 3 min left"),
+        (100, (StageView(name="reduce"),), "about 3 min left in map"),
+        (248, (), "about 35 s left"),
+        (260, (), ""),
+    ],
+)
+def test_the_time_left_is_rough_and_ends_when_tasks_do_not(now, later, words):
+    stage = StageView(name="map", done=5, running=5, ends_at=280, estimate_expires_at=250)
+    job = JobSummary(name="j", owner="o", state=JobState.ACTIVE, stages=(stage, *later))
+    assert words == time_left(job, now)
 
 
 def test_the_location_of_an_error_is_shown_as_far_as_known():

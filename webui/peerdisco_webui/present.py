@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
@@ -254,7 +254,8 @@ def task_state(task: TaskView, job: JobSummary) -> str:
     if task.state is TaskState.DONE:
         if task.made_by:
             return "reused"
-        has_failed = task.history and not any(a.state is AttemptState.DONE for a in task.history)
+        ends = {attempt.state for attempt in task.history}
+        has_failed = AttemptState.FAILED in ends and AttemptState.DONE not in ends  # so: skipped
         return "failed" if has_failed else "done"
     is_left = job.state.is_final and task.state is not TaskState.FAILED
     return "unfinished" if is_left else task.state.value

@@ -31,6 +31,7 @@ from peerdisco.coordination.state.log_events import (
 from peerdisco.coordination.state.messages import AttemptState
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
+from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import (
     ErrorKind,
     Failed,
@@ -108,6 +109,8 @@ async def test_the_task_that_ended_its_job_has_failed():
     job.tell(JobEnded(JobPhase.DEAD, (), job.state.fatal_error, 2.0))
     page = await job.tasks()
     assert [TaskState.FAILED, TaskState.PENDING] == [task.state for task in page.tasks]
+    stage = job_status("j", job.state, coordinator="n0", term=1, voters=()).stages[0]
+    assert (2, 1) == (stage.pending, stage.failed_tasks)
 
 
 async def test_tasks_are_found_by_what_became_of_them():
@@ -196,6 +199,39 @@ async def test_slow_tasks_stand_out_from_their_stage():
         SlowTask(0, 5, "n3", 40.0, runs=True, backup="n1"),
         SlowTask(0, 4, "n2", 30.0, bytes_in=500),
     ) == (await job.survey(40.0)).slow
+
+
+async def test_a_stage_has_quantiles_and_names_the_tasks_that_read_too_much():
+    job = Job(100)
+    for task in range(100):
+        job.finish(job.begin(task, "n1", 0.0), 100.0 + task, size=10**9 if task == 7 else 10)
+    (stage,) = (await job.survey(200.0)).stages
+    assert (100, 125, 150, 175, 195, 199) == stage.spread.took_s
+    assert (10, 10, 10, 10, 10, 10**9) == stage.spread.bytes_in
+    assert ((), (SlowTask(0, 7, "n1", 107.0, bytes_in=10**9),)) == (stage.slow, stage.large)
+
+
+async def test_following_a_job_gives_what_one_look_at_its_end_gives():
+    job, details = Job(1200), LiveDetails()
+    for task in range(1200):
+        if task % 97 == 0:
+            job.fail(job.begin(task, "n1", task), task + 0.25)
+            await details.survey(job.state, task)
+            abandoned = details._surveyor.survey(job.state, task)
+        job.finish(job.begin(task, "n2", task + 0.5), task + 1 + task % 7, size=task)
+        if task % 97 == 50:
+            next(abandoned)
+    followed, fresh = await details.survey(job.state, 1300.0), await job.survey(1300.0)
+    assert fresh.stages == followed.stages
+    assert (1213, set(fresh.spans)) == (len(followed.spans), set(followed.spans))
+
+
+async def test_a_second_survey_looks_only_at_what_has_changed():
+    job, surveyor = Job(5000), Surveyor()
+    for task in range(4999):
+        job.finish(job.begin(task, "n1", task), task + 1.0)
+    assert len(list(surveyor.survey(job.state, 5000.0))) >= 20
+    assert [] == list(surveyor.survey(job.state, 5001.0))
 
 
 async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypatch):

@@ -48,10 +48,12 @@ def running_job():
 def test_the_five_counts_are_discos():
     state = running_job()
     map_stage, reduce_stage = view(state).stages
-    assert map_stage == StageStatus("map", 0, 1, 1, 1, 0, 5, 1, 0.5, opened=True)
+    assert map_stage == StageStatus("map", 0, 1, 1, 1, 0, 5, 1, 0.5, opened=True, bytes_out=1)
     assert reduce_stage == StageStatus("reduce")
     apply(state, AttemptEnded(2, Failed(TaskError(ErrorKind.USER, "boom")), 12.0))
-    assert view(state).stages[0] == StageStatus("map", 0, 2, 0, 1, 1, 5, 1, 0.5, opened=True)
+    assert view(state).stages[0] == StageStatus(
+        "map", 0, 2, 0, 1, 1, 5, 1, 0.5, opened=True, bytes_out=1
+    )
 
 
 def test_a_status_says_what_runs_where_since_when():
