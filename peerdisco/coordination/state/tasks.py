@@ -258,8 +258,8 @@ class Totals:
         self.bytes_out += times * task.bytes_out
         self.reused += times * bool(task.made_by)
         self.bytes_in += times * task.bytes_in
-        for attempt in reversed(task.past):
-            if attempt.state is AttemptState.DONE and not task.made_by:
+        for attempt in () if task.made_by else task.past[::-1]:
+            if attempt.state is AttemptState.DONE:
                 self.measured += times
                 self.work_s += times * (attempt.until - attempt.since)
                 self.since = min(self.since, attempt.since)
