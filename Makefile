@@ -10,6 +10,7 @@
 # MINUTES=1 is for each target, TARGETS="native unpickler" chooses among tests/fuzz/targets/ and
 # "differential".
 #   make reference        docs/reference/, from help texts and docstrings
+#   make screenshot       docs/screenshot.png, with Chromium
 # PYTHON=python3.13 chooses the interpreter, WHEELS=DIR installs without a network.
 
 VENV ?= .venv
@@ -32,7 +33,7 @@ PYTEST = $(BIN)/python -m pytest -q -n $$(($(JOBS) + 1)) --dist worksteal
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-fast check format reference simulate swarm storms fuzz bench wheel lock clean
+.PHONY: demo test test-fast check format reference screenshot simulate swarm storms fuzz bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
@@ -56,6 +57,9 @@ format: $(STAMP)
 
 reference: $(STAMP)
 	$(BIN)/python docs/reference/generate.py
+
+screenshot: $(STAMP)
+	$(BIN)/python -m tests.webui.screenshot docs/screenshot.png
 
 simulate: $(STAMP)
 	$(BIN)/peerdisco simulate run --seed $(SEED) $(ARGS)
