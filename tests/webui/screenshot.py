@@ -36,9 +36,7 @@ def main(path):
         cluster = client(nodes[2])
         wait_until(lambda: cluster.status().verdict.can_lose == 1, "a node may be lost")
         days = [f"raw://{day}" for day in range(60)]
-        job = Job("visits", cluster).run(
-            input=days, map=visits, reduce=total, partitions=18
-        )
+        job = Job("visits", cluster).run(input=days, map=visits, reduce=total, partitions=18)
         cluster.session.close()
         browser.emulate(1280, 800)
         browser.visit(f"http://{nodes[0].http}/jobs/{job.name}")
