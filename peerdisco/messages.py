@@ -11,6 +11,7 @@ import enum
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 
+from peerdisco.error_groups import ErrorGroup
 from peerdisco_common.codec import Message
 
 INPUTS_MAX = 100_000
@@ -662,6 +663,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         stamp: What else the outputs depend on, as only its node can tell; see `Stored`.
         made_by: If the outputs were restored, the job that has made them.
         failed_items: As `failed` of a `DoneBatch`.
+        item_errors: Why they have failed.
     """
 
     outputs: tuple[Output, ...]
@@ -680,6 +682,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     stamp: bytes = b""
     made_by: str = ""
     failed_items: bytes = b""
+    item_errors: tuple[ErrorGroup, ...] = ()
 
 
 class Stored(Message, frozen=True, array_like=True):

@@ -45,6 +45,7 @@ PURE = (
     "**/quorum.py",
     "webui/peerdisco_webui/rest/activity.py",
     "webui/peerdisco_webui/rest/cache.py",
+    "peerdisco/error_groups.py",
     "peerdisco/export_messages.py",
     "webui/peerdisco_webui/rest/exports.py",
     "webui/peerdisco_webui/rest/file_names.py",

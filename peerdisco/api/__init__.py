@@ -25,6 +25,7 @@ from peerdisco.api.exporting import Exporting
 from peerdisco.api.exports import ExportsApi
 from peerdisco.api.installer import InstallerApi
 from peerdisco.api.items import ItemsApi
+from peerdisco.api.job_details import JobDetailsApi
 from peerdisco.api.jobs import JobsApi
 from peerdisco.api.metrics import MetricsApi
 from peerdisco.api.nodes import NodesApi
@@ -133,6 +134,7 @@ class Api:
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
         self.space = add(SpaceApi(storage.tree, retention))
         self.tasks = add(TasksApi(coordination.details, name_of))
+        self.job_details = add(JobDetailsApi(self.jobs, coordination.details, name_of))
         self.items = add(ItemsApi(coordination.items))
         self.outputs = add(OutputsApi(outputs, runner.read_segment, runner.check_segment))
         limits = with_overrides(machine.setting, "exports", ExportConfig())

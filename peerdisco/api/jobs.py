@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from aiohttp import web
@@ -27,6 +28,7 @@ from peerdisco.coordination.state.history import forecasts_in, numbered, prepari
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
 from peerdisco_common.urls import SEGMENT
+from peerdisco_webui.events import EventFilter
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -34,6 +36,7 @@ from peerdisco_webui.http.wire import (
     Caller,
     caller_of,
     json_response,
+    query_flag,
     query_int,
     query_seconds,
     read_body,
@@ -139,6 +142,8 @@ class JobsApi:
             owner=request.query.get("owner", ""),
             name=request.query.get("name", ""),
             wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
+            with_stages=query_flag(request, "stages"),
+            is_periodic=query_flag(request, "periodic"),
         )
         return json_response(page)
 
@@ -165,13 +170,12 @@ class JobsApi:
         return json_response(JobResults(state=job.state, results=job.results))
 
     async def _events(self, request: web.Request) -> web.Response:
-        """The events after number `after`."""
-        events = await self.events(
-            request.match_info["name"],
-            after=query_int(request, "after", 0, most=1 << 53),
-            limit=query_int(request, "limit", 100, least=1, most=LIST_MAX),
-        )
-        return json_response(EventList(events=tuple(events)))
+        """The events after number `after`, as far as `text`, `node` and `level` select."""
+        after = query_int(request, "after", 0, most=1 << 53)
+        limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
+        wanted = EventFilter.of(request.query)
+        events = await self.events(request.match_info["name"], after=after, limit=sys.maxsize)
+        return json_response(EventList(events=tuple(filter(wanted.selects, events))[:limit]))
 
     async def _send_pack(self, request: web.Request) -> web.Response:
         """The job pack, as it was submitted."""
@@ -205,6 +209,8 @@ class JobsApi:
         owner: str = "",
         name: str = "",
         wait_s: float = PAGE_WAIT_S,
+        with_stages: bool = False,
+        is_periodic: bool = False,
     ) -> JobPage:
         """Jobs whose name begins with the prefix, newest first, after the job `after`.
 
@@ -216,6 +222,8 @@ class JobsApi:
             owner: A user, or `user@host`.
             name: A part of the name, in any case.
             wait_s: How long to wait for unread jobs, and then for sizes; 0 leaves sizes out.
+            with_stages: Whether to add them, as far as the nodes report them.
+            is_periodic: Makes a request cheap that is repeated every few seconds.
         """
         outcomes, listing = _outcomes(state), self._directory.listing
         if prefix and jobpack.NAME.fullmatch(prefix) is None:
@@ -227,14 +235,25 @@ class JobsApi:
         with translated_jobs():
             if state or owner:
                 found = await listing.search(
-                    matches, prefix, text=name, after=after, limit=limit, wait_s=wait_s
+                    matches,
+                    prefix,
+                    text=name,
+                    after=after,
+                    limit=limit,
+                    wait_s=wait_s,
+                    periodic_as=(state, owner) if is_periodic else None,
                 )
             else:
-                found = await listing.page(prefix, text=name, after=after, limit=limit)
+                found = await listing.page(
+                    prefix, text=name, after=after, limit=limit, is_periodic=is_periodic
+                )
         ended = [job.name for job in found.jobs if job.status is not JobPhase.ACTIVE]
         sizes = await listing.sizes(ended, wait_s=wait_s) if wait_s else {}
         return JobPage(
-            jobs=tuple(self._line(job, sizes.get(job.name, -1)) for job in found.jobs),
+            jobs=tuple(
+                self._line(job, sizes.get(job.name, -1), with_stages=with_stages)
+                for job in found.jobs
+            ),
             next=found.next,
             incomplete=not found.whole,
             unsearched=found.unsearched,
@@ -303,7 +322,7 @@ class JobsApi:
     def _name(self, node: str) -> str:
         return self._name_of(node) if node else ""
 
-    def _line(self, job: JobSummary, size: int) -> JobLine:
+    def _line(self, job: JobSummary, size: int, *, with_stages: bool) -> JobLine:
         return JobLine(
             name=job.name,
             owner=job.owner,
@@ -313,6 +332,7 @@ class JobsApi:
             coordinator=self._name(job.coordinator),
             tasks=job.tasks,
             tasks_done=job.tasks_done,
+            stages=tuple(_stage(one, None) for one in job.stages) if with_stages else (),
             items=job.items,
             items_done=job.items_done,
             items_failed=job.items_failed,

@@ -10,7 +10,14 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import TypeVar, cast
 
-from peerdisco.coordination.details.messages import Survey, TaskPage, TasksRequest
+from peerdisco.coordination.details.messages import (
+    Description,
+    DescriptionRequest,
+    JobErrors,
+    Survey,
+    TaskPage,
+    TasksRequest,
+)
 from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsRequest
 from peerdisco.coordination.state.messages import (
     AddItems,
@@ -63,6 +70,8 @@ ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
 DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)
 SURVEY = Method("job/survey", JobRequest, Survey)
+ERRORS = Method("job/errors", JobRequest, JobErrors)
+DESCRIPTION = Method("job/description", DescriptionRequest, Description)
 HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
 
 

@@ -150,7 +150,13 @@ class Finalizer:
         def record() -> ArchivedJob:
             done = tuple(state.items.done) if state.items else ()
             return ArchivedJob(
-                status(), state.spec, state.pack, tasks, logged_pack=state.logged_pack, done=done
+                status(),
+                state.spec,
+                state.pack,
+                tasks,
+                logged_pack=state.logged_pack,
+                done=done,
+                errors=state.history.errors,
             )
 
         logger.info("event=job_ended job=%s phase=%s", self._job, state.phase)

@@ -18,9 +18,18 @@ from dataclasses import dataclass, field
 from peerdisco.coordination import calls
 from peerdisco.coordination.calls import J
 from peerdisco.coordination.coordinator import Coordinator, Deposed
+from peerdisco.coordination.details.description import described
 from peerdisco.coordination.details.live import LiveDetails
-from peerdisco.coordination.details.messages import Survey, TaskPage, TasksRequest
+from peerdisco.coordination.details.messages import (
+    Description,
+    DescriptionRequest,
+    JobErrors,
+    Survey,
+    TaskPage,
+    TasksRequest,
+)
 from peerdisco.coordination.job_records import PREFIX, JobRecords
+from peerdisco.coordination.known_names import RecentChanges
 from peerdisco.coordination.ports import RAFT_ERRORS, STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, JobReplica, command
 from peerdisco.coordination.state.config import CoordinationConfig
@@ -86,6 +95,7 @@ class JobGroups:
         self._config = config
         self.job_records = JobRecords(ports.registers, config.wire)
         self.voterless = VoterlessJobs(ports, config)
+        self.changes = RecentChanges()
         self._hosted: dict[str, _Hosted] = {}
         self._waiting: dict[str, None] = {}
         """Groups in the store that are not reopened yet."""
@@ -351,6 +361,7 @@ class JobGroups:
         async with asyncio.TaskGroup() as group:
             for node in others:
                 group.create_task(self._notify(node, calls.OVER, request))
+            self.changes.add(hosted.job, asyncio.get_running_loop().time())
             # Not before, or the other voters would elect a new leader meanwhile.
             await self.over(hosted.job, may_keep=request.may_keep)
 
@@ -396,6 +407,8 @@ class JobGroups:
         serve(calls.DONE_BATCHES, lambda leader, _, request: leader.done_batches(request))
         serve(calls.TASKS, lambda _leader, _, request: self._tasks(request))
         serve(calls.SURVEY, lambda _leader, _, request: self._survey(request))
+        serve(calls.ERRORS, lambda _leader, _, request: self._errors(request))
+        serve(calls.DESCRIPTION, lambda _leader, _, request: self._description(request))
 
     async def _serve_over(self, _node: str, request: Over) -> Response:
         await self.over(request.job, may_keep=request.may_keep)
@@ -407,7 +420,8 @@ class JobGroups:
         unopened = (name.removeprefix(PREFIX) for name in self._waiting)
         jobs += [JobSummary(job, "", JobPhase.ACTIVE, 0.0) for job in unopened]
         voterless = self.voterless.summaries()
-        return JobSummaries((*jobs, *voterless.jobs), voterless.whole)
+        changes = self.changes.report(asyncio.get_running_loop().time())
+        return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)
 
     def _shown(self, hosted: _Hosted) -> JobStatus | None:
         """The status of a job, if this node or no node coordinates it; others report the rest."""
@@ -428,6 +442,12 @@ class JobGroups:
     async def _survey(self, request: JobRequest) -> Survey:
         hosted = self._hosted[request.job]
         return await hosted.details.survey(hosted.replica.state, self._ports.wall_time())
+
+    async def _errors(self, request: JobRequest) -> JobErrors:
+        return JobErrors(self._hosted[request.job].replica.state.history.errors)
+
+    async def _description(self, request: DescriptionRequest) -> Description:
+        return described(self._hosted[request.job].replica.state.spec, request)
 
     def _serve_as_coordinator(
         self, method: Method[J, A], handler: Callable[[Coordinator, str, J], Awaitable[A]]

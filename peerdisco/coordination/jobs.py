@@ -398,6 +398,7 @@ class Jobs:
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
         self.listing.forget(name)
+        self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
 
     async def _drop_finished(self, name: str) -> None:
         """Delete the finished tasks of an archived job. Nodes that miss the notice have a sweep."""

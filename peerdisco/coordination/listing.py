@@ -1,8 +1,9 @@
 """`Listing`: lists and searches all jobs, those in Raft groups and those in the archive.
 
-The names are listed anew for each request, so a purged job is never shown. An archived job never
-changes, so its summary and its size are cached. A search that meets jobs which this node has not
-read yet ends its page there, and they are read in the background while somebody asks.
+The names are listed anew for each request, so a purged job is never shown; periodic ones may use
+those of `known_names.py`. An archived job never changes, so its summary and its size are cached. A
+search that meets jobs which this node has not read yet ends its page there, and they are read in
+the background while somebody asks.
 """
 
 from __future__ import annotations
@@ -11,13 +12,14 @@ import asyncio
 import bisect
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import islice
 
 from peerdisco.coordination import calls
 from peerdisco.coordination.archive import Archive, newest_first
 from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.known_names import KnownNames
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobSummaries, JobSummary, RecordState
@@ -37,6 +39,10 @@ UNWATCHED_S = 10.0
 WANTED_MAX = 20_000
 """Jobs that wait to be read in the background; those of the latest request come first."""
 RECORDS_TIMEOUT_S = 0.5
+SHARED_S = 0.3
+"""For so long, periodic requests share what the nodes have reported."""
+SEARCHES_MAX = 8
+"""Periodic searches that remember which archived jobs they have rejected."""
 RETRY_S = 10.0
 """For so long, searches skip a job that could not be read, and say that they are incomplete."""
 
@@ -78,6 +84,10 @@ class Listing:
         self._summaries: BoundedDict[str, JobSummary] = BoundedDict(config.summaries_cached_max)
         self._sizes: BoundedDict[str, int] = BoundedDict(config.summaries_cached_max)
         self._failed_at: BoundedDict[str, float] = BoundedDict(WANTED_MAX)
+        self._known_names = KnownNames()
+        self._rejected: BoundedDict[Hashable, dict[str, None]] = BoundedDict(SEARCHES_MAX)
+        self._reported: tuple[float, Sequence[JobSummaries]] = float("-inf"), ()
+        self._periodic = asyncio.Lock()
         self._reader = _Reader(lambda names: each(names, self._read_ahead))
         self._measurer = _Reader(self._measure)
 
@@ -88,14 +98,20 @@ class Listing:
             group.create_task(self._measurer.run())
 
     async def page(
-        self, prefix: str = "", *, text: str = "", after: str = "", limit: int = LIST_MAX
+        self,
+        prefix: str = "",
+        *,
+        text: str = "",
+        after: str = "",
+        limit: int = LIST_MAX,
+        is_periodic: bool = False,
     ) -> JobList:
         """Jobs whose names begin with the prefix and contain the text, newest first.
 
         The times in the names decide which jobs are on a page, so that only these are read from the
         archive. Within a page, jobs are ordered by the time of their acceptance.
         """
-        names = await self._names(prefix, text, after)
+        names = await self._names(prefix, text, after, is_periodic=is_periodic)
         page = names.ordered[:limit]
         found = {**names.live, **await self._summaries_of(page, names.live)}
         jobs = [found[name] for name in page if name in found]
@@ -111,12 +127,18 @@ class Listing:
         after: str = "",
         limit: int = LIST_MAX,
         wait_s: float,
+        periodic_as: Hashable = None,
     ) -> JobList:
         """As `page`, for the jobs that match. After `wait_s` it ends at one that is not read yet.
 
-        So a page may be short, or empty, although others follow.
+        So a page may be short, or empty, although others follow. A periodic search names what
+        `matches` selects by `periodic_as`.
         """
-        names, loop = await self._names(prefix, text, after), asyncio.get_running_loop()
+        loop, is_periodic = asyncio.get_running_loop(), periodic_as is not None
+        names = await self._names(prefix, text, after, is_periodic=is_periodic)
+        rejected = self._rejected.setdefault(periodic_as, {}) if is_periodic else {}
+        if rejected:
+            names = replace(names, ordered=[one for one in names.ordered if one not in rejected])
         jobs: list[JobSummary] = []
         whole, deadline, asked_until = names.whole, loop.time() + wait_s, 0
         async for place, name in in_steps(enumerate(names.ordered)):
@@ -135,6 +157,8 @@ class Listing:
                 whole = False
             elif matches(job):
                 jobs.append(job)
+            elif name not in names.live and len(rejected) < WANTED_MAX:
+                rejected[name] = None
         return JobList(_by_time(jobs), whole)
 
     async def sizes(self, names: Sequence[str], *, wait_s: float) -> dict[str, int]:
@@ -159,6 +183,9 @@ class Listing:
         Voters report jobs that have no coordinator; after a restart they may lack the start time.
         Jobs whose voters are down are reported by the nodes that have their records.
         """
+        return _merged(await self._reports())
+
+    async def _reports(self) -> Sequence[JobSummaries]:
         rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
         summaries: dict[str, JobSummaries] = {}
 
@@ -170,35 +197,55 @@ class Listing:
 
         nodes = self._ports.members.lasting()
         await each(nodes, ask)
-        responses = [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
-        found = [job for response in responses for job in response.jobs]
-        found.sort(key=_completeness)
-        known = {job.name: job for job in found}.values()
-        is_whole = all(response.whole for response in responses) and all(
-            job.coordinator or job.submitted or job.is_voterless for job in known
-        )
-        return list(known), is_whole
+        return [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
 
-    async def _names(self, prefix: str, text: str, after: str) -> _Names:
-        jobs, whole = await self.live()
-        live = {job.name: job for job in jobs if job.name.startswith(prefix)}
-        # In this order: a job that ends meanwhile is in one of the two.
+    async def _names(self, prefix: str, text: str, after: str, *, is_periodic: bool) -> _Names:
+        text, known = text.lower(), self._known_names
+        if is_periodic:
+            jobs, whole = await self._followed()
+            ended, members = known.ordered, known.members
+        else:
+            jobs, whole = await self.live()
+            # In this order: a job that ends meanwhile is in one of the two.
+            ended, all_named = await self._archived_names(prefix)
+            members, whole = dict.fromkeys(ended), whole and all_named
+        live = {j.name: j for j in jobs if j.name.startswith(prefix) and j.name not in members}
+        ordered = ended[:]
+        await self._drop_purged(live)
+        for name in live:
+            bisect.insort(ordered, name, key=newest_first)
+        if after:
+            del ordered[: bisect.bisect_right(ordered, newest_first(after), key=newest_first)]
+        if prefix and is_periodic:
+            ordered = [name for name in ordered if name.startswith(prefix)]
+        if text:
+            ordered = [name for name in ordered if text in name.lower()]
+        return _Names(ordered, live, whole)
+
+    async def _followed(self) -> tuple[Sequence[JobSummary], bool]:
+        """As `live`, and bring the known names up to date."""
+        now, known = asyncio.get_running_loop().time, self._known_names
+        async with self._periodic:
+            if now() >= self._reported[0]:
+                began, responses = now(), await self._reports()
+                if not known.follow(responses, began):
+                    names, is_whole = await self._archived_names("")
+                    live = [job.name for response in responses for job in response.jobs]
+                    known.reset(names, live, began, is_whole=is_whole)
+                self._reported = now() + SHARED_S, responses
+        jobs, whole = _merged(self._reported[1])
+        return jobs, whole and known.is_whole
+
+    async def _archived_names(self, prefix: str) -> tuple[list[str], bool]:
+        """Newest first, and whether they are all."""
         try:
-            ended, all_named = await self._archive.names(prefix)
+            names, is_whole = await self._archive.names(prefix)
         except STORAGE_ERRORS as error:
             logger.info("event=archive_unreadable error=%s", error)
-            ended, all_named = [], False
-        keys, text = [], text.lower()
-        async for name in in_steps(ended):
-            live.pop(name, None)
-            if text in name.lower():
-                keys.append(newest_first(name))
-        await self._drop_purged(live)
-        keys += [newest_first(name) for name in live if text in name.lower()]
+            return [], False
+        keys = [newest_first(name) async for name in in_steps(names)]
         await asyncio.sleep(0)
-        keys.sort()
-        first = bisect.bisect_right(keys, newest_first(after)) if after else 0
-        return _Names([key[-1] for key in keys[first:]], live, whole and all_named)
+        return [key[-1] for key in sorted(keys)], is_whole
 
     async def _drop_purged(self, live: dict[str, JobSummary]) -> None:
         """A node may still report a purged job, until it has deleted its part of the group."""
@@ -336,6 +383,16 @@ class _Reader:
                 self._asked.clear()
             self._progressed.set()
             self._progressed = asyncio.Event()
+
+
+def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[JobSummary], bool]:
+    """The best report of each job, and whether none can be missing."""
+    found = sorted((job for response in responses for job in response.jobs), key=_completeness)
+    known = {job.name: job for job in found}.values()
+    is_whole = all(response.whole for response in responses) and all(
+        job.coordinator or job.submitted or job.is_voterless for job in known
+    )
+    return list(known), is_whole
 
 
 def _by_time(jobs: Sequence[JobSummary]) -> list[JobSummary]:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
+from peerdisco.error_groups import BATCH_GROUPS_MAX, Example, Failing, single, with_group
 from peerdisco.items.blocks import Entry
 from peerdisco.items.sharing import SCALARS
 from peerdisco.program.per_process import built
@@ -29,7 +30,7 @@ from peerdisco.worker.item_loading import ItemLoader
 from peerdisco.worker.item_results import ResultWriter
 from peerdisco.worker.item_taking import Taken
 from peerdisco.worker.loading import Function, Functions
-from peerdisco.worker.messages import RunTask
+from peerdisco.worker.messages import RunTask, escape_surrogates
 from peerdisco.worker.ranged_file import InputError
 from peerdisco.worker.tasks import Task
 
@@ -45,6 +46,8 @@ RETRIES = 5
 
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """Before the retries of an item; the last one repeats."""
+
+FAILED_COMMAND = "the command has exited with a code other than 0"
 
 
 class Clock(NamedTuple):
@@ -185,6 +188,7 @@ class ItemsTask(Task):
             return self._add_failure(error, results)
         if self._has_failed is not None and self._has_failed(value):
             results.mark_failed()
+            self._note_error(self._batch.first + results.count - 1, FAILED_COMMAND)
         return is_full
 
     def _retried(self, entry: Entry, value: Any) -> Any:
@@ -200,11 +204,16 @@ class ItemsTask(Task):
         return value
 
     def _add_failure(self, error: BaseException, results: ResultWriter) -> bool:
-        trace = traceback_of(error, self.sources) or f"{last_line(error)}\n"
+        trace = traceback_of(error, self.sources) or escape_surrogates(f"{last_line(error)}\n")
         where = f"item {self._batch.first + results.count} of job {self._assignment.job}"
+        self._note_error(self._batch.first + results.count, last_line(error), trace)
         is_full = results.add_failure(error, f"{trace}  ({where}, on node {self._request.node})\n")
         BaseException.with_traceback(error, None)  # its frames hold the item, in a cycle
         return is_full
+
+    def _note_error(self, item: int, message: str, trace: str = "") -> None:
+        new = single(Failing.ITEM, Example(item, escape_surrogates(message)), trace)
+        self.item_errors = with_group(self.item_errors, new, BATCH_GROUPS_MAX)
 
 
 class _Raised:

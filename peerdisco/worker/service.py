@@ -293,6 +293,7 @@ class _Attempt:
             heavy_keys=self.task.heavy_keys,
             work_s=self.task.work_s,
             failed_items=self.task.failed_items,
+            item_errors=self.task.item_errors,
         )
 
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:

@@ -31,6 +31,7 @@ from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.record_copier import RecordCopier
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
+from peerdisco.error_groups import ErrorGroup
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
 from peerdisco.input_versions import InputVersions
@@ -69,7 +70,7 @@ class Task:
         named: The names of its inputs.
         chunk_records: Number of records in the next chunk.
         copier: Copies the parts of its records.
-        work_s, failed_items: As in `Finished`.
+        work_s, failed_items, item_errors: As in `Finished`.
         versions: Of the inputs that it has opened by itself.
         has_reader: Whether a function is given the names of its inputs.
         partitioned_into: As in `Observed`.
@@ -102,6 +103,7 @@ class Task:
         self.records_out = 0
         self.work_s = 0.0
         self.failed_items = b""
+        self.item_errors: tuple[ErrorGroup, ...] = ()
         self.chunk_records = 1
         self._sorts = self._groups = 0
         self._is_total = is_total(self._options.sort)

@@ -28,9 +28,9 @@ def test_people_stop_a_job_run_it_again_and_delete_it(whole_node, browser):
     browser.click("Cancel", "dialog")
     browser.click("Kill")
     browser.click("Kill", "dialog")
-    browser.wait_for("✕ dead")
+    browser.wait_for("■ killed")
     browser.click("Run again")
-    browser.wait_for("▶ active")
+    browser.wait_for("▶ running")
     assert browser.address.startswith(f"http://{whole_node.address}/jobs/mine%40")
     browser.open(page)
     browser.click("Purge")
@@ -43,7 +43,7 @@ def test_people_stop_a_job_run_it_again_and_delete_it(whole_node, browser):
 
 def test_the_page_says_why_nothing_happened(whole_node, browser):
     browser.open(f"http://{whole_node.address}/jobs")
-    browser.wait_for("Name begins with")
+    browser.wait_for("Filter")
     browser.script(
         "document.querySelector('main').innerHTML = "
         "'<button data-path=\"/api/v1/jobs/none/rerun\" data-method=POST>Again</button>'"

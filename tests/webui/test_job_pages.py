@@ -151,12 +151,12 @@ async def test_the_page_of_a_job_has_its_timeline_and_names_slow_tasks(job, web)
     assert '<a class="bad" href="/jobs/j/stages/0?only=failed">1</a>' in html
 
 
-async def test_the_page_of_a_job_shows_the_newest_events_and_all_on_demand(job, web):
-    newest, every = await read(web, "/jobs/j"), await read(web, "/jobs/j?events=all")
+async def test_the_page_of_a_job_shows_the_newest_events_and_older_ones_on_demand(job, web):
+    newest, older = await read(web, "/jobs/j/events"), await read(web, "/jobs/j/events?before=51")
     assert [False, True, True] == [f"&lt;{n}&gt;" in newest for n in (50, 51, 150)]
-    assert "&lt;1&gt;" in every
-    assert "?events=all" in newest
-    assert "?events=all" not in every
+    assert "&lt;1&gt;" in older
+    assert "?before=51" in newest
+    assert "?before=" not in older
 
 
 @pytest.mark.parametrize(("until", "is_shown"), [(0.0, False), (5.0, False), (1e10, True)])
@@ -266,4 +266,4 @@ async def test_a_job_over_items_is_shown_in_items(web, job):
         page = await read(web, path)
         assert "25,000 of 100,000 items done, 1 of them failed" in page
         pieces = re.findall(r'<rect class="(\w+)" x="\d+" y="0" width="(\d+)"', page)
-        assert [("done", "249"), ("failed", "8")] == pieces
+        assert [("done", "249"), ("failed", "8")] == pieces[:2]

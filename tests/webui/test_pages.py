@@ -209,7 +209,7 @@ async def test_the_first_page_shows_full_disks_and_rebuilding(members, web):
 
 async def test_stages_missing_in_a_list_are_fetched_once_for_ended_jobs(jobs, web):
     stages = (StageView(name="map", done=3, pending=1),)
-    for state in (JobState.READY, JobState.ACTIVE):
+    for state in (JobState.DEAD, JobState.ACTIVE):
         jobs.add(f"job-{state.value}", state, stages=stages)
     for _ in range(3):
         async with web.get("/jobs") as response:
@@ -268,7 +268,7 @@ async def test_a_list_of_jobs_keeps_no_results_in_memory(jobs):
 async def test_the_page_of_a_job_says_how_to_read_its_results(jobs, web):
     """The linked files have a format of peerdisco."""
     jobs.add("j", JobState.READY, results=(("blob:b3-1",),))
-    async with web.get("/jobs/j") as response:
+    async with web.get("/jobs/j/results") as response:
         assert "<code>peerdisco job results j --records</code>" in await response.text()
 
 
@@ -279,7 +279,7 @@ async def test_empty_pages_say_so(jobs, web):
     for path, words in [
         ("/data/t", "No entries."),
         ("/jobs/j", "planning"),
-        ("/jobs/j", "Nothing."),
+        ("/jobs/j/results", "when the job is done"),
     ]:
         async with web.get(path) as response:
             assert words in await response.text()
@@ -314,7 +314,7 @@ async def test_a_page_that_cannot_be_refreshed_says_why(jobs, web, tmp_path):
         str(web._base_url / "jobs/gone"),
         stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL,
     )  # fmt: skip
-    while jobs.asked < 2:  # noqa: ASYNC110 - a count of the job and its events has no bell
+    while not jobs.asked:  # noqa: ASYNC110 - a count has no bell
         await asyncio.sleep(0.01)
     del jobs["gone"]
     html = (await browser.communicate())[0].decode()

@@ -1,7 +1,7 @@
 """Lists of jobs for the pages, which load quickly even when most nodes are down.
 
-The API's list of jobs is cheap because it omits their stages. `StageLoader` adds them for the
-progress bars: once for an ended job, which never changes, and for every page for a running one.
+Nodes of earlier releases list their jobs without stages. `StageLoader` adds them for the progress
+bars: once for an ended job, which never changes, and for every page for a running one.
 
 Listing jobs waits for nodes that do not respond, so `NewestJobs` does it in the background for the
 front page. A list that arrives too late for one page is shown by the next.
@@ -116,7 +116,7 @@ class NewestJobs:
 
     async def _fetch(self) -> Exception | None:
         try:
-            page = await self._jobs.list(prefix="", after="", limit=SHOWN_MAX)
+            page = await self._jobs.list(limit=SHOWN_MAX, with_stages=True, is_periodic=True)
             jobs = await self._progress.of(page.jobs)
         except Exception as error:  # raised in the waiting page; the next page retries
             return error

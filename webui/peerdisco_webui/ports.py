@@ -12,6 +12,8 @@ from typing import Protocol
 
 from peerdisco_webui.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
 from peerdisco_webui.rest.deployments import DeploymentList
+from peerdisco_webui.rest.exports import Preview
+from peerdisco_webui.rest.job_details import ErrorGroups, JobDescription
 from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
 from peerdisco_webui.rest.messages import (
     BlobView,
@@ -65,8 +67,20 @@ class Activity(Protocol):
 class Jobs(Protocol):
     """All jobs of the cluster. Unknown names raise NotFound."""
 
-    async def list(self, *, prefix: str, after: str, limit: int) -> JobPage:
-        """Jobs whose name begins with the prefix, newest first, after the job `after`."""
+    async def list(
+        self,
+        *,
+        prefix: str = ...,
+        after: str = ...,
+        limit: int,
+        state: str = ...,
+        owner: str = ...,
+        name: str = ...,
+        wait_s: float = ...,
+        with_stages: bool = ...,
+        is_periodic: bool = ...,
+    ) -> JobPage:
+        """Jobs as `GET /api/v1/jobs` selects them, newest first, after the job `after`."""
 
     async def status(self, name: str) -> JobView:
         """The current status of the job."""
@@ -78,6 +92,16 @@ class Jobs(Protocol):
         """Events with a number above `after`, oldest first."""
 
 
+class JobDetails(Protocol):
+    """What people ask of a job beyond its status."""
+
+    async def errors(self, job: JobView) -> ErrorGroups:
+        """Its errors, grouped by traceback."""
+
+    async def description(self, job: JobView, *, first: int, limit: int) -> JobDescription:
+        """Its options, and its inputs from number `first` on."""
+
+
 class Tasks(Protocol):
     """The tasks of all jobs. Unknown names raise NotFound."""
 
@@ -86,6 +110,16 @@ class Tasks(Protocol):
 
     async def timeline(self, name: str) -> JobTimeline:
         """An overview of all attempts of a job."""
+
+
+class Exports(Protocol):
+    """The beginnings of results and files."""
+
+    async def results_preview(self, job: JobView, *, wait_s: float = ...) -> Preview:
+        """The first rows of a ready job's results."""
+
+    async def file_preview(self, tag: str, file: str = ..., *, wait_s: float = ...) -> Preview:
+        """The beginning of a file, or of a whole tag."""
 
 
 class Tags(Protocol):
@@ -159,8 +193,16 @@ class Views(Protocol):
         """Running and finished jobs."""
 
     @property
+    def job_details(self) -> JobDetails:
+        """Their errors, inputs and options."""
+
+    @property
     def tasks(self) -> Tasks:
         """The tasks of jobs."""
+
+    @property
+    def exports(self) -> Exports:
+        """Previews."""
 
     @property
     def tags(self) -> Tags:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from peerdisco_common.plural import plural
-from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, JobView, StageView
+from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, JobView, Outcome, StageView
 from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
 
@@ -125,6 +125,19 @@ def clock(at: float, now: float) -> str:
 def symbol(state: MemberState | JobState | TaskState | AttemptState) -> str:
     """A symbol for a state, so that colour is never the only cue."""
     return _SYMBOLS[state]
+
+
+def outcome(job: JobSummary) -> str:
+    """The state of a job for people: `running`, `done`, `failed` or `killed`."""
+    if job.state is JobState.DEAD:
+        return "killed" if job.outcome is Outcome.KILLED else "failed"
+    return "done" if job.state is JobState.READY else "running"
+
+
+def current_stage(stages: Sequence[StageView]) -> StageView | None:
+    """The first stage with tasks to do, or else the last one that has any."""
+    begun = [stage for stage in stages if stage.total]
+    return next((one for one in begun if one.done < one.total), begun[-1] if begun else None)
 
 
 def lasted(job: JobSummary, now: float) -> str:
@@ -278,6 +291,8 @@ FILTERS: dict[str, Callable[..., object]] = {
     "moment": moment,
     "clock": clock,
     "symbol": symbol,
+    "outcome": outcome,
+    "current_stage": current_stage,
     "lasted": lasted,
     "time_left": time_left,
     "resume_hint": resume_hint,

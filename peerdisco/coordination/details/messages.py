@@ -8,6 +8,8 @@ from __future__ import annotations
 import enum
 
 from peerdisco.coordination.state.messages import AttemptState, JobRequest, TaskAttempt
+from peerdisco.error_groups import ErrorGroup
+from peerdisco.messages import JobSpec
 from peerdisco_common.codec import Message
 
 
@@ -197,3 +199,23 @@ class TaskArchive(Message, frozen=True, array_like=True):
 
     survey: Survey
     blocks: tuple[tuple[bytes, ...], ...]
+
+
+class JobErrors(Message, frozen=True, array_like=True):
+    """The errors of an active job."""
+
+    groups: tuple[ErrorGroup, ...]
+
+
+class DescriptionRequest(JobRequest, frozen=True, array_like=True):
+    """Asks for a job's specification with `limit` of its inputs, from number `first` on."""
+
+    first: int
+    limit: int
+
+
+class Description(Message, frozen=True, array_like=True):
+    """A specification with a page of its inputs, and how many it has; see `description.py`."""
+
+    spec: JobSpec | None
+    inputs: int = 0

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from peerdisco.coordination import calls
 from peerdisco.coordination.archive import RECORD_BYTES_MAX
+from peerdisco.coordination.details.description import described
 from peerdisco.coordination.details.messages import (
+    Description,
+    DescriptionRequest,
     Survey,
     TaskArchive,
     TaskDetail,
@@ -12,13 +15,14 @@ from peerdisco.coordination.details.messages import (
     TasksRequest,
 )
 from peerdisco.coordination.details.tasks import task_page
-from peerdisco.coordination.errors import JobOver, JobUnreachable
+from peerdisco.coordination.errors import JobOver, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
+from peerdisco.error_groups import ErrorGroup
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 
@@ -67,6 +71,32 @@ class DetailReader:
 
         tasks = archive.survey.stages[request.stage].tasks
         return task_page(request, archive.survey, (), tasks, read)
+
+    async def errors(self, job: str) -> tuple[ErrorGroup, ...] | None:
+        """The errors of a job; None if an earlier release has archived it."""
+        request, route = JobRequest(job), self._jobs.route(job)
+        try:
+            found = await self._leader_client.call(
+                calls.ERRORS, request, route, timeout_s=self._timeout_s
+            )
+        except JobOver:
+            return (await self._jobs.archived(job)).errors
+        return found.groups
+
+    async def description(self, request: DescriptionRequest, *, is_served: bool) -> Description:
+        """What a job was submitted with. If its coordinator does not serve that: once it ends."""
+        try:
+            if is_served:
+                route = self._jobs.route(request.job)
+                return await self._leader_client.call(
+                    calls.DESCRIPTION, request, route, timeout_s=self._timeout_s
+                )
+        except JobOver:
+            pass
+        try:
+            return described((await self._jobs.archived(request.job)).spec, request)
+        except NoSuchJob:
+            return Description(None)
 
     async def _archived(self, job: str) -> TaskArchive:
         """The archived details of an ended job; empty if an earlier release archived it."""

@@ -6,6 +6,10 @@ from collections.abc import Sequence
 
 from peerdisco.coordination.state.history import REUSED
 from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.tasks import Attempt
+from peerdisco.error_groups import Example, Failing, single
+from peerdisco.messages import ErrorKind, TaskError
+from peerdisco_common.urls import SEGMENT
 
 
 def add_opened(state: JobState, stage: int, at: float) -> None:
@@ -47,3 +51,24 @@ def why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -
         f"{what} were recomputed and differ from the first version, so the work of {tasks} of "
         f"{state.stage_name(stage)} is discarded and done again"
     )
+
+
+def add_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
+    """Record that an attempt has failed."""
+    name = state.task_name(attempt.stage, attempt.task)
+    origin = f" (in {error.origin})" if error.origin not in error.message else ""
+    assert state.spec is not None
+    word = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
+    state.history.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
+    read = error.origin or ("" if error.input.startswith(SEGMENT) else error.input)
+    example = Example(attempt.task, error.message, input=read, record=error.record)
+    group = single(Failing.ATTEMPT, example, error.traceback)
+    state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), [group])
+
+
+def add_loss(state: JobState, attempt: Attempt, why: str, at: float) -> None:
+    """Record that an attempt was lost."""
+    name = state.task_name(attempt.stage, attempt.task)
+    state.history.add_event(at, attempt.node, "WARNING: [%s] lost: %s", name, why)
+    group = single(Failing.LOST, Example(attempt.task, why))
+    state.history.add_errors(at, attempt.node, state.stage_name(attempt.stage), [group])

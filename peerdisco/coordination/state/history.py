@@ -16,6 +16,7 @@ from operator import attrgetter
 from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
+from peerdisco.error_groups import ErrorGroup, placed, with_group
 from peerdisco.library_notes import PREPARING, VERSIONS_WARNINGS
 from peerdisco.messages import FILES_LEFT, KEYS_APART, NOT_CACHED, NOT_REUSED, SLOT_KEPT
 
@@ -40,6 +41,7 @@ class History:
         warnings: Warnings for the user, each once.
         events_total: How many events there have been: the number of the last one.
         column_orders: The first that a task has reported for each table.
+        errors: Those of attempts and items, which no limit of events displaces.
     """
 
     events: list[Event] = field(default_factory=list)
@@ -48,12 +50,14 @@ class History:
     events_total: int = 0
     is_muted: bool = False
     column_orders: dict[str, int] = field(default_factory=dict)
+    errors: tuple[ErrorGroup, ...] = ()
 
     def muted(self) -> History:
         """A copy that records nothing."""
         kinds = [*self.events], [*self.printed], [*self.warnings]
+        orders, errors = {**self.column_orders}, self.errors
         return History(
-            *kinds, self.events_total, is_muted=True, column_orders={**self.column_orders}
+            *kinds, self.events_total, is_muted=True, column_orders=orders, errors=errors
         )
 
     def merged(self) -> tuple[Event, ...]:
@@ -69,6 +73,11 @@ class History:
         """Record lines that a task has printed, formatted as in Disco."""
         for line in () if self.is_muted else lines:
             self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
+
+    def add_errors(self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup]) -> None:
+        """Count the errors of an attempt."""
+        for group in () if self.is_muted else groups:
+            self.errors = with_group(self.errors, placed(group, stage, node, at))
 
     def withdraw_event(self) -> None:
         """Remove the last event, which no client has seen."""

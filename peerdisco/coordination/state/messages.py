@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 
 from peerdisco.coordination.state.log_events import JobPhase, Printed
+from peerdisco.error_groups import ErrorGroup
 from peerdisco.messages import (
     Assignment,
     Block,
@@ -254,6 +255,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
         tasks_blob: The blob that has them, if they are many.
         logged_pack: The job pack, unless it is a blob.
         done: The batches of a job over items, however it has ended.
+        errors: Those of its attempts and items; None if an earlier release has archived it.
     """
 
     status: JobStatus
@@ -263,6 +265,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
     tasks_blob: str = ""
     logged_pack: bytes = b""
     done: tuple[DoneBatch, ...] = ()
+    errors: tuple[ErrorGroup, ...] | None = None
 
 
 class RecordState(enum.StrEnum):
@@ -556,10 +559,23 @@ class JobSummary(Message, frozen=True, array_like=True):
     items_done: int = 0
     items_failed: int = 0
     reason: str = ""
+    stages: tuple[StageStatus, ...] = ()
+
+
+class JobChange(Message, frozen=True, array_like=True):
+    """A job has been archived, or purged."""
+
+    job: str
+    is_purged: bool = False
 
 
 class JobSummaries(Message, frozen=True, array_like=True):
-    """The jobs that one node reports, and whether it knows of all that it should report."""
+    """The jobs that one node reports, and whether it knows of all that it should report.
+
+    Attributes:
+        changes: Its latest ones, see `known_names.py`; None if it cannot say.
+    """
 
     jobs: tuple[JobSummary, ...] = ()
     whole: bool = True
+    changes: tuple[JobChange, ...] | None = None

@@ -59,7 +59,7 @@ from peerdisco_common.codec import decode, encode
 
 LOGGING_TASKS_MAX = 16
 """More tasks store their results themselves, which one coordinator would do slower."""
-HISTORY = ("events", "events_total", "printed", "warnings", "column_orders")
+HISTORY = ("events", "events_total", "printed", "warnings", "column_orders", "errors")
 """The fields of a snapshot that are attributes of the state's history."""
 COPIED = tuple(
     name

@@ -16,6 +16,7 @@ import msgspec
 from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
+from peerdisco.error_groups import ErrorGroup
 from peerdisco.messages import (
     RETURNED,
     YIELDED,
@@ -340,6 +341,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     items: Items | None = None
     lacks: tuple[str, ...] = ()
     recipe_changes: tuple[str, ...] | None = None
+    errors: tuple[ErrorGroup, ...] = ()
 
 
 def input_task(number: int) -> Task:

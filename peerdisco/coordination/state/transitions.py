@@ -15,7 +15,14 @@ from typing import assert_never
 
 import msgspec
 
-from peerdisco.coordination.state.announcements import add_opened, add_ready, add_reused, why_again
+from peerdisco.coordination.state.announcements import (
+    add_failure,
+    add_loss,
+    add_opened,
+    add_ready,
+    add_reused,
+    why_again,
+)
 from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
@@ -372,6 +379,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     state.logged_results += outcome.logged_results
     if state.items is not None:
         state.items.finish(state.item_range(attempt.task)[0], outcome)
+        state.history.add_errors(at, attempt.node, name, outcome.item_errors)
     # If only lost outputs are back, the earlier attempt counts: others have read what it put.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results
@@ -537,11 +545,8 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
     )
     _avoid(state, attempt)
     state.stages[attempt.stage].failed += 1
-    name = state.task_name(attempt.stage, attempt.task)
-    origin = f" (in {error.origin})" if error.origin not in error.message else ""
+    add_failure(state, attempt, error, at)
     assert state.spec is not None
-    word = "FATAL" if state.spec.worker and error.kind is ErrorKind.USER else "WARNING"
-    state.history.add_event(at, attempt.node, "%s: [%s] %s%s", word, name, error.message, origin)
     is_of_item = state.items is not None and may_be_of_item(error)
     if is_of_item and state.item_range(attempt.task)[1] > 1:  # its items are cut anew
         _complete(state, attempt, at, "", None)
@@ -634,8 +639,7 @@ def _attempt_lost(state: JobState, event: AttemptLost) -> None:
     state.lost_attempts[event.attempt] = attempt
     if len(state.lost_attempts) > LOST_ATTEMPTS_MAX:
         del state.lost_attempts[next(iter(state.lost_attempts))]
-    name = state.task_name(attempt.stage, attempt.task)
-    state.history.add_event(event.at, attempt.node, "WARNING: [%s] lost: %s", name, event.why)
+    add_loss(state, attempt, event.why, event.at)
     _count_loss(state, attempt, event.why, event.at)
 
 

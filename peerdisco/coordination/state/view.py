@@ -118,6 +118,7 @@ def job_summary(status: JobStatus) -> JobSummary:
         items_done=status.records if has_items else 0,
         items_failed=status.records - status.stages[0].records_out if has_items else 0,
         reason=status.error.message[:REASON_CHARACTERS_MAX] if status.error else "",
+        stages=status.stages,
     )
 
 

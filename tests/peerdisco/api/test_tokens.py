@@ -37,6 +37,8 @@ READABLE = re.compile(
     | /api/v1/(settings|retention|usage/tree) | /api/v1/jobs/\{name\}/results/(preview|download)
     | /api/v1/tags/\{name\}/(preview|download|files(/\{file\}(/preview|/image)?)?)
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}
+    | /api/v1/jobs/\{name\}/(errors|description) | /(job|config)\.html
+    | /jobs/\{name\}/(results|errors|events|inputs)
     | /api/v1/raft(/\{name\})? | /api/v1/blobs/\{id\}
     | /api/v1/jobs(/\{name\}(/(results|events|resumable|batches|timeline|stages/\{stage\}/tasks))?)?
     | /api/v1/tags(/\{name\}(/history|/attributes(/\{key\})?)?)?

@@ -3,6 +3,9 @@
 import asyncio
 from dataclasses import replace
 
+from peerdisco.coordination import known_names, listing
+from peerdisco.coordination.state.messages import JobSummaries
+
 
 async def submit(world, node, pack):
     return await world.nodes[node].jobs.submit(pack)
@@ -118,3 +121,38 @@ async def test_a_purged_job_is_not_listed_though_a_node_still_reports_it(world, 
 
     monkeypatch.setattr(jobs.listing, "live", outdated)
     assert [] == (await jobs.list()).jobs
+
+
+async def test_a_periodic_list_follows_other_nodes_without_listing_names(world, pack, monkeypatch):
+    monkeypatch.setattr(listing, "SHARED_S", 0)
+    await world.start("n0", "n1", "n2", "n3")
+    names, watcher = [f"job@1:{number:x}:0" for number in range(3)], world.nodes["n3"].jobs.listing
+
+    async def shown():
+        page = await watcher.page(is_periodic=True)
+        found = await watcher.search(lambda job: job.name != names[2], wait_s=5, periodic_as="x")
+        return [[job.name for job in one.jobs] for one in (page, found)]
+
+    assert [[], []] == await shown()
+    monkeypatch.setattr(known_names, "UNFOLLOWED_S", 600)
+    monkeypatch.setattr(world.tags, "list", None)
+    for name in names:
+        await submit(world, "n0", pack(name))
+        await world.ended("n0", name)
+    await world.until(lambda: len(world.tags.urls) == len(names))
+    assert [names[::-1], names[1::-1]] == await shown()
+    await world.nodes["n1"].jobs.purge(names[1])
+    assert [names[::-2], names[:1]] == await shown()
+
+
+def test_names_are_listed_anew_when_a_change_may_have_been_missed():
+    def follows(*times, live=(), changes=()):
+        known = known_names.KnownNames()
+        known.reset([], live, 0.0, is_whole=True)
+        return all(known.follow([JobSummaries(changes=changes)], now) for now in times)
+
+    assert follows(*range(100))
+    assert not follows(*range(200))
+    assert not follows(1, 9), "nobody has looked for a while"
+    assert not follows(*range(9), changes=None), "a node of an earlier release"
+    assert not follows(1, live=["job@1"]), "it has vanished"

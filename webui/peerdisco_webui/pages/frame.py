@@ -28,6 +28,8 @@ SHARED_S = 0.3
 SHARED_MAX = 32
 _SURVEY: web.RequestKey[tuple[ClusterView, Sequence[MemberView]]] = web.RequestKey("survey", tuple)
 _OFFERS: web.RequestKey[list[Offer]] = web.RequestKey("offers", list)
+STILL_S = 30.0
+"""A still page is rendered again after this time, for what surrounds it."""
 
 PAGE_HEADERS = {
     "Content-Security-Policy": (
@@ -47,7 +49,13 @@ class Page:
 
     def __init__(self, template: str, **values: object) -> None:
         self.template = template
+        self.is_still = False
         self.values: Mapping[str, object] = values
+
+    def still(self, *, when: bool) -> Page:
+        """Say that time does not change it: refreshes then render it only for other values."""
+        self.is_still = when
+        return self
 
 
 PageHandler = Callable[[web.Request], Awaitable[Page]]
@@ -61,6 +69,8 @@ class _Shared:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     html: bytes = b""
     until: float = 0.0
+    still: Page | None = None
+    rendered_at: float = 0.0
 
 
 class Frame:
@@ -127,7 +137,11 @@ class Frame:
         now = asyncio.get_running_loop().time
         async with shared.lock:
             if now() >= shared.until:
-                shared.html = await self._framed(request, await handler(request))
+                page, last = await handler(request), shared.still
+                is_same = last and (last.template, last.values) == (page.template, page.values)
+                if not is_same or now() >= shared.rendered_at + STILL_S:
+                    shared.html, shared.rendered_at = await self._framed(request, page), now()
+                    shared.still = page if page.is_still else None
                 shared.until = now() + SHARED_S
             return shared.html
 

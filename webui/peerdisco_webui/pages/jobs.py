@@ -1,19 +1,53 @@
-"""The pages of jobs."""
+"""The list of jobs, and the page of a job with its tabs."""
 
 from __future__ import annotations
 
-from aiohttp import web
+import asyncio
+import contextlib
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple
+from urllib.parse import quote
 
+from aiohttp import hdrs, web
+
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import TAG, lists_code, tag_name
+from peerdisco_webui.events import EventFilter, level_of
 from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import query_int
 from peerdisco_webui.job_lists import StageLoader
-from peerdisco_webui.pages.frame import Frame, Page
+from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.pages.stages import StageReports
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.errors import ApiError
-from peerdisco_webui.rest.jobs import JobView
+from peerdisco_webui.rest.errors import ApiError, Unavailable
+from peerdisco_webui.rest.exports import Preview, PreviewKind
+from peerdisco_webui.rest.jobs import JobState, JobView
 
 JOBS_PER_PAGE = 50
-EVENTS_SHOWN = 100
+EVENTS_PER_PAGE = 100
+INPUTS_PER_PAGE = 50
+FILTERS = ("name", "owner", "state", "prefix")
+SEARCH_WAIT_S = 0.05
+PREVIEW_WAIT_S = 0.15
+"""A page that is no refresh waits so long for a preview; a reload has it in any case."""
+STATUS_TIMEOUT_S = 1.0
+"""Then a page shows the last status that it knows, as during the election of a coordinator."""
+DETAILS_TIMEOUT_S = 1.5
+KNOWN_MAX = 32
+
+Values = dict[str, object]
+Tab = Callable[[web.Request, JobView], Awaitable[Values]]
+
+
+class _Results(NamedTuple):
+    """The preview of a job's results; with a `tag`, of the one that it has written."""
+
+    preview: Preview
+    tag: str = ""
+    output: str = ""
 
 
 class JobPages:
@@ -26,45 +60,141 @@ class JobPages:
         self._views = views
         self._progress = progress
         self._reports = reports
+        self._known: BoundedDict[str, JobView] = BoundedDict(KNOWN_MAX)
+        self._previews: BoundedDict[str, tuple[JobView, Preview]] = BoundedDict(KNOWN_MAX)
 
     def routes(self) -> tuple[Route, ...]:
+        route = self._frame.route
+        tabs = {
+            "results": self._results,
+            "errors": self._errors,
+            "events": self._events,
+            "inputs": self._inputs,
+        }
         return (
-            self._frame.route("/jobs", self.jobs),
-            self._frame.route("/jobs/{name}", self.job),
+            route("/jobs", self.jobs),
+            route("/jobs/{name}", partial(self.job, "overview", self._overview)),
+            *(route(f"/jobs/{{name}}/{tab}", partial(self.job, tab, tabs[tab])) for tab in tabs),
+            Route("GET", "/job.html", _disco_job, Access.READ),
+            Route("GET", "/config.html", _disco_config, Access.READ),
         )
 
     async def jobs(self, request: web.Request) -> Page:
-        """All jobs, newest first, filtered by a prefix."""
-        prefix = request.query.get("prefix", "")
+        """The jobs that the query selects, newest first."""
+        wanted = {key: request.query.get(key, "").strip() for key in FILTERS}
         page = await self._views.jobs.list(
-            prefix=prefix, after=request.query.get("after", ""), limit=JOBS_PER_PAGE
+            name=wanted["name"],
+            owner=wanted["owner"],
+            state=wanted["state"],
+            prefix=wanted["prefix"],
+            after=request.query.get("after", ""),
+            limit=JOBS_PER_PAGE,
+            wait_s=SEARCH_WAIT_S,
+            with_stages=True,
+            is_periodic=REFRESH_HEADER in request.headers,
         )
         jobs = await self._progress.of(page.jobs)
         return Page(
             "jobs.html",
             jobs=jobs,
+            wanted={key: value for key, value in wanted.items() if value},
             next=page.next,
-            prefix=prefix,
             incomplete=page.incomplete,
-        )
+            unsearched=page.unsearched,
+        ).still(when=all(job.state.is_final for job in jobs))
 
-    async def job(self, request: web.Request) -> Page:
-        """One job: stages, timeline, attempts, error, results, events."""
-        job = await self._views.jobs.status(request.match_info["name"])
-        events = await self._views.jobs.events(job.name, after=0, limit=1000)
-        shown = len(events) if request.query.get("events") == "all" else EVENTS_SHOWN
-        return Page(
-            "job.html",
-            job=job,
-            is_kept=await self._is_kept(job),
-            events=events[::-1][:shown],
-            more_events=len(events) > shown,
-            report=await self._reports.of(job),
-        )
+    async def job(self, tab: str, values_of: Tab, request: web.Request) -> Page:
+        """One tab of a job."""
+        job, is_outdated = await self._status(request.match_info["name"])
+        values: Values = {}
+        with contextlib.suppress(Unavailable, OSError):
+            # The overview does without each of its parts by itself.
+            async with asyncio.timeout(None if tab == "overview" else DETAILS_TIMEOUT_S):
+                values = await values_of(request, job)
+        values |= {"job": job, "tab": tab, "is_outdated": is_outdated, "is_loaded": bool(values)}
+        return Page(f"job_{tab}.html", **values).still(when=job.state.is_final)
+
+    async def _status(self, name: str) -> tuple[JobView, bool]:
+        """The status, and whether it is only the last one known."""
+        known = self._known.use(name)
+        try:
+            async with asyncio.timeout(STATUS_TIMEOUT_S if known else None):
+                job = await self._views.jobs.status(name)
+        except (Unavailable, OSError):
+            if known is None:
+                raise
+            return known, True
+        if known is None or job != known:
+            known = self._known[name] = job
+        return known, False
+
+    async def _overview(self, request: web.Request, job: JobView) -> Values:
+        """What a person came for: progress, why it failed, or the result. Then the stages."""
+        return {
+            "results": await self._preview(request, job),
+            "is_kept": await self._is_kept(job),
+            "report": await self._reports.of(job),
+        }
+
+    async def _results(self, request: web.Request, job: JobView) -> Values:
+        return {"results": await self._preview(request, job)}
+
+    async def _errors(self, _: web.Request, job: JobView) -> Values:
+        return {"errors": await self._views.job_details.errors(job)}
+
+    async def _events(self, request: web.Request, job: JobView) -> Values:
+        wanted = EventFilter.of(request.query)
+        before = query_int(request, "before", 1 << 53, most=1 << 53)
+        events = await self._views.jobs.events(job.name, after=0, limit=sys.maxsize)
+        found = [event for event in reversed(events) if wanted.selects(event)]
+        older = [event for event in found if event.number < before]
+        return {
+            "events": [(event, level_of(event)) for event in older[:EVENTS_PER_PAGE]],
+            "found": len(found),
+            "has_older": len(older) > EVENTS_PER_PAGE,
+            "nodes": sorted({wanted.node, *(event.node for event in events)} - {""}),
+        }
+
+    async def _inputs(self, request: web.Request, job: JobView) -> Values:
+        first = query_int(request, "first", 0, most=10**9)
+        found = await self._views.job_details.description(job, first=first, limit=INPUTS_PER_PAGE)
+        return {"description": found, "first": first, "previous": max(0, first - INPUTS_PER_PAGE)}
+
+    async def _preview(self, request: web.Request, job: JobView) -> _Results | None:
+        if job.state is not JobState.READY:
+            return None
+        exports = self._views.exports
+        wait_s = 0.0 if REFRESH_HEADER in request.headers else PREVIEW_WAIT_S
+        of_job, preview = self._previews.use(job.name) or (None, None)
+        if preview is None or of_job is not job:  # finding it again takes long for many results
+            preview = await exports.results_preview(job, wait_s=wait_s)
+            if preview.kind not in (PreviewKind.PENDING, PreviewKind.NONE):
+                self._previews[job.name] = job, preview
+        tag = tag_name(preview.output)
+        if preview.output.startswith(TAG) and not lists_code(tag):
+            with contextlib.suppress(ApiError, OSError):  # it may be gone, or have a token
+                async with asyncio.timeout(DETAILS_TIMEOUT_S):
+                    content = await exports.file_preview(tag, wait_s=wait_s)
+                return _Results(content, tag, preview.output)
+        return _Results(preview, output=preview.output)
 
     async def _is_kept(self, job: JobView) -> bool:
         """Whether it has left finished tasks, and they are not known to be dropped."""
+        if job.resumable_until <= self._frame.wall_time():
+            return False
         try:
-            return bool(job.resumable_until and await self._views.jobs.resumable_stages(job.name))
-        except ApiError:
+            async with asyncio.timeout(DETAILS_TIMEOUT_S):
+                return bool(await self._views.jobs.resumable_stages(job.name))
+        except (ApiError, OSError):
             return True
+
+
+async def _disco_job(request: web.Request) -> web.Response:
+    """Disco's `job.html?name=`."""
+    name = quote(request.query.get("name", ""), safe="")
+    return web.Response(status=302, headers={hdrs.LOCATION: f"/jobs/{name}".removesuffix("/")})
+
+
+async def _disco_config(_: web.Request) -> web.Response:
+    """Disco's `config.html`."""
+    return web.Response(status=302, headers={hdrs.LOCATION: "/settings"})

@@ -140,7 +140,7 @@ class JobSummary(View, frozen=True, kw_only=True):
         coordinator: Name of the node that coordinates it; empty if there is none at the moment.
         tasks: Tasks of the stages that have begun.
         tasks_done: How many of them are done.
-        stages: First to last; lists leave them out.
+        stages: First to last; lists leave them out, unless asked with `stages=1`.
         items: How many a job over items has; 0 for other jobs.
         items_done: How many of them have a result.
         items_failed: How many of these results are errors.

@@ -1,0 +1,171 @@
+"""The errors, events, inputs and results of real jobs, on their pages and by REST."""
+
+import asyncio
+import html
+import time
+from pathlib import Path
+
+import pytest
+
+import peerdisco
+from peerdisco import Job
+from peerdisco.api.jobs import JobsApi
+from peerdisco.client import Cluster
+from peerdisco.client.target import parse_target
+from peerdisco.client.transport.session import Session
+from peerdisco_webui.assets import Assets
+from peerdisco_webui.pages import frame
+from peerdisco_webui.rest.errors import Unavailable
+from tests.webui.test_pages import HOSTILE, Page
+
+pytestmark = pytest.mark.slow
+
+REFRESH = {frame.REFRESH_HEADER: "1"}
+
+
+@pytest.fixture(scope="module")
+def cluster(whole_node):
+    connected = Cluster(Session(parse_target(whole_node.address)))
+    yield connected
+    connected.session.close()
+
+
+@pytest.fixture(scope="module")
+def retried(cluster, tmp_path_factory):
+    """The name of a job that has succeeded, although each of its tasks failed once."""
+    folder, hostile = str(tmp_path_factory.mktemp("tried")), HOSTILE
+
+    def flaky(line, params):
+        if not (tried := Path(folder, line)).exists():
+            tried.touch()
+            raise ConnectionError(f"{hostile} {line}")
+        print("hello from", line)
+        yield hostile, len(params)
+
+    inputs = [f"raw://{n}" for n in range(3)]
+    job = Job("retried", cluster).run(input=inputs, map=flaky, params="sesame", priority=3)
+    job.wait()
+    return job.name
+
+
+async def get(web, path, **more):
+    async with web.get(path, **more) as response:
+        assert response.status == 200, await response.text()
+        return await (response.json() if path.startswith("/api") else response.text())
+
+
+async def eventually(web, path, words):
+    async with asyncio.timeout(60):
+        while words not in (page := await get(web, path)):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    return page
+
+
+async def test_failed_attempts_of_a_job_that_succeeded_are_one_group(retried, web):
+    [group] = (await get(web, f"/api/v1/jobs/{retried}/errors"))["groups"]
+    assert (3, "map", [["node-a", 3]]) == (group["count"], group["stage"], group["nodes"])
+    assert [0, 1, 2] == sorted(one["number"] for one in group["examples"])
+    assert "in flaky" in group["traceback"]
+    assert "3 attempts failed." in await get(web, f"/jobs/{retried}")
+
+
+@pytest.mark.parametrize("tab", ["", "/results", "/errors", "/events", "/inputs"])
+async def test_tabs_escape_what_users_wrote_and_show_no_parameters(retried, web, tab):
+    words = "raw://2" if tab == "/inputs" else "&lt;script&gt;alert(1)"
+    text = await eventually(web, f"/jobs/{retried}{tab}", words)
+    page = Page(text)
+    assert len(page.ids) == len(set(page.ids))
+    assert "<img src=x" not in text
+    assert "sesame" not in text
+
+
+async def test_events_are_searched_by_text_node_and_level(retried, web):
+    async def texts(query):
+        found = await get(web, f"/api/v1/jobs/{retried}/events?{query}")
+        page = html.unescape(await get(web, f"/jobs/{retried}/events?{query}"))
+        assert len(found["events"]) == page.count('<tr id="event-')
+        return [event["text"] for event in found["events"]]
+
+    assert ["MSG: [map:1] hello from 1"] == await texts("text=HELLO+from+1")
+    assert 3 == len(await texts("level=warning&node=node-a")) == len(await texts("level=printed"))
+    assert [] == await texts("level=error") == await texts("node=other")
+    async with web.get(f"/api/v1/jobs/{retried}/events?level=loud") as response:
+        assert response.status == 400
+
+
+async def test_failed_items_are_grouped_by_where_they_failed(cluster, web):
+    def picky(number):
+        if number % 10 == 3:
+            raise KeyError(number)
+        return 1 / (number % 50)
+
+    found = peerdisco.map(picky, range(200), peer=cluster, return_exceptions=True)
+    await eventually(web, f"/jobs/{found.name}", "24 of 200 items failed.")
+    groups = (await get(web, f"/api/v1/jobs/{found.name}/errors"))["groups"]
+    assert [(20, "KeyError"), (4, "ZeroDivisionError")] == [
+        (group["count"], group["message"].partition(":")[0]) for group in groups
+    ]
+    assert [0, 50, 100, 150] == sorted(one["number"] for one in groups[1]["examples"])
+    assert "20 failed items" in await get(web, f"/jobs/{found.name}/errors")
+
+
+async def test_inputs_come_in_pages_and_without_credentials(cluster, web, whole_node):
+    def hang(line, params):
+        del line, params
+        time.sleep(600)
+
+    place = f"{whole_node.address}/static/icon.svg"
+    inputs = [*(f"raw://{n}" for n in range(60)), f"http://ann:sesame@{place}?key=sesame"]
+    job = Job("waits", cluster).run(input=inputs, map=hang, max_cores=1)
+    for word in ("running", "killed"):
+        page = await eventually(web, f"/jobs/{job.name}/inputs?first=50", f"</span> {word}<")
+        assert ["raw://49" in page, "raw://50" in page, "sesame" in page] == [False, True, False]
+        assert f"http://{place}<" in page
+        found = await get(web, f"/api/v1/jobs/{job.name}/description?limit=2")
+        assert (61, 2, 2) == (found["total"], found["next"], len(found["inputs"]))
+        assert {"name": "max_cores", "value": "1"} in found["options"]
+        job.kill()
+    assert "dead" == (await get(web, f"/api/v1/jobs/{job.name}"))["state"]
+    listed = [await get(web, f"/jobs?{query}") for query in ("state=killed", "state=failed")]
+    assert [True, False] == ["waits" in page for page in listed]
+
+
+async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
+    job = Job("writes", cluster).run(
+        input=["raw://a"], map=lambda *_: [("walrus", 1)], output="tag://zoo", output_format="csv"
+    )
+    job.wait()
+    page = await eventually(web, f"/jobs/{job.name}/results", "walrus")
+    assert "/api/v1/tags/zoo/download" in page
+
+
+async def test_refreshes_do_not_render_an_ended_job_again(retried, web, monkeypatch):
+    await eventually(web, f"/jobs/{retried}", "Download as")
+    monkeypatch.setattr(frame, "SHARED_S", 0)
+    before = await get(web, f"/jobs/{retried}", headers=REFRESH)
+    monkeypatch.setattr(Assets, "render", None)
+    assert before == await get(web, f"/jobs/{retried}", headers=REFRESH)
+
+
+async def test_a_page_keeps_the_last_state_while_no_node_responds(retried, web, monkeypatch):
+    async def silent(*_):
+        raise Unavailable("no response")
+
+    await get(web, f"/jobs/{retried}")
+    monkeypatch.setattr(JobsApi, "status", silent)
+    assert "This is the last known state." in await get(web, f"/jobs/{retried}")
+    assert "are not responding" in await get(web, f"/jobs/{retried}/events")
+
+
+@pytest.mark.parametrize(
+    ("path", "target"),
+    [
+        ("/job.html?name=a@1:2", "/jobs/a%401%3A2"),
+        ("/job.html?name=//x", "/jobs/%2F%2Fx"),
+        ("/job.html", "/jobs"),
+        ("/config.html", "/settings"),
+    ],
+)
+async def test_the_addresses_of_discos_pages_redirect(web, path, target):
+    async with web.get(path, allow_redirects=False) as response:
+        assert (302, target) == (response.status, response.headers["Location"])

@@ -1,0 +1,58 @@
+"""The levels of a job's events, and the search among them. Pure.
+
+Events are Disco's lines of text, whose first word says how grave they are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from peerdisco_webui.rest.errors import BadRequest
+from peerdisco_webui.rest.jobs import EventView
+
+LEVELS = {
+    "error": ("error",),
+    "warning": ("error", "warning"),
+    "printed": ("printed",),
+    "info": ("info",),
+}
+"""The levels that each value of `level` selects."""
+
+_WORDS = {
+    "ERROR": "error",
+    "FATAL": "error",
+    "WARNING": "warning",
+    "WARN": "warning",
+    "MSG": "printed",
+}
+
+
+def level_of(event: EventView) -> str:
+    """`error`, `warning`, `info`, or `printed` for the output of a task."""
+    return _WORDS.get(event.text.partition(":")[0], "info")
+
+
+@dataclass(frozen=True, slots=True)
+class EventFilter:
+    """A part of the text in any case, the name of a node, and a level; empty selects all."""
+
+    text: str = ""
+    node: str = ""
+    level: str = ""
+
+    @classmethod
+    def of(cls, query: Mapping[str, str]) -> EventFilter:
+        """The filter of a request. Raises BadRequest."""
+        level = query.get("level", "")
+        if level and level not in LEVELS:
+            raise BadRequest(f"invalid level {level[:40]!r}: use one of {', '.join(LEVELS)}")
+        return cls(query.get("text", ""), query.get("node", ""), level)
+
+    def selects(self, event: EventView) -> bool:
+        """Whether an event meets all conditions."""
+        return (
+            self.node in ("", event.node)
+            and (not self.level or level_of(event) in LEVELS[self.level])
+            and self.text.casefold() in event.text.casefold()
+        )
