@@ -83,7 +83,7 @@ def test_people_watch_a_job_survive_the_death_of_its_coordinator(three, browser,
 
     def wait(line, params):
         del params
-        while int(line) > 1 and not Path(gate).exists():
+        while not Path(gate).exists():
             time.sleep(0.05)
         yield f"survivor {line}", 1
 
