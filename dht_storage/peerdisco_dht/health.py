@@ -35,6 +35,7 @@ class Condition(Message, frozen=True, array_like=True):
 
 CONDITION = Method("dht/condition", Nothing, Condition)
 SCRUB = Method("dht/scrub/now", Nothing, Nothing)
+REPAIR = Method("dht/repair/now", Nothing, Nothing)
 
 
 class Health:
@@ -71,6 +72,7 @@ class Health:
         self.news = repair.missing.news
         site.serve(CONDITION, self._serve)
         site.serve(SCRUB, self._begin_scrub)
+        site.serve(REPAIR, self._begin_repair)
 
     async def run(self) -> None:
         """Scrub, and evict caches when space is low, until cancelled."""
@@ -127,14 +129,25 @@ class Health:
 
     async def scrub(self) -> tuple[NodeId, ...]:
         """Let every node begin to scrub now; returns those that do not respond."""
+        return await self._tell_all(SCRUB)
+
+    async def repair(self) -> tuple[NodeId, ...]:
+        """Let every node look for missing copies now; returns those that do not confirm it."""
+        return await self._tell_all(REPAIR)
+
+    async def _tell_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:
         nodes = [node.id for node in self._site.layouts.layout.nodes]
-        responses = await ask_all(nodes, lambda node: self._site.call(node, SCRUB, NOTHING))
+        responses = await ask_all(nodes, lambda node: self._site.call(node, method, NOTHING))
         return tuple(
             node for node, response in responses.items() if isinstance(response, Exception)
         )
 
     async def _serve(self, _peer: NodeId, _request: Nothing) -> Condition:
         return self.condition()
+
+    async def _begin_repair(self, _peer: NodeId, _request: Nothing) -> Nothing:
+        self._repair.scan_soon()
+        return NOTHING
 
     async def _begin_scrub(self, _peer: NodeId, _request: Nothing) -> Nothing:
         self._scrub.ask()

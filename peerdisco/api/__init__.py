@@ -24,6 +24,7 @@ from peerdisco.api.disco.wire import proxied
 from peerdisco.api.exporting import Exporting
 from peerdisco.api.exports import ExportsApi
 from peerdisco.api.installer import InstallerApi
+from peerdisco.api.files import FilesApi
 from peerdisco.api.items import ItemsApi
 from peerdisco.api.job_details import JobDetailsApi
 from peerdisco.api.jobs import JobsApi
@@ -130,9 +131,10 @@ class Api:
         add(InstallerApi(machine, config, identity, access, invitations, self.tokens))
         self.blobs = add(BlobsApi(storage))
         self.tags = add(TagsApi(storage, self.blobs))
+        self.files = add(FilesApi(storage, self.tags, self.blobs, machine.wall_time))
         self.storage = add(StorageApi(storage, layout_group, membership.alive, name_of))
         self.jobs = add(JobsApi(jobs, name_of, submissions.pack, coordination.items))
-        self.space = add(SpaceApi(storage.tree, retention))
+        self.space = add(SpaceApi(storage.tree, retention, self.tags))
         self.tasks = add(TasksApi(coordination.details, name_of))
         self.job_details = add(JobDetailsApi(self.jobs, coordination.details, name_of))
         self.items = add(ItemsApi(coordination.items))

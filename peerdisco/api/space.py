@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
+from bisect import bisect_right
 
 from aiohttp import web
 
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import PAGE_WAIT_S, WAIT_S_MAX, translated_jobs
+from peerdisco.api.tags import TagsApi
 from peerdisco.coordination.retention import Limits, Retention, RetentionState
 from peerdisco_dht import TagTree
 from peerdisco_webui.http.routes import Route
@@ -19,6 +22,7 @@ from peerdisco_webui.rest.space import (
     NeededJobs,
     RetentionPolicy,
     RetentionView,
+    TagChange,
     TreeOrder,
     TreePage,
     TreeRow,
@@ -31,7 +35,8 @@ JOBS_MAX = 1 << 53
 class SpaceApi:
     """Shows what takes space, and limits what jobs leave."""
 
-    def __init__(self, tree: TagTree, retention: Retention) -> None:
+    def __init__(self, tree: TagTree, retention: Retention, tags: TagsApi) -> None:
+        self._tags = tags
         self._tree = tree
         self._retention = retention
 
@@ -51,6 +56,7 @@ class SpaceApi:
         page = await self.tree(
             request.query.get("prefix", ""),
             sort=TreeOrder(sort),
+            after=request.query.get("after", ""),
             first=query_int(request, "first", 0, most=1 << 53),
             limit=query_int(request, "limit", 100, least=1, most=ROWS_MAX),
             wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
@@ -76,17 +82,30 @@ class SpaceApi:
         prefix: str = "",
         *,
         sort: TreeOrder = TreeOrder.SIZE,
+        after: str = "",
         first: int = 0,
         limit: int = 100,
         wait_s: float = PAGE_WAIT_S,
         refresh: bool = False,
+        patience: float = 1.0,
     ) -> TreePage:
-        """The tags and folders directly below a prefix, as of the latest count."""
+        """The tags and folders directly below a prefix, as of the latest count.
+
+        `after` is for the order by name; `patience` is that of `TagTree.level`.
+        """
         with translated():
-            counted = await self._tree.level(prefix, wait_s=wait_s, refresh=refresh)
+            counted = await self._tree.level(prefix, wait_s=wait_s, refresh=refresh, patience=patience)
+        now = asyncio.get_running_loop().time()
+        changed = tuple(
+            TagChange(name=name, exists=exists, age_s=now - at)
+            for name, (at, exists) in self._tags.changes.items()
+            if name.startswith(prefix) and (counted.level is None or now - at <= counted.age_s)
+        )
         if (level := counted.level) is None:
-            return TreePage(prefix=prefix, tags_read=counted.tags_read)
+            return TreePage(prefix=prefix, tags_read=counted.tags_read, changed=changed)
         children = level.by_name if sort is TreeOrder.NAME else level.largest_first
+        if after and sort is TreeOrder.NAME:
+            first += bisect_right(children, after, key=lambda child: child.name)
         return TreePage(
             prefix=prefix,
             rows=tuple(
@@ -101,6 +120,7 @@ class SpaceApi:
             age_s=counted.age_s,
             tags_read=counted.tags_read,
             problem=counted.problem,
+            changed=changed,
         )
 
     async def retention(self) -> RetentionView:

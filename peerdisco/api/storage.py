@@ -31,6 +31,7 @@ from peerdisco_dht import (
     StorageNode,
     Unavailable,
     UsageQuery,
+    Used,
     key_of_blob,
     key_of_name,
     partition_of_key,
@@ -59,6 +60,7 @@ from peerdisco_webui.rest.upkeep import (
     QuotaKind,
     QuotaList,
     QuotaView,
+    RepairStarted,
     RepairView,
     ScrubView,
     StorageView,
@@ -104,6 +106,7 @@ class StorageApi:
             Route("POST", "/api/v1/layout", self._change, Access.ADMIN),
             Route("POST", "/api/v1/layout/plan", self._plan, Access.WRITE),
             Route("GET", "/api/v1/storage", self._holdings, Access.READ),
+            Route("POST", "/api/v1/repair", self._repair, Access.ADMIN),
             Route("GET", "/api/v1/scrub", self._scrubs, Access.READ),
             Route("POST", "/api/v1/scrub", self._scrub, Access.ADMIN),
             Route("GET", "/api/v1/usage", self._usage, Access.READ),
@@ -316,15 +319,24 @@ class StorageApi:
     # -- what nodes hold
 
     async def _holdings(self, request: web.Request) -> web.Response:
-        """What each node holds, and the progress of its repair."""
         del request
+        return json_response(await self.holdings())
+
+    async def _repair(self, request: web.Request) -> web.Response:
+        """Let every node look for missing copies now."""
+        del request
+        missed = await self._storage.health.repair()
+        return json_response(RepairStarted(missed=tuple(map(self._name_of, missed))))
+
+    async def holdings(self) -> StorageView:
+        """What each node holds, and the progress of its repair."""
         inventory = await self._storage.health.inventory()
         conditions = await self._storage.health.conditions()
         nodes = [
             self._node_storage(node, inventory.holdings.get(node.id), conditions.get(node.id))
             for node in self._storage.layout.nodes
         ]
-        return json_response(StorageView(nodes=_in_order(nodes)))
+        return StorageView(nodes=_in_order(nodes))
 
     def _node_storage(
         self, node: StorageNode, holding: NodeInventory | None, condition: Condition | None
@@ -353,14 +365,17 @@ class StorageApi:
         return await self._scrubs(request)
 
     async def _scrubs(self, request: web.Request) -> web.Response:
-        """The progress of the scrub on each node."""
         del request
+        return json_response(await self.scrubs())
+
+    async def scrubs(self) -> ScrubView:
+        """The progress of the scrub on each node."""
         conditions = await self._storage.health.conditions()
         nodes = [
             self._node_scrub(node.id, conditions.get(node.id))
             for node in self._storage.layout.nodes
         ]
-        return json_response(ScrubView(nodes=_in_order(nodes)))
+        return ScrubView(nodes=_in_order(nodes))
 
     def _node_scrub(self, node: str, condition: Condition | None) -> NodeScrub:
         name = self._name_of(node)
@@ -393,10 +408,17 @@ class StorageApi:
         return json_response(view)
 
     async def _quotas(self, request: web.Request) -> web.Response:
-        """All quotas and what is used of them, counted now."""
         del request
+        return json_response(await self.quotas())
+
+    async def quotas(self, *, count: bool = True) -> QuotaList:
+        """All quotas; with `count` also what is used of them, which reads their tags."""
         with translated():
-            counted = await self._storage.quotas.usage()
+            if count:
+                counted = await self._storage.quotas.usage()
+            else:
+                unknown = Used(tags=-1, bytes=-1)
+                counted = [(quota, unknown) for quota in await self._storage.quotas.all()]
         views = [
             QuotaView(
                 kind=QuotaKind(quota.kind.value),
@@ -408,7 +430,7 @@ class StorageApi:
             )
             for quota, used in counted
         ]
-        return json_response(QuotaList(quotas=tuple(views)))
+        return QuotaList(quotas=tuple(views))
 
     async def _set_quota(self, request: web.Request) -> web.Response:
         """Set a quota, replacing the one of the same kind and name."""

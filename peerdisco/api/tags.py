@@ -16,6 +16,7 @@ from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
 from peerdisco.dataflow.texts.compression import is_compressed
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
+from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht import (
     TAG_OWNER,
     Denied,
@@ -63,6 +64,7 @@ from peerdisco_webui.rest.messages import (
 FRESH_TIMEOUT_S = 1.0
 """The timeout of a quorum read where a stale tag, or none, is acceptable."""
 LIST_DEFAULT, LIST_MAX = 1000, 10_000
+CHANGES_MAX = 200
 ATTRIBUTE_NAME_MAX = 1024
 ATTRIBUTE_BYTES_MAX = 4096
 ENTRY_CHARACTERS_MAX = 16384
@@ -77,11 +79,17 @@ LINE_BYTES_MAX = 32 << 20
 
 
 class TagsApi:
-    """The tags of the cluster."""
+    """The tags of the cluster.
+
+    Attributes:
+        changes: For the tags that were last changed here, oldest first: when, by the loop's clock,
+            and whether they exist afterwards.
+    """
 
     def __init__(self, storage: Storage, blobs: BlobsApi) -> None:
         self._storage = storage
         self._blobs = blobs
+        self.changes: BoundedDict[str, tuple[float, bool]] = BoundedDict(CHANGES_MAX)
 
     def routes(self) -> tuple[Route, ...]:
         tag = "/api/v1/tags/{name}"
@@ -339,6 +347,7 @@ class TagsApi:
             await self._storage.tags.delete(
                 name, now=now, if_version=if_version, op_id=op_id, caller=who
             )
+        self.changes.put(name, (asyncio.get_running_loop().time(), False))
 
     async def undelete(self, name: str, *, caller: Caller = ANONYMOUS) -> TagView:
         """Restore a deleted tag; Conflict if a new one has its name."""
@@ -405,6 +414,7 @@ class TagsApi:
         error would make the client repeat it. The version is always that of this write: continuing
         from a later one would overwrite changes that the client has not seen.
         """
+        self.changes.put(info.name, (asyncio.get_running_loop().time(), True))
         if not brief:
             with suppress(Denied, NoSuchTag, Unavailable, TimeoutError):
                 async with asyncio.timeout(FRESH_TIMEOUT_S):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -80,12 +81,16 @@ class _Count:
 
     levels: Mapping[str, Level] = field(default_factory=dict)
     began: float = 0.0
-    fresh_until: float = 0.0
+    ended: float = -math.inf
+    fresh_s: float = 0.0
     asked_at: float = 0.0
     running: asyncio.Task[None] | None = None
     tags_read: int = 0
     error: StorageError | None = None
     expiry: asyncio.TimerHandle | None = None
+
+    def fresh_until(self, patience: float) -> float:
+        return self.ended + max(FRESH_S, patience * self.fresh_s)
 
 
 class TagTree:
@@ -96,16 +101,17 @@ class TagTree:
         self._background = background
         self._counts: dict[str, _Count] = {}
 
-    async def level(self, prefix: str, *, wait_s: float, refresh: bool = False) -> Counted:
+    async def level(self, prefix: str, *, wait_s: float, refresh: bool = False, patience: float = 1.0) -> Counted:
         """The level below a prefix; waits so long for a count that is due, or that `refresh` asks.
 
+        With `patience`, for callers that poll, a count stays fresh so many times longer.
         Raises BadName. Without any result, it raises why the count has failed.
         """
         if prefix:
             check_name(prefix)
         loop = asyncio.get_running_loop()
         known, own = self._newest(prefix), self._counts.get(prefix)
-        fresh_until = max((one.fresh_until for one in (known, own) if one), default=0.0)
+        fresh_until = max((one.fresh_until(patience) for one in (known, own) if one), default=0.0)
         if (refresh or loop.time() >= fresh_until) and not (own and own.running):
             own = self._begin(prefix)
         if own is not None and own.running is not None:
@@ -165,7 +171,7 @@ class TagTree:
             count.running = None
             count.expiry = loop.call_later(KEPT_S, self._drop, prefix)
         share = 1 if count.error else FRESH_SHARE
-        count.fresh_until = loop.time() + max(FRESH_S, share * (loop.time() - began))
+        count.ended, count.fresh_s = loop.time(), share * (loop.time() - began)
 
 
 @dataclass(slots=True)

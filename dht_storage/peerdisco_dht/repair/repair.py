@@ -115,6 +115,10 @@ class Repair:
         self._try_again(blob)
         self._news.set()
 
+    def scan_soon(self) -> None:
+        """Check all copies of this node without waiting for the next scan."""
+        self._scan_due.set()
+
     def progress(self) -> RepairProgress:
         """The progress of this node's repair."""
         now = asyncio.get_running_loop().time()

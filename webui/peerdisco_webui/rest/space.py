@@ -27,6 +27,14 @@ class TreeRow(View, frozen=True, kw_only=True):
     bytes: int
 
 
+class TagChange(View, frozen=True, kw_only=True):
+    """A tag that was changed `age_s` ago, and whether it exists since."""
+
+    name: str
+    exists: bool
+    age_s: float
+
+
 class TreePage(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/usage/tree`: what is directly below a prefix.
 
@@ -39,6 +47,8 @@ class TreePage(View, frozen=True, kw_only=True):
         age_s: Since the count began that this page is from; null until the first has ended.
         tags_read: By a count that is running; null if none is. Ask again to keep it going.
         problem: Why the latest count failed, so that this page is from an earlier one.
+        changed: The latest changes below the prefix, oldest first, that were made through this
+            node since the count began.
     """
 
     prefix: str
@@ -51,6 +61,7 @@ class TreePage(View, frozen=True, kw_only=True):
     age_s: float | None = None
     tags_read: int | None = None
     problem: str = ""
+    changed: tuple[TagChange, ...] = ()
 
 
 class RetentionPolicy(View, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -285,6 +285,16 @@ class StorageView(View, frozen=True, kw_only=True):
     nodes: tuple[NodeStorage, ...]
 
 
+class RepairStarted(View, frozen=True, kw_only=True):
+    """The response to `POST /api/v1/repair`.
+
+    Attributes:
+        missed: Names of the nodes that did not respond, or whose release lacks this call.
+    """
+
+    missed: tuple[str, ...] = ()
+
+
 class PassView(View, frozen=True, kw_only=True):
     """One pass of a scrub over all copies of a node.
 
