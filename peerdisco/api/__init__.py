@@ -23,8 +23,8 @@ from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
 from peerdisco.api.exporting import Exporting
 from peerdisco.api.exports import ExportsApi
-from peerdisco.api.installer import InstallerApi
 from peerdisco.api.files import FilesApi
+from peerdisco.api.installer import InstallerApi
 from peerdisco.api.items import ItemsApi
 from peerdisco.api.job_details import JobDetailsApi
 from peerdisco.api.jobs import JobsApi

@@ -129,7 +129,9 @@ class FilesApi:
             data, lines = chunk
             stored.append((await self._put(_once(data), len(data), tag, caller), lines))
         ends = accumulate(lines for _, lines in stored)
-        parts = [Part("lines", end - one[1] + 1, end) for one, end in zip(stored, ends, strict=True)]
+        parts = [
+            Part("lines", end - one[1] + 1, end) for one, end in zip(stored, ends, strict=True)
+        ]
         return tuple(
             (blob.url, chunk_url(blob.id, name, part if len(parts) > 1 else Part()))
             for (blob, _), part in zip(stored, parts, strict=True)

@@ -94,7 +94,9 @@ class SpaceApi:
         `after` is for the order by name; `patience` is that of `TagTree.level`.
         """
         with translated():
-            counted = await self._tree.level(prefix, wait_s=wait_s, refresh=refresh, patience=patience)
+            counted = await self._tree.level(
+                prefix, wait_s=wait_s, refresh=refresh, patience=patience
+            )
         now = asyncio.get_running_loop().time()
         changed = tuple(
             TagChange(name=name, exists=exists, age_s=now - at)

@@ -1,5 +1,15 @@
 """Pages of tags on a whole node."""
 
+import asyncio
+import re
+
+import pytest
+
+from peerdisco_dht.capacity import tree
+from peerdisco_dht.capacity.usage import Usage
+from peerdisco_webui import tag_levels
+from peerdisco_webui.pages.frame import REFRESH_HEADER
+
 
 async def tag(web, name, *urls):
     body = {"urls": [[url] for url in urls]}
@@ -7,29 +17,77 @@ async def tag(web, name, *urls):
         assert response.status == 200
 
 
-async def test_tags_of_jobs_are_listed_separately(web):
-    jobs = [f"disco:{kind}:j@{number}" for kind in ("input", "job") for number in range(60)]
-    people = ["a", "disco:results:j@1", "logs"]
-    for name in (*people, *jobs):
+async def page(web, path, until="", **headers):
+    for _ in range(300):
+        async with web.get(path, headers=headers) as response:
+            assert response.status == 200
+            html = await response.text()
+        if until in html:
+            return html
+        await asyncio.sleep(0.1)
+    raise AssertionError(html)
+
+
+def rows(html):
+    return re.findall('<tr id="tag-([^"]+)"', html)
+
+
+async def test_tags_are_a_tree_with_the_data_of_jobs_in_it(web):
+    for name in ("a", "disco:job:j@1", "disco:results:j@1", "log", "log:1"):
         await tag(web, name)
-    async with web.get("/data") as response:
-        html = await response.text()
-    assert people == [name for name in (*people, *jobs) if f">{name}</a>" in html]
-    async with web.get("/data", params={"prefix": "disco:"}) as response:
-        assert ">disco:input:j@0</a>" in await response.text()
+    assert ["a", "disco:", "log", "log:"] == rows(await page(web, "/data", "5 tags"))
+    assert ["disco:job:", "disco:results:"] == rows(await page(web, "/data?prefix=disco:"))
 
 
-async def test_the_data_page_shows_sizes_and_pages(web):
+async def test_the_data_page_shows_sizes_sorts_and_pages(web):
     async with web.post("/api/v1/blobs", data=b"x" * 1500) as response:
         url = f"blob:{(await response.json())['id']}"
-    for number in range(60):
-        await tag(web, f"logs:{number:02}", url)
-    async with web.get("/data", params={"prefix": "logs:"}) as response:
-        html = await response.text()
-    assert "1.5 kB" in html
-    assert "logs:49" in html
-    assert "logs:50" not in html
+    names = [f"logs:{number:02}" for number in range(60)]
+    for name in names:
+        await tag(web, name, *[url] * (name == "logs:55"))
+    html = await page(web, "/data?prefix=logs:", "60 tags, 1.5 kB")
+    assert names[:50] == rows(html)
     assert "after=logs%3A49" in html
+    assert names[50:] == rows(await page(web, "/data?prefix=logs:&after=logs:49"))
+    assert "logs:55" == rows(await page(web, "/data?prefix=logs:&sort=size"))[0]
+
+
+@pytest.mark.parametrize("sort", ["name", "size"])
+async def test_an_open_tab_shows_changes_without_counting_again(web, monkeypatch, sort):
+    """Also behind more large folders than one listing skips."""
+    monkeypatch.setattr(tag_levels, "NAMES_PER_CALL", 1)
+    monkeypatch.setattr(tree, "FRESH_S", 1e6)
+    for name in (*(f"{folder}:{n}" for folder in "abcde" for n in "12"), "old"):
+        await tag(web, f"{sort}:{name}")
+    path = f"/data?prefix={sort}:&sort={sort}"
+    await page(web, path, "11 tags")
+    await tag(web, f"{sort}:new")
+    async with web.delete(f"/api/v1/tags/{sort}:old", json={}) as response:
+        assert response.status == 204
+    html = await page(web, path, "11 tags", **{REFRESH_HEADER: "1"})
+    assert ["a:", "b:", "c:", "d:", "e:", "new"] == sorted(row[5:] for row in rows(html))
+    assert "not counted yet" in html
+
+
+async def test_names_are_there_before_the_first_count_ends(web, monkeypatch):
+    async def never(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Usage, "page", never)
+    for name in ("slow-a:1", "slow-a:2", "slow-b"):
+        await tag(web, name)
+    html = await page(web, "/data?prefix=slow&sort=size", 'id="tag-slow-b"')
+    assert ["slow-a:", "slow-b"] == rows(html)
+    assert "Counting sizes" in html
+
+
+async def test_a_tag_with_a_write_token_says_so_and_has_no_button(web):
+    await tag(web, "kept")
+    async with web.put("/api/v1/tags/kept/tokens/write", json={"token": "s"}) as response:
+        assert response.status == 204
+    html = await page(web, "/data/kept")
+    assert "takes its write token" in html
+    assert ">Delete<" not in html
 
 
 async def test_the_page_of_a_protected_tag_causes_no_password_dialogue(web):

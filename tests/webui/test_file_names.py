@@ -112,8 +112,8 @@ async def test_the_page_of_a_tag_shows_names_and_downloads_use_them(web):
         html = await response.text()
     assert ">июнь &lt;b&gt;.csv</a>" in html
     assert ">lines 2 to 3 of big.log</a>" in html
-    link = html.partition(f'href="/api/v1/blobs/{blob}')[2].partition('"')[0]
-    async with web.get(f"/api/v1/blobs/{blob}{link}") as response:
+    link = html.partition('href="/api/v1/tags/t/files/')[2].partition('"')[0]
+    async with web.get(f"/api/v1/tags/t/files/{link}") as response:
         disposition = response.content_disposition
         assert await response.read() == b"text"
     assert disposition is not None

@@ -277,7 +277,7 @@ async def test_empty_pages_say_so(jobs, web):
     async with web.put("/api/v1/tags/t", json={"urls": []}) as response:
         assert response.status == 200
     for path, words in [
-        ("/data/t", "No entries."),
+        ("/data/t", "No files."),
         ("/jobs/j", "planning"),
         ("/jobs/j/results", "when the job is done"),
     ]:

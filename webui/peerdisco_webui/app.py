@@ -99,6 +99,7 @@ def make_app(
     app.cleanup_ctx.append(app[UNAUTHENTICATED].serve)
     app.cleanup_ctx.append(pages.newest.serve)
     app.cleanup_ctx.extend(services)
+    app.cleanup_ctx.append(pages.readings.serve)
     app.on_response_prepare.extend((_isolate, _close_after_disco))
     for route in table:
         heads = (hdrs.METH_HEAD,) if route.method == hdrs.METH_GET else ()

@@ -12,21 +12,28 @@ from typing import Protocol
 
 from peerdisco_webui.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
 from peerdisco_webui.rest.deployments import DeploymentList
-from peerdisco_webui.rest.exports import Preview
+from peerdisco_webui.rest.exports import FilePage, Preview
 from peerdisco_webui.rest.job_details import ErrorGroups, JobDescription
 from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
 from peerdisco_webui.rest.messages import (
-    BlobView,
     ClusterFacts,
     MemberView,
+    TagHistory,
     TagPage,
     TagView,
 )
 from peerdisco_webui.rest.settings import SettingList
-from peerdisco_webui.rest.space import RetentionView
+from peerdisco_webui.rest.space import RetentionView, TreeOrder, TreePage
 from peerdisco_webui.rest.tasks import JobTimeline, TaskList
 from peerdisco_webui.rest.tokens import TokenPage
-from peerdisco_webui.rest.upkeep import LayoutPlan, LayoutRequest
+from peerdisco_webui.rest.upkeep import (
+    CollectionView,
+    LayoutPlan,
+    LayoutRequest,
+    QuotaList,
+    ScrubView,
+    StorageView,
+)
 
 
 class Cluster(Protocol):
@@ -121,6 +128,12 @@ class Exports(Protocol):
     async def file_preview(self, tag: str, file: str = ..., *, wait_s: float = ...) -> Preview:
         """The beginning of a file, or of a whole tag."""
 
+    async def files(self, tag: str, *, first: int, limit: int) -> FilePage:
+        """Files of a tag, from number `first` on."""
+
+    async def file_preview(self, tag: str, file: str, *, wait_s: float) -> Preview:
+        """The beginning of the file with this id; without one, of the whole tag."""
+
 
 class Tags(Protocol):
     """Tags list blobs, other tags and URLs. Unknown names raise NotFound."""
@@ -131,15 +144,32 @@ class Tags(Protocol):
         With `brief` a long tag is returned without its URLs, as quickly as a short one.
         """
 
-    async def list(self, prefix: str, *, after: str, limit: int) -> TagPage:
+    async def list(self, prefix: str, *, after: str, limit: int, deleted: bool = False) -> TagPage:
         """Names that begin with the prefix, in order, after `after`."""
 
+    async def history(self, name: str) -> TagHistory:
+        """The last changes of a tag, also of a deleted one."""
 
-class Blobs(Protocol):
-    """Immutable bytes by their names. Unknown ones raise NotFound."""
 
-    async def stat(self, blob: str) -> BlobView:
-        """Size and copies of a blob."""
+class Space(Protocol):
+    """What fills the disks."""
+
+    async def tree(
+        self,
+        prefix: str = "",
+        *,
+        sort: TreeOrder = TreeOrder.SIZE,
+        after: str = "",
+        first: int = 0,
+        limit: int = 100,
+        wait_s: float = 0.0,
+        refresh: bool = False,
+        patience: float = 1.0,
+    ) -> TreePage:
+        """The tags and folders directly below a prefix, as of the latest count."""
+
+    async def retention(self) -> RetentionView:
+        """When ended jobs are purged, and what the latest sweep did."""
 
 
 class Storage(Protocol):
@@ -148,12 +178,17 @@ class Storage(Protocol):
     async def plan(self, change: LayoutRequest) -> LayoutPlan:
         """What a change of the layout would move."""
 
+    async def holdings(self) -> StorageView:
+        """What each node holds; every node counts its blobs for this."""
 
-class Space(Protocol):
-    """What takes space."""
+    async def collection(self) -> CollectionView:
+        """The newest garbage collection and its progress."""
 
-    async def retention(self) -> RetentionView:
-        """When ended jobs are purged, and what the latest sweep did."""
+    async def scrubs(self) -> ScrubView:
+        """The progress of the scrub on each node."""
+
+    async def quotas(self, *, count: bool = True) -> QuotaList:
+        """All quotas; with `count` also what is used of them, which reads their tags."""
 
 
 class Deployments(Protocol):
@@ -209,16 +244,12 @@ class Views(Protocol):
         """The tags of DDFS."""
 
     @property
-    def blobs(self) -> Blobs:
-        """The blobs of DDFS."""
+    def space(self) -> Space:
+        """The tree of tags."""
 
     @property
     def storage(self) -> Storage:
         """The layout and its upkeep."""
-
-    @property
-    def space(self) -> Space:
-        """What takes space, and the retention of jobs."""
 
     @property
     def deployments(self) -> Deployments:

@@ -101,7 +101,9 @@ class TagTree:
         self._background = background
         self._counts: dict[str, _Count] = {}
 
-    async def level(self, prefix: str, *, wait_s: float, refresh: bool = False, patience: float = 1.0) -> Counted:
+    async def level(
+        self, prefix: str, *, wait_s: float, refresh: bool = False, patience: float = 1.0
+    ) -> Counted:
         """The level below a prefix; waits so long for a count that is due, or that `refresh` asks.
 
         With `patience`, for callers that poll, a count stays fresh so many times longer.

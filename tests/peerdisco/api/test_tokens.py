@@ -39,6 +39,7 @@ READABLE = re.compile(
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}
     | /api/v1/jobs/\{name\}/(errors|description) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
+    | /storage
     | /api/v1/raft(/\{name\})? | /api/v1/blobs/\{id\}
     | /api/v1/jobs(/\{name\}(/(results|events|resumable|batches|timeline|stages/\{stage\}/tasks))?)?
     | /api/v1/tags(/\{name\}(/history|/attributes(/\{key\})?)?)?

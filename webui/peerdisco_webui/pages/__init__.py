@@ -17,7 +17,9 @@ from peerdisco_webui.pages.jobs import JobPages
 from peerdisco_webui.pages.machines import MachinePages
 from peerdisco_webui.pages.settings import SettingsPages
 from peerdisco_webui.pages.stages import StagePages, StageReports
+from peerdisco_webui.pages.storage import StoragePages
 from peerdisco_webui.ports import Views
+from peerdisco_webui.readings import Readings
 
 
 class Pages:
@@ -28,6 +30,7 @@ class Pages:
         progress = StageLoader(views.jobs)
         reports = StageReports(views.tasks)
         self.newest = NewestJobs(views.jobs, progress)
+        self.readings = Readings()
         self.routes: tuple[Route, ...] = (
             *frame.routes(),
             *ClusterPages(frame, views, self.newest).routes(),
@@ -35,5 +38,6 @@ class Pages:
             *SettingsPages(frame, views).routes(),
             *JobPages(frame, views, progress, reports).routes(),
             *StagePages(frame, views, reports).routes(),
-            *DataPages(frame, views).routes(),
+            *DataPages(frame, views, self.readings).routes(),
+            *StoragePages(frame, views, self.readings).routes(),
         )

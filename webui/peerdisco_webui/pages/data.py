@@ -1,31 +1,60 @@
-"""The pages of tags and their files."""
+"""The pages of tags: their tree, the deleted ones, and one tag with its files."""
 
 from __future__ import annotations
 
+import asyncio
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
 from aiohttp import web
 
-from peerdisco_common.urls import INPUT_TAG, JOB_TAG, lists_code
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.urls import lists_code
+from peerdisco_webui import tag_levels
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import may_write
-from peerdisco_webui.http.wire import tag_name
-from peerdisco_webui.pages.frame import Frame, Page
+from peerdisco_webui.http.wire import query_flag, query_int, tag_name
+from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.messages import TagPage
-from peerdisco_webui.sizes import Sizes, chunk_downloads
+from peerdisco_webui.readings import Readings
+from peerdisco_webui.rest.errors import ApiError, BadRequest, NotFound
+from peerdisco_webui.rest.exports import FileKind, FilePage, FileView, Preview, PreviewKind
+from peerdisco_webui.rest.messages import TagHistory, TagView
+from peerdisco_webui.rest.space import TreeOrder, TreePage, TreeRow
+from peerdisco_webui.tag_levels import ROWS, Names
 
-TAGS_PER_PAGE = 50
-URLS_PER_PAGE = 200
-JOBS_TAGS = (INPUT_TAG.removesuffix(":"), JOB_TAG + "~")
-"""The range of names of jobs' own tags, which usually outnumber those of users."""
+FILES_PER_PAGE = 50
+FIRST_MAX = 1 << 53
+WAIT_S = 0.1
+"""For a count or a preview, when a person opens a page. Open tabs get it at a later refresh."""
+POLLED_PATIENCE = 15
+"""Open tabs keep a node counting for 1/300 of the time at most."""
+QUICK_COUNT_TAGS = 500
+"""So few are counted again at once after a change."""
+NEW_ROWS_MAX = 10
+PREVIEWS_MAX = 16
+_PREFIX = re.compile(r"[A-Za-z0-9_@:\-]{0,511}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Tag:
+    """One page of a tag. Of a deleted one only the history is known."""
+
+    history: TagHistory | None
+    tag: TagView | None = None
+    files: FilePage | None = None
 
 
 class DataPages:
     """Their handlers."""
 
-    def __init__(self, frame: Frame, views: Views) -> None:
+    def __init__(self, frame: Frame, views: Views, readings: Readings) -> None:
         self._frame = frame
         self._views = views
-        self._sizes = Sizes(views.tags, views.blobs)
+        self._readings = readings
+        self._previews: BoundedDict[tuple[str, str, float], Preview] = BoundedDict(PREVIEWS_MAX)
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -34,33 +63,142 @@ class DataPages:
         )
 
     async def data(self, request: web.Request) -> Page:
-        """Tags with their number of blobs and their size; those of jobs only when asked for."""
-        prefix, after = request.query.get("prefix", ""), request.query.get("after", "")
-        page = await self._views.tags.list(prefix, after=after, limit=TAGS_PER_PAGE)
-        if not prefix:
-            page = await self._without_jobs(page)
-        names = [name for name in page.names if may_write(request) or not lists_code(name)]
-        rows = await self._sizes.of_tags(names)
-        return Page("data.html", page=page, rows=rows, prefix=prefix)
-
-    async def _without_jobs(self, page: TagPage) -> TagPage:
-        first, last = JOBS_TAGS
-        before = tuple(name for name in page.names if name < first)
-        if len(before) == len(page.names) or page.names[len(before)] > last:
-            return page
-        rest = await self._views.tags.list("", after=last, limit=TAGS_PER_PAGE)
-        return TagPage(
-            names=before + rest.names, next=rest.next, missing=max(page.missing, rest.missing)
+        """The tags and folders below a `prefix`, or those that are `deleted`."""
+        prefix, after = request.query.get("prefix", "").strip(), request.query.get("after", "")
+        is_polled = REFRESH_HEADER in request.headers
+        page = partial(Page, prefix=prefix, after=after, trail=tag_levels.trail(prefix))
+        if not (_PREFIX.fullmatch(prefix) and _PREFIX.fullmatch(after)):
+            raise BadRequest("no tag begins like that: names consist of A-Z a-z 0-9 _ - @ :")
+        if query_flag(request, "deleted"):
+            read = partial(self._views.tags.list, prefix, after=after, limit=ROWS, deleted=True)
+            found = await self._readings.get(("deleted", prefix, after), read, is_polled=is_polled)
+            return page("deleted.html", found=found)
+        listed, tree = await asyncio.gather(
+            self._readings.get(
+                ("level", prefix, after),
+                partial(tag_levels.list_level, self._views.tags, prefix, after),
+                is_polled=is_polled,
+            ),
+            self._counted(prefix, after, is_polled=is_polled),
         )
+        names = listed.value or Names()
+        age_s = asyncio.get_running_loop().time() - listed.began
+        exists = tag_levels.corrected(tree, names, age_s, after)
+        rows, following = tag_levels.by_name(tree, exists, after, names.end)
+        onward: dict[str, object] = {"after": following} if following else {}
+        is_by_size = request.query.get("sort") == TreeOrder.SIZE and tree.age_s is not None
+        first = query_int(request, "first", 0, most=FIRST_MAX)
+        if is_by_size:
+            rows, onward = await self._by_size(tree, rows, exists, first)
+        if not may_write(request):
+            rows = [row for row in rows if row.is_folder or not lists_code(row.name)]
+        return page(
+            "data.html",
+            tree=tree,
+            rows=rows,
+            largest=max((row.bytes for row in rows), default=0),
+            onward=onward,
+            is_by_size=is_by_size,
+            is_first=not (first or after),
+            listed=listed,
+        )
+
+    async def _counted(self, prefix: str, after: str, *, is_polled: bool) -> TreePage:
+        read = partial(
+            self._views.space.tree, prefix, sort=TreeOrder.NAME, after=after, limit=2 * ROWS
+        )
+        try:
+            if is_polled:
+                return await read(wait_s=0.0, patience=POLLED_PATIENCE)
+            tree = await read(wait_s=WAIT_S)
+            if tree.changed and tree.age_s is not None and tree.tags <= QUICK_COUNT_TAGS:
+                return await read(wait_s=WAIT_S, refresh=True)
+        except ApiError as error:
+            return TreePage(prefix=prefix, problem=error.detail)
+        return tree
+
+    async def _by_size(
+        self, tree: TreePage, named: list[TreeRow], exists: dict[str, bool], first: int
+    ) -> tuple[list[TreeRow], dict[str, object]]:
+        """The largest rows from number `first` on, after those that are not counted yet."""
+        sized = await self._views.space.tree(
+            tree.prefix, first=first, limit=ROWS, wait_s=0.0, patience=POLLED_PATIENCE
+        )
+        rows = [row for row in sized.rows if exists.get(row.name, True)]
+        changed = (tag_levels.row_name(tree.prefix, one.name) for one in reversed(tree.changed))
+        names = dict.fromkeys((*changed, *(row.name for row in named if row.bytes < 0)))
+        counted = {row.name for row in (*rows, *tree.rows)}
+        new = [name for name in names if exists.get(name) and name not in counted and not first]
+        rows[:0] = [tag_levels.uncounted(tree.prefix, name) for name in new[:NEW_ROWS_MAX]]
+        return rows, {"sort": "size", "first": sized.next} if sized.next >= 0 else {}
 
     async def tag(self, request: web.Request) -> Page:
-        """One tag: attributes and URLs."""
-        tag = await self._views.tags.tag(tag_name(request), stale_ok=True)
-        rows = await self._sizes.of_urls(tag.urls[:URLS_PER_PAGE])
-        return Page(
-            "tag.html",
-            whole_files=chunk_downloads(tag.name, tag.urls, URLS_PER_PAGE),
-            tag=tag,
-            rows=rows,
-            total=len(tag.urls),
+        """One tag: its files from number `first` on, the preview of a `file`, and its history."""
+        name, first = tag_name(request), query_int(request, "first", 0, most=FIRST_MAX)
+        is_polled = REFRESH_HEADER in request.headers
+        reading = await self._readings.get(
+            ("tag", name, first), partial(self._read, name, first), is_polled=is_polled, wait_s=None
         )
+        if (found := reading.value) is None:
+            assert reading.error is not None
+            raise reading.error.with_traceback(None)
+        page = partial(
+            Page, "tag.html", name=name, trail=tag_levels.trail(name), history=found.history
+        )
+        if found.tag is None or found.files is None:
+            return page(tag=None)
+        shown = _shown(found.files, request.query.get("file", ""))
+        preview = None
+        if shown is not None or (found.files.is_whole and found.files.total):
+            preview = await self._preview(found.tag, shown, 0.0 if is_polled else WAIT_S)
+        return page(
+            tag=found.tag,
+            files=found.files,
+            first=first,
+            per_page=FILES_PER_PAGE,
+            bytes=await self._size(name, found.files, is_polled=is_polled),
+            shown=shown,
+            preview=preview,
+        )
+
+    async def _read(self, name: str, first: int) -> _Tag:
+        tags, history = self._views.tags, None
+        try:
+            tag = await tags.tag(name, stale_ok=True, brief=True)
+        except NotFound:
+            return _Tag(await tags.history(name))
+        if not tag.stale:
+            with suppress(ApiError):
+                history = await tags.history(name)
+        files = await self._views.exports.files(name, first=first, limit=FILES_PER_PAGE)
+        return _Tag(history, tag, files)
+
+    async def _preview(self, tag: TagView, file: FileView | None, wait_s: float) -> Preview:
+        """A finished preview is kept, since asking for it reads the tag again."""
+        key = (tag.name, file.id, 0.0) if file else (tag.name, "", tag.modified)
+        if (preview := self._previews.use(key)) is not None:
+            return preview
+        if tag.stale:
+            return Preview(kind=PreviewKind.NONE, message="too few replicas of the tag respond")
+        try:
+            preview = await self._views.exports.file_preview(tag.name, key[1], wait_s=wait_s)
+        except ApiError as error:
+            return Preview(kind=PreviewKind.NONE, message=error.detail)
+        if preview.kind not in (PreviewKind.PENDING, PreviewKind.NONE):
+            self._previews.put(key, preview)
+        return preview
+
+    async def _size(self, name: str, page: FilePage, *, is_polled: bool) -> int:
+        """Of all files; -1 while it is unknown."""
+        sizes = {file.url: file.stored_bytes for file in page.files if file.kind != FileKind.LINK}
+        if len(page.files) == page.total and -1 not in sizes.values():
+            return sum(sizes.values())
+        tree = await self._counted(name, "", is_polled=is_polled)
+        return next((row.bytes for row in tree.rows if row.name == name), -1)
+
+
+def _shown(page: FilePage, wanted: str) -> FileView | None:
+    """The file to preview: the wanted one, or the newest. None stands for the whole tag."""
+    files = [file for file in page.files if file.kind is not FileKind.LINK]
+    default = None if page.is_whole and page.total > 1 else next(iter(files), None)
+    return next((file for file in files if file.id == wanted), default)

@@ -1,0 +1,71 @@
+"""Storing a file under its name by one call."""
+
+import gzip
+from urllib.error import HTTPError
+from urllib.parse import urlencode
+from urllib.request import Request, urlopen
+
+import pytest
+
+from peerdisco import DDFS
+from peerdisco.api import files
+
+pytestmark = pytest.mark.slow
+
+
+def post(node, tag, body, **query):
+    url = f"http://{node.address}/api/v1/tags/{tag}/files?{urlencode(query)}"
+    try:
+        with urlopen(Request(url, body, {"X-Peerdisco": "1"}), timeout=60) as response:
+            return response.status, ""
+    except HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+
+
+@pytest.fixture
+def ddfs(whole_node):
+    return DDFS(whole_node.address)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_a_table_gets_the_entries_of_ddfs_chunk(whole_node, ddfs, tmp_path, monkeypatch, encoding):
+    monkeypatch.setattr(files, "CHUNK_BYTES", 1 << 20)
+    rows = "".join(f'{number},"two\nlines {"é" * 90}"\n' for number in range(15_000))
+    file = tmp_path / "my notes.csv"
+    file.write_text(f"id,note\n{rows}7,last", encoding=encoding)
+    ddfs.chunk(f"client:{encoding}", [file], chunk_size=1 << 20)
+    assert 201 == post(whole_node, encoding, file.read_bytes(), name=file.name, chunk=1)[0]
+    assert len(ddfs.urls(encoding)) > 1
+    assert ddfs.urls(f"client:{encoding}") == ddfs.urls(encoding)
+
+
+def test_a_name_that_the_tag_has_is_refused_kept_or_replaced(whole_node, ddfs):
+    def contents():
+        return [file.read() for file in ddfs.pull("twice")]
+
+    post(whole_node, "twice", b"other", name="b")
+    post(whole_node, "twice", b"1", name="a")
+    assert 409 == post(whole_node, "twice", b"2", name="a")[0]
+    post(whole_node, "twice", b"3", name="a", existing="keep")
+    assert [b"3", b"1", b"other"] == contents()
+    post(whole_node, "twice", b"", name="a", existing="replace", chunk=1)
+    assert [b"", b"other"] == contents()
+
+
+@pytest.mark.parametrize(
+    ("body", "query", "words"),
+    [
+        (b"a", {}, "invalid file name"),
+        (b"a", {"name": "../a"}, "invalid file name"),
+        (b"a", {"name": "a", "existing": "yes"}, "invalid existing"),
+        (gzip.compress(b"a\n"), {"name": "a.gz", "chunk": 1}, "store it whole"),
+        (b"a" * (5 << 20), {"name": "a", "chunk": 1}, "more than 4 MiB"),
+    ],
+    ids=["no name", "outside", "option", "compressed", "long line"],
+)
+def test_what_is_refused_makes_no_tag(whole_node, ddfs, body, query, words):
+    status, problem = post(whole_node, "refused", body, **query)
+    assert 400 == status
+    assert words in problem
+    assert not ddfs.exists("refused")

@@ -1,0 +1,76 @@
+"""The page of the storage: disks, missing copies, garbage collection, scrub and quotas."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+from aiohttp import web
+
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.wire import query_flag
+from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
+from peerdisco_webui.ports import Views
+from peerdisco_webui.readings import Reading, Readings
+from peerdisco_webui.rest.messages import MemberState, MemberView
+from peerdisco_webui.rest.upkeep import QuotaList
+
+NODES_SHOWN = 12
+
+
+class StoragePages:
+    """Its handler."""
+
+    def __init__(self, frame: Frame, views: Views, readings: Readings) -> None:
+        self._frame = frame
+        self._views = views
+        self._readings = readings
+
+    def routes(self) -> tuple[Route, ...]:
+        return (self._frame.route("/storage", self.storage),)
+
+    async def storage(self, request: web.Request) -> Page:
+        """Everything about the storage; the table has the fullest nodes, or `all`."""
+        storage, is_polled = self._views.storage, REFRESH_HEADER in request.headers
+        holdings, collection, scrubs, quotas, _ = await asyncio.gather(
+            self._readings.get("holdings", storage.holdings, is_polled=is_polled, is_count=True),
+            self._readings.get("collection", storage.collection, is_polled=is_polled),
+            self._readings.get("scrubs", storage.scrubs, is_polled=is_polled),
+            self._quotas(is_polled=is_polled),
+            self._readings.get("loads", self._views.cluster.refresh, is_polled=is_polled),
+        )
+        held = {node.id: node for node in holdings.value.nodes} if holdings.value else {}
+        members = self._frame.survey(request)[1]
+        nodes = _worst_first([one for one in members if one.storage or one.id in held])
+        return Page(
+            "storage.html",
+            nodes=nodes,
+            shown=nodes if query_flag(request, "all") else nodes[:NODES_SHOWN],
+            held={key: node for key, node in held.items() if node.answers},
+            holdings=holdings,
+            collection=collection,
+            scrubs=scrubs,
+            quotas=quotas,
+        )
+
+    async def _quotas(self, *, is_polled: bool) -> Reading[QuotaList]:
+        """The quotas of now, with their use as soon as that is counted."""
+        read = self._views.storage.quotas
+        limits = await self._readings.get("quotas", partial(read, count=False), is_polled=is_polled)
+        if limits.value is None or not limits.value.quotas:
+            return limits
+        used = await self._readings.get(
+            limits.value, read, is_polled=is_polled, is_count=True, wait_s=0.05
+        )
+        return used if used.value is not None else Reading(limits.value, used.error)
+
+
+def _worst_first(nodes: Sequence[MemberView]) -> list[MemberView]:
+    """By whole percent, so that rows seldom change places."""
+
+    def key(node: MemberView) -> tuple[bool, int, str]:
+        free = 100 * node.free_bytes // node.total_bytes if node.total_bytes > 0 else 100
+        return node.state is MemberState.ALIVE, free, node.name
+
+    return sorted(nodes, key=key)

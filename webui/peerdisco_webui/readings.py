@@ -1,0 +1,106 @@
+"""What pages read from other nodes: shared by all tabs, and read less often if it takes long.
+
+Nothing is read unless a page asks. A page waits briefly, and else shows the previous reading.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+from aiohttp import web
+
+from peerdisco_common.background import Spawn, background
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_webui.rest.errors import ApiError, Unavailable
+
+T = TypeVar("T")
+
+KEPT_MAX = 64
+WAIT_S = 0.2
+POLLED_REST, ASKED_REST = 200, 20
+"""A reading lasts for this multiple of its duration: for open tabs, and if it `is_count`."""
+REST_S_MAX, COUNT_REST_S_MAX = 15.0, 3600.0
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Reading(Generic[T]):
+    """A value, or the error in its place; neither until the first attempt has ended."""
+
+    value: T | None = None
+    error: ApiError | None = None
+    began: float = -math.inf
+    took_s: float = 0.0
+
+
+@dataclass(slots=True)
+class _Slot:
+    latest: Reading[Any] = field(default_factory=Reading)
+    running: asyncio.Future[None] | None = None
+
+
+class Readings:
+    """The latest readings, by keys that say what was read."""
+
+    def __init__(self) -> None:
+        self._slots: BoundedDict[Hashable, _Slot] = BoundedDict(KEPT_MAX)
+        self._spawn: Spawn | None = None
+
+    async def serve(self, _: web.Application) -> AsyncIterator[None]:
+        """Read in the background while the application serves."""
+        async with background() as self._spawn:
+            yield
+
+    async def get(
+        self,
+        key: Hashable,
+        read: Callable[[], Awaitable[T]],
+        *,
+        is_polled: bool,
+        is_count: bool = False,
+        wait_s: float | None = WAIT_S,
+    ) -> Reading[T]:
+        """The latest reading, after a new one if that is due and ends within `wait_s`.
+
+        Args:
+            key: Says what is read.
+            read: Has its own timeout.
+            is_polled: Whether an open tab asks by itself. A person gets a new reading.
+            is_count: Whether it takes longer the more is stored. Then not even a person does.
+            wait_s: None waits for the end.
+        """
+        assert self._spawn is not None, "requests come while the application serves"
+        slot = self._slots.use(key) or self._slots.setdefault(key, _Slot())
+        if slot.running is not None and not (is_polled or is_count):
+            await asyncio.wait([slot.running], timeout=wait_s)  # it may be from before a change
+        latest = slot.latest
+        share = POLLED_REST if is_polled else ASKED_REST * is_count
+        longest_s = COUNT_REST_S_MAX if is_count and latest.error is None else REST_S_MAX
+        due = latest.began + latest.took_s + min(share * latest.took_s, longest_s)
+        if slot.running is None and asyncio.get_running_loop().time() >= due:
+            slot.running = self._spawn(_renew(slot, read))
+        if slot.running is not None:
+            await asyncio.wait([slot.running], timeout=wait_s)
+        return slot.latest
+
+
+async def _renew(slot: _Slot, read: Callable[[], Awaitable[object]]) -> None:
+    now = asyncio.get_running_loop().time
+    began, value, problem = now(), None, None
+    try:
+        value = await read()
+    except ApiError as error:
+        problem = error
+    except Exception as error:  # it must not end the service
+        if not isinstance(error, OSError):
+            log.exception("reading_failed")
+        problem = Unavailable(str(error) or "too few nodes respond")
+    finally:
+        slot.running = None
+    slot.latest = Reading(value, problem, began, now() - began)

@@ -1,0 +1,99 @@
+"""One level of the tree of tags as a page shows it: the latest count, and what is known since.
+
+A count may be old or missing, since it reads every tag. Names are cheap, so they correct it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from peerdisco_webui.ports import Tags
+from peerdisco_webui.rest.space import TreePage, TreeRow
+
+SEPARATOR = ":"
+LAST = "~"
+"""Sorts after every character of a name."""
+ROWS = 50
+NAMES_PER_CALL = 200
+CALLS_MAX = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Names:
+    """All tags and folders of a level, up to the name `end`; LAST if no more follow.
+
+    Attributes:
+        missing: How many partitions did not respond, so that names may be missing.
+    """
+
+    names: Sequence[str] = ()
+    end: str = ""
+    missing: int = 0
+
+
+async def list_level(tags: Tags, prefix: str, after: str) -> Names:
+    """About a page of names. Each call asks all nodes, and skips the rest of a large folder."""
+    names: dict[str, None] = {}
+    end, missing = after, 0
+    for _ in range(CALLS_MAX):
+        start = end + LAST if is_folder(prefix, end) else end
+        page = await tags.list(prefix, after=start, limit=NAMES_PER_CALL)
+        names |= dict.fromkeys(row_name(prefix, name) for name in page.names)
+        missing = max(missing, page.missing)
+        end = row_name(prefix, page.next) if page.next else LAST
+        if end == LAST or len(names) > ROWS:
+            break
+    return Names(tuple(names), end, missing)
+
+
+def row_name(prefix: str, tag: str) -> str:
+    """The tag, or the folder below the prefix that has it."""
+    return tag[: tag.find(SEPARATOR, len(prefix)) + 1] or tag
+
+
+def is_folder(prefix: str, name: str) -> bool:
+    """Whether a row below the prefix is a folder."""
+    return name.endswith(SEPARATOR) and name != prefix
+
+
+def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) -> dict[str, bool]:
+    """For the rows of which more is known than the count says: whether they exist."""
+    prefix = tree.prefix
+
+    def changes(*, are_newer: bool) -> Iterable[tuple[str, bool]]:
+        for change in tree.changed:
+            name = row_name(prefix, change.name)
+            is_known = change.exists or not is_folder(prefix, name)
+            if is_known and (change.age_s < listed_age_s) == are_newer:
+                yield name, change.exists
+
+    exists = dict(changes(are_newer=False))
+    if not listed.missing:
+        known = (*exists, *(row.name for row in tree.rows))
+        exists |= {name: False for name in known if after < name <= listed.end}
+    return exists | dict.fromkeys(listed.names, True) | dict(changes(are_newer=True))
+
+
+def by_name(
+    tree: TreePage, exists: dict[str, bool], after: str, listed_to: str
+) -> tuple[list[TreeRow], str]:
+    """The rows after a name, and the name after which the next page begins, if there is one."""
+    counted_to = "" if tree.age_s is None else tree.rows[-1].name if tree.next >= 0 else LAST
+    end = max(counted_to, listed_to)
+    rows = {name: uncounted(tree.prefix, name) for name in exists}
+    rows |= {row.name: row for row in tree.rows}
+    names = sorted(name for name in rows if exists.get(name, True) and after < name <= end)
+    following = names[ROWS - 1] if len(names) > ROWS else "" if end == LAST else end
+    return [rows[name] for name in names[:ROWS]], following
+
+
+def uncounted(prefix: str, name: str) -> TreeRow:
+    """The row of a name that the count lacks."""
+    return TreeRow(name=name, is_folder=is_folder(prefix, name), tags=-1, bytes=-1)
+
+
+def trail(name: str) -> list[tuple[str, str]]:
+    """The folders that lead to a tag or prefix: each one's prefix and its last part."""
+    ends = [at + 1 for at, letter in enumerate(name[:-1]) if letter == SEPARATOR]
+    return [(name[:end], name[start:end]) for start, end in zip([0, *ends], ends, strict=False)]
