@@ -18,7 +18,6 @@ from aiohttp import hdrs, web
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
 from peerdisco.api.tags import CHUNK_BYTES, TagsApi
-from peerdisco.dataflow.reader_kinds import Dialect
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import is_compressed, is_text
 from peerdisco.dataflow.texts.csv_parts import Layout
@@ -200,7 +199,7 @@ class _Text:
             yield from streams.blocks_of_lines(text, ROW_BYTES_MAX, FRAME_BYTES)
             return
         sample, text = streams.peek(text, START_BYTES_MAX)
-        layout = Layout(sample, Dialect())
+        layout = Layout(sample)
         self._is_one_chunk = not layout.header_end
         for block in layout.blocks(text, ROW_BYTES_MAX, FRAME_BYTES):
             self._beginning = self._beginning or layout.beginning(block)[:START_BYTES_MAX]

@@ -131,9 +131,6 @@ class Exports(Protocol):
     async def files(self, tag: str, *, first: int, limit: int) -> FilePage:
         """Files of a tag, from number `first` on."""
 
-    async def file_preview(self, tag: str, file: str, *, wait_s: float) -> Preview:
-        """The beginning of the file with this id; without one, of the whole tag."""
-
 
 class Tags(Protocol):
     """Tags list blobs, other tags and URLs. Unknown names raise NotFound."""

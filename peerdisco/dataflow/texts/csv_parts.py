@@ -41,7 +41,8 @@ class Layout:
         header_end: The offset after the first row below any notes; 0 if the sample lacks it.
     """
 
-    def __init__(self, sample: bytes, dialect: Dialect) -> None:
+    def __init__(self, sample: bytes, dialect: Dialect | None = None) -> None:
+        dialect = dialect or Dialect()
         lines = sample.splitlines(keepends=True)
         if len(sample) >= START_BYTES_MAX:
             lines.pop()  # it may be incomplete

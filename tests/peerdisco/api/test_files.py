@@ -1,6 +1,7 @@
 """Storing a file under its name by one call."""
 
 import gzip
+from unittest.mock import AsyncMock
 from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import Request, urlopen
@@ -9,6 +10,7 @@ import pytest
 
 from peerdisco import DDFS
 from peerdisco.api import files
+from peerdisco_dht import Storage, StorageFull
 
 pytestmark = pytest.mark.slow
 
@@ -69,3 +71,13 @@ def test_what_is_refused_makes_no_tag(whole_node, ddfs, body, query, words):
     assert 400 == status
     assert words in problem
     assert not ddfs.exists("refused")
+
+
+def test_a_browser_that_is_still_sending_learns_that_the_disk_is_full(whole_node, monkeypatch):
+    monkeypatch.setattr(Storage, "put", AsyncMock(side_effect=StorageFull("the disk is full")))
+    site = f"http://{whole_node.address}"
+    headers = {"X-Peerdisco": "1", "Origin": site}
+    with pytest.raises(HTTPError) as refusal:
+        urlopen(Request(f"{site}/api/v1/tags/t/files?name=a", bytes(1 << 25), headers), timeout=60)
+    with refusal.value as response:
+        assert (507, True) == (response.code, b"disk is full" in response.read())

@@ -159,7 +159,7 @@ class DataPages:
             bytes=await self._size(name, found.files, is_polled=is_polled),
             shown=shown,
             preview=preview,
-        )
+        ).still(when=True)
 
     async def _read(self, name: str, first: int) -> _Tag:
         tags, history = self._views.tags, None
