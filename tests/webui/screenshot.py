@@ -1,5 +1,6 @@
 """Makes the README's picture: a job on three real daemons, after its coordinator was killed."""
 
+import os
 import random
 import sys
 import time
@@ -28,6 +29,7 @@ def total(pairs, params):
 
 
 def main(path):
+    os.environ["DISCO_JOB_OWNER"] = "reports"
     with (
         TemporaryDirectory() as work,
         daemons(Path(work), 3, ("--slots", "3")) as nodes,
@@ -38,7 +40,8 @@ def main(path):
         days = [f"raw://{day}" for day in range(60)]
         job = Job("visits", cluster).run(input=days, map=visits, reduce=total, partitions=18)
         cluster.session.close()
-        browser.emulate(1280, 800)
+        browser.emulate(1280, 880)
+        browser.call("Emulation.setScrollbarsHidden", hidden=True)
         browser.visit(f"http://{nodes[0].http}/jobs/{job.name}")
         time.sleep(4)
         nodes[2].kill()
