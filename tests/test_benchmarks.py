@@ -31,6 +31,11 @@ PATIENCE_S = 280
             ("sweep_x_local",),
         ),
         ("reuse", "--size 0.002 --rounds 1", ("first_x_plain", "resumed_x_first")),
+        (
+            "pages",
+            "--size 0.01 --seconds 0.8",
+            ("page_ms_max", "loop_ms_max", "cold_ms_max"),
+        ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",

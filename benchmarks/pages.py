@@ -1,0 +1,181 @@
+"""What the pages cost a node among 200, with 10,000 jobs, 100,000 tags and a job of 50,000 tasks.
+
+    make bench NAME=pages                                    under four minutes
+    make bench NAME=pages ARGS="--size 0.05 --seconds 3"     a quick look
+    make bench NAME=pages ARGS="--inputs /tmp/pages"         keeps the data for the next run
+
+The measured node is the daemon in a process of its own, with a stopwatch on its event loop. It
+stores its share of the data and coordinates the large job. The other nodes are the product's too,
+with their own ports, TLS, gossip and stores, but they share one process, and so respond one after
+the other. Their tasks run no code, and they do not repair; all nodes probe seldom and wait longer
+for each other than usual. The jobs and tags are copies of real ones, written straight to the
+stores. Requests are a browser's, over HTTP on loopback.
+
+Every page of the route table is measured while the job runs, and again when it has ended:
+
+    cold    the first visit of each: connections are opened, templates compiled, nothing is cached
+    visit   the slowest of the further visits, which follow a pause; and the CPU time of that
+    tabs    all pages in tens, and ten of the costliest one, which refresh as `live.js` does
+
+The last line is one JSON object:
+
+    page_ms_max        the slowest visit or refresh; `cold_ms_max` has the first visits
+    loop_ms_max        the longest callback or garbage collection meanwhile, cold visits included,
+                       in CPU time; `turn_ms_max` has all callbacks that were due together
+    ten_tabs_cpu_pct   the most that ten tabs add to `idle_cpu_pct`, the node's cost without any
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shutil
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from common_parts.reference import print_machine, reference_s
+from jobs_parts.data import make_once
+from pages_parts import data
+from pages_parts.browser import Tab, addresses, keep_fresh, opened
+from pages_parts.cluster import Cluster, Spent
+
+TABS = 10
+VISITS = 2
+PAUSE_SHARE = 0.25
+"""Of `--seconds`, between two rounds of visits."""
+NAMED_MS = 20.0
+"""What holds the loop for longer is named."""
+
+
+class Measurement:
+    """Measures pages, prints the figures and keeps the largest of each kind."""
+
+    def __init__(self, cluster: Cluster, seconds: float) -> None:
+        self._cluster = cluster
+        self._seconds = seconds
+        self._idle_pct = 0.0
+        self.most: dict[str, float] = defaultdict(float)
+
+    def of(self, pages: Sequence[str]) -> None:
+        """Measure these pages in the cluster's present state."""
+        time.sleep(self._seconds / 2)
+        with self._cluster.spending() as idle:
+            time.sleep(self._seconds)
+        self._idle_pct = idle.cpu_pct
+        self._note(idle_cpu_pct=idle.cpu_pct, idle_loop_ms_max=idle.hold_ms)
+        print(f"{'idle':60}{idle.cpu_pct:8.1f} % of a core{_held(idle)}")
+        cpu_ms = self._visits(pages)
+        groups = -(-len(pages) // TABS)
+        for first in range(groups):
+            different = list(dict.fromkeys([*pages[first::groups], *pages]))[:TABS]
+            self._tabs(f"different ones, {first + 1} of {groups}", different)
+        costliest = max(pages, key=cpu_ms.__getitem__)
+        self._tabs(costliest, [costliest] * TABS)
+
+    def _visits(self, pages: Sequence[str]) -> dict[str, float]:
+        """The most CPU milliseconds that a visit of each page has taken, the first one apart."""
+        visits: dict[str, list[tuple[float, Spent]]] = defaultdict(list)
+        for number in range(1 + VISITS):
+            # In both directions, since a page may profit from the one before.
+            for page in reversed(pages) if number % 2 else pages:
+                with closing(Tab(self._cluster.node.http, page)) as tab:
+                    with self._cluster.spending() as spent:
+                        visits[page].append((tab.load(), spent))
+            with self._cluster.spending() as afterwards:
+                time.sleep(PAUSE_SHARE * self._seconds)
+            self._note(loop_ms_max=afterwards.hold_ms, turn_ms_max=afterwards.turn_ms)
+        print(f"{'milliseconds':60}{'cold':>8}{'its CPU':>8}{'visit':>8}{'its CPU':>8}")
+        cpu_ms = {}
+        for page, [(cold_ms, cold), *later] in visits.items():
+            page_ms = max(took_ms for took_ms, _ in later)
+            cpu_ms[page] = 1000 * max(spent.cpu_s for _, spent in later)
+            longest = max((spent for _, spent in visits[page]), key=lambda spent: spent.hold_ms)
+            turn_ms = max(spent.turn_ms for _, spent in visits[page])
+            self._note(cold_ms_max=cold_ms, page_ms_max=page_ms, page_cpu_ms_max=cpu_ms[page])
+            self._note(loop_ms_max=longest.hold_ms, turn_ms_max=turn_ms)
+            figures = f"{cold_ms:8.0f}{1000 * cold.cpu_s:8.0f}{page_ms:8.0f}{cpu_ms[page]:8.0f}"
+            print(f"{_short(page):60}{figures}{_held(longest)}", flush=True)
+        return cpu_ms
+
+    def _tabs(self, title: str, pages: Sequence[str]) -> None:
+        with ExitStack() as stack:
+            tabs = opened(stack, self._cluster.node.http, pages)
+            with self._cluster.spending() as spent:
+                page_ms = keep_fresh(tabs, self._seconds)
+        added_pct = spent.cpu_pct - self._idle_pct
+        self._note(ten_tabs_cpu_pct=added_pct, page_ms_max=page_ms)
+        self._note(loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
+        figures = f"{added_pct:8.1f} % more, the slowest {page_ms:.0f} ms"
+        print(f"{_short('ten tabs: ' + title):60}{figures}{_held(spent)}", flush=True)
+
+    def _note(self, **figures: float) -> None:
+        for name, figure in figures.items():
+            self.most[name] = max(self.most[name], round(figure, 1))
+
+
+def _short(text: str) -> str:
+    return text if len(text) < 60 else f"{text[:24]}…{text[-34:]}"
+
+
+def _held(spent: Spent) -> str:
+    cause = f" by {spent.held_by}" if spent.hold_ms > NAMED_MS else ""
+    return f"   loop held {spent.hold_ms:.0f} ms{cause}"
+
+
+def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
+    """The addresses of all pages."""
+    known, members = data.examples(folder), cluster.node.ask("GET", "/api/v1/members")["members"]
+    examples = {
+        "jobs": [job],
+        "stages": ["0"],
+        "tasks": ["1"],
+        "plan": ["drain"],
+        "data": [data.LONG_TAG, data.TEXT_TAG],
+        "nodes": [members[-1]["id"]],
+    }
+    small = f"/jobs/{known['ready']}", f"/jobs/{known['failed']}"
+    return [*addresses(cluster.routes, examples), *small]
+
+
+def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
+    """The largest figures of a cluster whose data directories are in the folder."""
+    with closing(Cluster(folder, size)) as cluster:
+        cluster.start()
+        measurement, job = Measurement(cluster, seconds), cluster.begin_job()
+        pages = pages_of(cluster, folder, job)
+        print(f"\nWhile {cluster.job(job)['coordinator']} coordinates the job")
+        measurement.of(pages)
+        if cluster.job(job)["finished_at"]:
+            raise SystemExit("the job has ended while it was measured: use fewer --seconds")
+        cluster.end_job(job)
+        print(f"\nWhen it is {cluster.job(job)['state']}")
+        measurement.of(pages)
+        return {**measurement.most, "pages": len(pages)}
+
+
+def main() -> None:
+    """Measure and print the results."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--size", type=float, default=1.0, help="of everything, times the usual")
+    parser.add_argument("--seconds", type=float, default=10.5, help="for which tabs stay open")
+    parser.add_argument("--inputs", type=Path, help="a folder that keeps them for the next run")
+    options = parser.parse_args()
+    before, size = print_machine(), data.Size().times(options.size)
+    with tempfile.TemporaryDirectory(prefix="peerdisco-bench-") as directory:
+        folder = Path(directory) / "cluster"
+        made = options.inputs.absolute() / f"pages-{options.size:g}" if options.inputs else folder
+        make_once(made, data.make, options.size)
+        if made != folder:
+            shutil.copytree(made, folder)
+        figures = measure(folder, size, options.seconds)
+    print(json.dumps(figures | size._asdict() | {"reference_s": [before, reference_s()]}))
+
+
+if __name__ == "__main__":
+    main()

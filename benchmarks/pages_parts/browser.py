@@ -1,0 +1,98 @@
+"""Asks for pages as a browser and `static/live.js` do."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http import HTTPStatus
+from http.client import HTTPConnection
+from urllib.parse import quote
+
+from peerdisco_webui.pages.frame import REFRESH_HEADER
+
+PERIOD_S = 1.5
+TIMEOUT_S = 60.0
+NO_PAGES = ("/static/{name}", "/favicon.ico", "/job.html", "/config.html")
+"""Files and redirects."""
+QUERIES: Mapping[str, Sequence[str]] = {
+    "/": ("nodes=table",),
+    "/jobs": ("name=job7", "state=failed"),
+    "/jobs/{name}/stages/{stage}": ("only=running",),
+    "/data": ("prefix=flat:",),
+}
+"""What makes a page do other work, by its route."""
+
+
+def addresses(routes: Iterable[str], examples: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """All pages. `examples` has the values of each parameter, by the part of the path before it."""
+    for route in routes:
+        paths = [] if route in NO_PAGES else [route]
+        for before, parameter in re.findall(r"([^/]*)/(\{[^}]*\})", route) if paths else ():
+            if before not in examples:
+                raise SystemExit(f"the benchmark has no example for {parameter} in {route}")
+            values = [quote(value, safe=":@") for value in examples[before]]
+            paths = [path.replace(parameter, value, 1) for path in paths for value in values]
+        yield from paths
+        yield from (f"{paths[0]}?{query}" for query in QUERIES.get(route, ()))
+
+
+class Tab:
+    """One page, with a connection of its own.
+
+    Attributes:
+        is_live: Whether the page refreshes itself.
+    """
+
+    def __init__(self, node: str, address: str) -> None:
+        self.address = address
+        self._connection = HTTPConnection(node, timeout=TIMEOUT_S)
+        self._known: dict[str, str] = {}
+        self.is_live = False
+        self.html = b""
+
+    def load(self, *, refresh: bool = False) -> float:
+        """The milliseconds until the page has arrived."""
+        headers = {REFRESH_HEADER: "1", **self._known} if refresh else {"Accept": "text/html"}
+        began = time.perf_counter()
+        self._connection.request("GET", self.address, headers=headers)
+        response = self._connection.getresponse()
+        body = response.read()
+        took_ms = 1000 * (time.perf_counter() - began)
+        if response.status == HTTPStatus.OK:
+            self.html, self.is_live = body, b" data-live" in body
+            self._known = {"If-None-Match": response.headers["ETag"]}
+        elif response.status != HTTPStatus.NOT_MODIFIED:
+            raise SystemExit(f"{self.address}: status {response.status}\n{body[-1500:].decode()}")
+        return took_ms
+
+    def close(self) -> None:
+        """Close its connection."""
+        self._connection.close()
+
+
+def opened(stack: ExitStack, node: str, pages: Iterable[str]) -> list[Tab]:
+    """Tabs that have loaded their pages."""
+    tabs = [stack.enter_context(closing(Tab(node, page))) for page in pages]
+    for tab in tabs:
+        tab.load()
+    return tabs
+
+
+def keep_fresh(tabs: Sequence[Tab], seconds: float) -> float:
+    """Refresh all tabs by the clock for so long; the milliseconds of the slowest response."""
+    began = time.monotonic()
+
+    def keep(tab: Tab) -> float:
+        slowest_ms = 0.0
+        while tab.is_live and time.monotonic() - began < seconds - PERIOD_S / 2:
+            slowest_ms = max(slowest_ms, tab.load(refresh=True))
+            time.sleep(PERIOD_S - (time.monotonic() - began) % PERIOD_S)
+        return slowest_ms
+
+    with ThreadPoolExecutor(len(tabs)) as threads:
+        slowest_ms = max(threads.map(keep, tabs))
+    time.sleep(max(0.0, began + seconds - time.monotonic()))
+    return slowest_ms

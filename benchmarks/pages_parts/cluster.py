@@ -1,0 +1,160 @@
+"""The measured daemon among the crowd, and what it spends."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import psutil
+from pages_parts.crowd import QUICK_SHARE, SETTINGS
+from pages_parts.data import MEASURED, Size, examples, is_archived
+
+from peerdisco import Job, connect
+from peerdisco.demo.nodes import HOST, DaemonProcess, _environment
+
+BENCHMARKS = Path(__file__).parent.parent
+PATIENCE_S = 600.0
+POLL_S = 1.0
+
+
+@dataclass(slots=True)
+class Spent:
+    """What the daemon has spent in some time, in all of its threads.
+
+    Attributes:
+        hold_ms: The longest callback or garbage collection, which `held_by` names.
+        turn_ms: The longest turn of the event loop: all callbacks that were due together.
+    """
+
+    seconds: float = 0.0
+    cpu_s: float = 0.0
+    hold_ms: float = 0.0
+    held_by: str = ""
+    turn_ms: float = 0.0
+
+    @property
+    def cpu_pct(self) -> float:
+        """Of one core."""
+        return 100 * self.cpu_s / self.seconds
+
+
+class Cluster:
+    """The nodes whose data directories are in a folder."""
+
+    def __init__(self, folder: Path, size: Size) -> None:
+        self._folder = folder
+        self._size = size
+        self._holds = folder / "holds"
+        self._crowd: subprocess.Popen[str] | None = None
+        self.node = DaemonProcess(folder, MEASURED)
+        self.routes: list[str] = []
+
+    def start(self) -> None:
+        """Start all nodes, and wait until the measured one knows them."""
+        self.start_daemon()
+        self.node.wait_ready()
+        result = examples(self._folder)["result"]
+        arguments = self._folder, self.node.peer_port, self._size.tasks, result
+        self._crowd = subprocess.Popen(
+            [sys.executable, "-m", "pages_parts.crowd", *map(str, arguments)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            cwd=BENCHMARKS,
+        )
+        self.routes = json.loads(self._crowd.stdout.readline())
+        self._until(self._knows_all, "the nodes did not find each other")
+
+    def start_daemon(self) -> None:
+        """Start the measured node."""
+        node = self.node
+        command = [
+            sys.executable, "-m", "pages_parts.probe", str(self._holds),
+            "--data", str(node.root), "--name", node.name, "--slots", "1",
+            "--listen", f"{HOST}:{node.peer_port}", "--http", node.http,
+            *(f"--set={name}={value}" for name, value in SETTINGS.items()),
+        ]  # fmt: skip
+        with node.log.open("ab") as log:
+            node.process = subprocess.Popen(
+                command, stdout=log, stderr=log, env=_environment(), cwd=BENCHMARKS
+            )
+
+    def close(self) -> None:
+        """End all nodes."""
+        self.node.stop()
+        if self._crowd is not None:
+            self._crowd.kill()
+            self._crowd.communicate()
+
+    def begin_job(self) -> str:
+        """Submit the large job to the measured node; returns its name when most of it is done."""
+
+        def wait(line: str, params: Any) -> Iterator[tuple[str, int]]:
+            time.sleep(1)
+            yield line, 1
+
+        inputs = [f"raw://{number}" for number in range(self._size.tasks)]
+        name = Job("large", connect(self.node.http)).run(input=inputs, map=wait).name
+
+        def is_far() -> bool:
+            stages = self.job(name)["stages"]
+            return bool(stages) and stages[0]["done"] >= int(QUICK_SHARE * len(inputs)) - 1
+
+        self._until(is_far, "the job does not get on")
+        return name
+
+    def end_job(self, name: str) -> None:
+        """Let the waiting tasks end, and wait until the job is archived."""
+        print(file=self._crowd.stdin, flush=True)
+        self._until(lambda: is_archived(self.node, name), "the job does not end")
+
+    def job(self, name: str) -> dict[str, Any]:
+        """The status of a job."""
+        return self._get(f"jobs/{name}")
+
+    @contextmanager
+    def spending(self) -> Iterator[Spent]:
+        """What the daemon spends during the block; known after it."""
+        spent, began, cpu_s = Spent(), time.monotonic(), self._cpu_s()
+        with self._holds.open() as file:
+            file.seek(0, os.SEEK_END)
+            yield spent
+            spent.seconds, spent.cpu_s = time.monotonic() - began, self._cpu_s() - cpu_s
+            time.sleep(0.01)  # the callback that has responded is noted after that
+            noted = [json.loads(line) for line in file if line.startswith("[") and "\n" in line]
+        holds = [(ms, what) for kind, ms, what in noted if kind == "hold"]
+        spent.hold_ms, spent.held_by = max(holds, default=(0.0, ""))
+        spent.turn_ms = max((ms for _, ms, _ in noted), default=0.0)
+
+    def _cpu_s(self) -> float:
+        if sys.platform == "linux":  # the process's own clock is not rounded to ticks
+            return time.clock_gettime(~self.node.pid << 3 | 2)
+        return sum(psutil.Process(self.node.pid).cpu_times()[:2])
+
+    def _knows_all(self) -> bool:
+        members = self._get("members")["members"]
+        return sum(one["state"] == "alive" and one["slots"] > 0 for one in members) == (
+            self._size.nodes
+        )
+
+    def _get(self, path: str) -> Any:
+        return self.node.ask("GET", f"/api/v1/{path}")
+
+    def _until(self, holds: Callable[[], bool], otherwise: str) -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while time.monotonic() < deadline and self._crowd.poll() is None:
+            try:
+                if holds():
+                    return
+            except OSError:
+                self.node.is_ready()  # raises if it has exited
+            time.sleep(POLL_S)
+        raise SystemExit(f"{otherwise}:\n{self.node.tail()}")

@@ -1,0 +1,158 @@
+"""All nodes but the measured one, in one process.
+
+    python -m pages_parts.crowd FOLDER SEED_PORT TASKS RESULT_URL
+
+They are the product's `Node`, each with its own ports, TLS and stores, but start no workers and do
+not check each other's copies, which would connect each to all. It prints the paths of all pages
+once the nodes are ready. A line of input ends the waiting tasks, and the end of input the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import logging
+import os
+import random
+import resource
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from pages_parts.data import MEASURED
+
+from peerdisco.config import NodeConfig
+from peerdisco.daemon.settings import setting_lookup
+from peerdisco.demo.nodes import HOST
+from peerdisco.host.free_ports import free_ports
+from peerdisco.host.machine import host_machine
+from peerdisco.machine import NoMeter, SameInstallation
+from peerdisco.messages import Finished, Output
+from peerdisco.node import Node, run_node
+from peerdisco_gossip.broadcast import Rumours
+from peerdisco_webui.pages import Pages
+
+SETTINGS = {
+    "gossip.probe_interval_s": 30.0,
+    "gossip.probe_timeout_s": 25.0,
+    "gossip.stall_tolerance_s": 25.0,
+    "gossip.gossip_interval_s": 1.0,
+    "gossip.push_pull_interval_s": 3600.0,
+    "gossip.exchange_timeout_s": 60.0,
+    "raft.election_timeout": 10.0,
+    "storage.call_timeout_s": 10.0,
+    "coordination.call_timeout_s": 10.0,
+}
+"""Of all nodes. Those of the crowd wait for one core, which is no reason to suspect them."""
+SLOTS = 8
+QUICK_SHARE = 0.85
+"""Of the tasks; they end at once."""
+SLOW_S = (40.0, 120.0)
+"""How long the others take, so that the job changes all the time while it is looked at."""
+
+
+class Tasks:
+    """Takes the place of all workers."""
+
+    def __init__(self, count: int, result: str) -> None:
+        self._count = count
+        self._result = result
+        self.may_end = asyncio.Event()
+
+    async def attempt(self, running: Any, *_: object) -> Finished:
+        """Do nothing for a while, and report a result."""
+        if running.assignment.task >= QUICK_SHARE * self._count:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(random.uniform(*SLOW_S)):
+                    await self.may_end.wait()
+        records = random.randrange(1000, 2000)
+        output = Output(0, self._result, 100 * records, records)
+        return Finished((output,), records, records, cpu_s=1.0, bytes_in=100 * records)
+
+
+async def _nothing(*_: object, **__: object) -> None:
+    pass
+
+
+class Crowd:
+    """Starts nodes that join the seed."""
+
+    def __init__(self, seed: int, tasks: Tasks) -> None:
+        self._seed = (HOST, seed)
+        self._tasks = tasks
+        self._ready = asyncio.Queue[Node]()
+        self._have_met = asyncio.Event()
+
+    async def start(self, group: asyncio.TaskGroup, roots: Sequence[Path]) -> list[Node]:
+        """The nodes, once each knows all others.
+
+        One core cannot spread the rumours of so many joins, so each asks the seed again instead.
+        """
+        with patch.object(Rumours, "put", lambda *_: None):
+            for root, port in zip(roots, free_ports(HOST, len(roots)), strict=True):
+                group.create_task(self._run(root, port))
+            nodes = [await self._ready.get() for _ in roots]
+            for node in (*nodes, *nodes):
+                await node.membership.join([self._seed])
+        self._have_met.set()
+        return nodes
+
+    async def _run(self, root: Path, port: int) -> None:
+        config = NodeConfig(root.name, (HOST, port), HOST, port, slots=SLOTS)
+        setting = setting_lookup(SETTINGS)
+        with host_machine(root, setting, lasting=False, has_environments=False) as machine:
+            light = replace(machine, installation=SameInstallation(), meter=NoMeter())
+            await run_node(light, config, self._ready.put_nowait, observe=self._lighten)
+
+    def _lighten(self, node: Node) -> None:
+        gossip = node.membership.run
+
+        async def gossip_later() -> None:
+            await self._have_met.wait()
+            await gossip()
+
+        async def scan_nothing(**_: object) -> None:
+            node.storage._repair._coverage.scan_begins(0.0, node.storage.layout.since)
+            node.storage._repair._coverage.scan_ends()
+
+        vars(node).update(_clients=nullcontext)
+        vars(node._clock).update(run=_nothing)
+        vars(node.membership).update(run=gossip_later)
+        vars(node.layout_group).update(_lead=_nothing)
+        vars(node.runner).update(_attempt=self._tasks.attempt, _discard=lambda _: None)
+        vars(node.runner._pool).update(supervise=_nothing)
+        vars(node.storage).update(kademlia=None)
+        vars(node.storage._repair).update(_scan=scan_nothing)
+        vars(node.storage.health._scrub).update(run=_nothing)
+        vars(node.storage.single_copies).update(load=_nothing)
+
+
+async def main(folder: str, seed: str, count: str, result: str) -> None:
+    """Run until the input ends."""
+    tasks = Tasks(int(count), result)
+    roots = [root for root in Path(folder).iterdir() if root.is_dir() and root.name != MEASURED]
+    async with asyncio.TaskGroup() as group:
+        nodes = await Crowd(int(seed), tasks).start(group, roots)
+        gc.freeze()
+        gc.enable()
+        routes = Pages(nodes[0].api, time.time).routes
+        print(json.dumps([route.path for route in routes]), flush=True)
+        while await asyncio.to_thread(sys.stdin.readline):
+            tasks.may_end.set()
+        os._exit(0)  # a farewell of each node to all others would take long
+
+
+if __name__ == "__main__":
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(files_max, 65536), files_max))
+    logging.basicConfig(level=logging.ERROR)
+    gc.set_threshold(100_000)
+    gc.disable()
+    with patch("peerdisco.node.keep_roster", _nothing):
+        asyncio.run(main(*sys.argv[1:]))

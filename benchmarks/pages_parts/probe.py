@@ -1,0 +1,68 @@
+"""The daemon, with a stopwatch on its event loop.
+
+    python -m pages_parts.probe FILE OPTIONS_OF_THE_DAEMON
+
+Each callback, turn of the loop and garbage collection that takes more than a few milliseconds of
+CPU time becomes a line of the file. A collection holds the loop in whichever thread it runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import sys
+import time
+from collections.abc import Callable
+from typing import Any, TextIO
+
+from peerdisco.cli import main
+
+NOTED_S = 0.002
+
+
+def _place(handle: Any) -> str:
+    """What a callback is; of a task, where it waits afterwards."""
+    task = getattr(handle._callback, "__self__", None)
+    if not isinstance(task, asyncio.Task):
+        return getattr(handle._callback, "__qualname__", "callback")
+    names, step = [], task.get_coro()
+    while hasattr(step, "cr_code"):
+        names.append(step.__qualname__)
+        step = step.cr_await
+    return " > ".join(names[-3:])
+
+
+def watch(file: TextIO) -> None:
+    """Time all event loops of this process."""
+
+    def note(kind: str, took_s: float, what: str) -> None:
+        file.write(json.dumps([kind, 1000 * took_s, what]) + "\n")
+
+    def timed(kind: str, run: Callable[[Any], None], name: Callable[[Any], str]) -> Any:
+        def wrapper(self: Any) -> None:
+            began = time.thread_time()
+            run(self)
+            if (took_s := time.thread_time() - began) > NOTED_S:
+                note(kind, took_s, name(self))
+
+        return wrapper
+
+    collecting_since = 0.0
+
+    def on_collection(phase: str, _: object) -> None:
+        nonlocal collecting_since
+        if phase == "start":
+            collecting_since = time.thread_time()
+        elif (took_s := time.thread_time() - collecting_since) > NOTED_S:
+            note("hold", took_s, "garbage collection")
+
+    asyncio.Handle._run = timed("hold", asyncio.Handle._run, _place)
+    asyncio.BaseEventLoop._run_once = timed("turn", asyncio.BaseEventLoop._run_once, lambda _: "")
+    gc.callbacks.append(on_collection)
+
+
+if __name__ == "__main__":
+    with open(sys.argv.pop(1), "a", buffering=1) as holds:
+        watch(holds)
+        main()
