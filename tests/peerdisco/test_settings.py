@@ -22,6 +22,7 @@ def test_every_component_has_settings_with_defaults():
         "environments",
         "reuse",
         "exports",
+        "retention",
     }
     assert known["storage.repair_concurrency"] == StorageConfig().repair_concurrency
 

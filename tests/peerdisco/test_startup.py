@@ -13,6 +13,7 @@ import pytest
 from aiohttp.http_exceptions import BadHttpMessage
 
 from peerdisco.daemon.daemon import Options, _configure
+from peerdisco.daemon.invitation import Invitation
 from peerdisco.daemon.startup import (
     busy_port,
     check_names,
@@ -205,6 +206,7 @@ def test_a_user_without_a_home_must_name_a_data_directory(monkeypatch):
 async def test_an_international_name_is_converted_for_certificates(tmp_path, monkeypatch):
     """Browsers and join tokens use its DNS form."""
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(2, 1, 0, "", ("127.0.0.1", 0))])
-    config = _configure(tmp_path, Options(advertise="Bücher.example", slots=1), None)
+    options = Options(advertise="Bücher.example", slots=1)
+    config = _configure(tmp_path, options, Invitation(None, None, ()))
     assert "xn--bcher-kva.example" == config.names[0]
     MutualTls(bytes(32), bytes(32)).browser_context(config.names)

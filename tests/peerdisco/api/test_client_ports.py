@@ -10,6 +10,7 @@ from peerdisco.api.client_ports import client_ports
 from peerdisco.client_access import ClientAccess, open_to_network
 from peerdisco.config import DiscoClients, LocalUsers
 from peerdisco.daemon.daemon import Options, _configure
+from peerdisco.daemon.invitation import Invitation
 from peerdisco.host.free_ports import free_ports
 from peerdisco.status.facts import FACTS_KEY, NodeFacts
 from peerdisco_common.codec import encode
@@ -82,4 +83,4 @@ def test_the_page_names_the_nodes_that_answer_everybody():
 def test_a_client_port_on_the_network_leaves_none_for_discos_programs(tmp_path):
     options = Options(data=tmp_path, http="0.0.0.0:9000", disco_clients="trusted-network")
     with pytest.raises(Exception, match="leave --http on"):
-        _configure(tmp_path, options, None)
+        _configure(tmp_path, options, Invitation(None, None, ()))

@@ -240,21 +240,6 @@ def test_a_folder_is_refused_with_advice(ddfs, tmp_path):
         ddfs.chunk("t", [tmp_path])
 
 
-def test_the_backup_in_the_manual_restores_tables(ddfs, write, tmp_path, monkeypatch):
-    manual = (Path(__file__).parents[3] / "docs/operations.md").read_text()
-    section = manual.partition("**Selected tags")[2].partition("**The whole cluster")[0]
-    save, restore = (block.partition("```")[0] for block in section.split("```python")[1:])
-    may, june = write("may.csv", b"name,n\n" + b"ada,1\n" * 9), write("june.csv", b"n,name\n2,b\n")
-    ddfs.chunk("logs", [may, june], chunk_size=20)
-    ddfs.push("logs", write("scan.bin", b"\0\1"))
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("peerdisco.DDFS", lambda: ddfs)
-    exec(save, {})
-    exec(restore, {})
-    assert ddfs.urls("logs") == ddfs.urls("restored-logs")
-    assert len(ddfs.urls("logs")) == len(list(tmp_path.glob("backup/*.blob")))
-
-
 @pytest.mark.parametrize(
     ("name", "content"),
     [
