@@ -138,7 +138,7 @@ class DeploymentsApi:
         assert self._machine.deployer is not None
         if len(self._runs) >= RUNNING_MAX:
             raise Conflict(f"this node runs {RUNNING_MAX} deployments already: wait for one")
-        words = [*options, "--", deployment.host]
+        words = [*options, "--keep-options", "--", deployment.host]
         if self._config.policy != "priority":  # it must be the same on all nodes
             words += ["--policy", self._config.policy]
         client = self._issuer.client_string(self._access.issue(TokenKind.CLIENT, CLIENT_LIFE_S)[0])

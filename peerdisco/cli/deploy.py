@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import subprocess
 import sys
@@ -10,6 +9,7 @@ import tempfile
 import threading
 from collections.abc import Sequence
 from contextlib import closing
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +18,7 @@ import click
 from peerdisco.cli.durations import duration
 from peerdisco.cli.output import Output, peer_command
 from peerdisco.errors import PeerdiscoError
+from peerdisco.host.configuration import user_file
 from peerdisco.host_names import Host, parse_host, parse_patterns
 from peerdisco.terminal import escape_text
 from peerdisco_webui.rest.deployments import DeployState, DeployStep
@@ -25,10 +26,11 @@ from peerdisco_webui.rest.deployments import DeployState, DeployStep
 if TYPE_CHECKING:
     from peerdisco.deploy.rollout import Rollout
     from peerdisco.deploy.ssh import HostKey
+    from peerdisco.deploy.target import Target
 
 HOSTS_MAX = 200
 """Each has a connection, with three files, until the end."""
-OWN_OPTIONS = ("--join", "--join-file", "--deploy-key", "--deploy-hosts")
+OWN_OPTIONS = ("--join", "--join-file", "--secret-file", "--deploy-key", "--deploy-hosts")
 FOR_ONE_HOST = ("--name", "--advertise")
 FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
 
@@ -45,17 +47,20 @@ FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
     help="Run nodes under systemd, as a service of the system or of the user, or as a background "
     "process [the first that is possible].",
 )
-@click.option("--python", default="", metavar="PATH", help="The hosts' Python [searched for].")
+@click.option(
+    "--python", default="", metavar="PATH", help="The hosts' Python [as before, else searched for]."
+)
 @click.option(
     "--directory",
     default="",
     metavar="DIRECTORY",
-    help="For programs and data on the hosts, if not the usual places; needed again each time.",
+    help="For programs and data on the hosts [as before, else the usual places].",
 )
 @click.option(
     "--extras",
     metavar="NAME,...",
-    help="Extras to install, such as arrow,packages, or none [those that are installed here].",
+    help="Extras to install, such as arrow,packages, or none [as before, else those that are "
+    "installed here].",
 )
 @click.option("-i", "--identity", type=FILE, help="Log in with this private key only.")
 @click.option(
@@ -84,6 +89,7 @@ FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
     show_default=True,
     help="How long to wait for the cluster at each step.",
 )
+@click.option("--keep-options", is_flag=True, hidden=True)  # for the deployments of a node
 @peer_command
 def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any) -> None:
     """Make a cluster of machines that ssh reaches, or add them to the one in PEERDISCO.
@@ -96,6 +102,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
       peerdisco deploy node1 node2 node3 -- --slots 8
     """  # noqa: D301 - click's mark for a paragraph that stays as it is
     from peerdisco.client.resolve import configured_peer
+    from peerdisco.deploy import default_cluster
     from peerdisco.deploy.build import Build
     from peerdisco.deploy.rollout import Rollout
     from peerdisco.deploy.ssh import Ssh
@@ -111,21 +118,29 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
         service=asked["service"],
         directory=asked["directory"],
         python=asked["python"],
+        extras=_extras(asked["extras"]),
         options=options,
+        keeps_options=asked["keep_options"],
         patterns=parse_patterns(patterns) if key_file else (),
         key=_private_key(key_file) if key_file else "",
     )
     targets = [Target(host, wishes, dialogue.show) for host in hosts]
+    default = default_cluster.saved()
+    peer = peer or ("" if default else configured_peer())
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-deploy-") as folder,
-        closing(Rollout(targets, peer or configured_peer(), asked["timeout"])) as rollout,
+        closing(Rollout(targets, peer, default, asked["timeout"])) as rollout,
     ):
         if asked["remove"]:
             rollout.remove(force=asked["force"])
         else:
-            rollout.deploy(Build(_extras(asked["extras"]), Path(folder)), upgrade=asked["upgrade"])
+            builds = cache(partial(Build, folder=Path(folder)))
+            builds(wishes.extras)  # refuses wrong extras before any login
+            rollout.deploy(builds, upgrade=asked["upgrade"])
         failed = [str(one.host) for one in targets if one.has_failed]
         _summarize(rollout, failed, output)
+    if asked["force"]:
+        _forget_default(targets, output)
     if failed:
         raise PeerdiscoError(
             f"not done on {', '.join(failed)}; repeat the command once the cause is mended"
@@ -162,9 +177,8 @@ class _Dialogue:
             return True
         if self._output.json or not sys.stdin.isatty():
             return False
-        with self._lock:
-            click.echo(f"{host} has the unknown {key.kind} key {key.fingerprint}", err=True)
-            return click.confirm("Is that its key?", err=True)
+        click.echo(f"{host} has the unknown {key.kind} key {key.fingerprint}", err=True)
+        return click.confirm("Is that its key?", err=True)
 
 
 def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...]]:
@@ -193,8 +207,8 @@ def _check_combination(asked: dict[str, Any], options: Sequence[str]) -> None:
         raise click.UsageError("--force is only for --remove")
 
 
-def _extras(text: str | None) -> list[str] | None:
-    return None if text is None else [one for one in text.split(",") if one not in ("", "none")]
+def _extras(text: str | None) -> tuple[str, ...] | None:
+    return None if text is None else tuple(sorted({*text.split(",")} - {"", "none"}))
 
 
 def _private_key(file: str) -> str:
@@ -209,6 +223,8 @@ def _private_key(file: str) -> str:
 
 def _summarize(rollout: Rollout, failed: Sequence[str], output: Output) -> None:
     """The verdict, and how to use the cluster. No token is printed: this may go to a log."""
+    from peerdisco.deploy import default_cluster
+
     summary: dict[str, object] = {"failed": failed}
     lines = []
     if rollout.cluster is not None:
@@ -216,16 +232,20 @@ def _summarize(rollout: Rollout, failed: Sequence[str], output: Output) -> None:
         summary |= {"cluster": status.facts.cluster, "verdict": status.verdict}
         lines.append(status.verdict.headline)
         if client := rollout.client_string():
-            summary["client_file"] = file = _save(status.facts.cluster, client)
-            lines.append(f"  Use:     export PEERDISCO=$(cat {shlex.quote(file)})")
+            summary["client_file"] = file = str(default_cluster.keep(status.facts.cluster, client))
+            summary["is_default"] = is_default = default_cluster.adopt(client)
+            if is_default:
+                lines.append(f"Your commands and programs use this cluster, by {user_file()}")
+                lines.append("  Check:   peerdisco status")
+            else:
+                lines.append(f"  Use:     export PEERDISCO=$(cat {shlex.quote(file)})")
         lines.append("  Look:    peerdisco token create --web")
     output.value(summary, "\n".join(lines) or None)
 
 
-def _save(cluster: str, client: str) -> str:
-    base = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    folder = Path(base, "peerdisco")
-    folder.mkdir(parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:  # only for this user
-        file.write(f"{client}\n")
-    return str(Path(file.name).replace(folder / f"cluster-{cluster[:8]}"))
+def _forget_default(targets: Sequence[Target], output: Output) -> None:
+    from peerdisco.deploy.default_cluster import forget_if_gone
+
+    clients = {one.cluster: one.client for one in targets if one.client}
+    if any(map(forget_if_gone, clients.values())) and not output.json:
+        click.echo(f"No node of the cluster responds, so {user_file()} no longer names it.")

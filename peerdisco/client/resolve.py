@@ -92,6 +92,14 @@ def configured_peer() -> str:
     return named.strip()
 
 
+def has_default() -> bool:
+    """Whether programs find a cluster without an embedded node."""
+    try:
+        return bool(configured_peer() or is_node(LOCAL) or _own_node())
+    except TimeoutError:
+        return True
+
+
 def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
     """Whether a peerdisco node serves HTTP at an address.
 

@@ -36,6 +36,7 @@ BOOT = "import sys; i = sys.stdin.buffer; exec(i.read(int(i.readline())))"
 MARK = b"peerdisco-agent "
 UNIT, ACCOUNT = "peerdisco.service", "peerdisco"  # as in units.py
 SYSTEM_ROOT, SYSTEM_DATA = "/opt/peerdisco", "/var/lib/peerdisco"
+SYSTEM_LINK, USER_LINK = "/usr/local/bin/peerdisco", "~/.local/bin/peerdisco"
 PYTHON = "{}.{}".format(*sys.version_info[:2])
 
 LOCK_TIMEOUT_S = 60.0
@@ -70,12 +71,15 @@ class Agent:
         self._state: Json = {}
 
     def choose(self, service: str, directory: str) -> Json:
-        """How the node is or will be run, and whether that needs `become_root` first."""
+        """How the node is or will be run, and whether that needs `become` first."""
         own = Path("~/.local/share/peerdisco").expanduser()
         roots = [Path(directory).expanduser().absolute()] if directory else [own, Path(SYSTEM_ROOT)]
-        known = next((root for root in roots if (root / "state.json").exists()), None)
+        places = roots if directory else [*roots, *_linked_roots()]
+        known = next((root for root in places if (root / "state.json").exists()), None)
+        python = ""
         if known is not None:
-            found = _load(known)["service"]
+            state = _load(known)
+            found, python = state["service"], state.get("setup", {}).get("python", "")
             if service not in ("auto", found):
                 raise Failed(f"its node was deployed with --service {found}: --remove it first")
             service = found
@@ -89,20 +93,25 @@ class Agent:
             "service": service,
             "root": str(known or roots[-1 if service == "system" else 0]),
             "needs_root": service == "system" and os.geteuid() != 0,
+            "earlier_python": python if python and _works(python, "-I", "-c", "") else "",
             "user": pwd.getpwuid(os.geteuid()).pw_name,
             "address": _address(),
         }
 
-    def become_root(self) -> None:
-        """Continue as root, with a Python that waits for this text again."""
+    def become(self, python: str, as_root: bool) -> None:
+        """Continue with a Python, by default this one, that waits for this text again."""
         _respond("", None)
-        os.execvp("sudo", ["sudo", "-n", sys.executable, "-I", "-c", BOOT])  # noqa: S606, S607
+        words = [*(("sudo", "-n") if as_root else ()), python or sys.executable, "-I", "-c", BOOT]
+        os.execvp(words[0], words)  # noqa: S606
 
     def survey(self, service: str, root: str) -> Json:
         """Keep other deployments out, and describe what is there."""
         self._service, self._root = service, Path(root)
         self._root.mkdir(parents=True, exist_ok=True)
-        if not (self._root / "lock").exists() and any(self._root.iterdir()):
+        names = {entry.name for entry in self._root.iterdir()} - {"lost+found"}
+        if (self._root / "data/format").exists():  # kept by --remove --force
+            names.remove("data")
+        if names and "lock" not in names:
             raise Failed(f"{root} has files that no deployment made: choose another --directory")
         self._lock = (self._root / "lock").open("a")
         if not _wait(lambda: _try_lock(self._lock), LOCK_TIMEOUT_S):
@@ -117,6 +126,7 @@ class Agent:
         data = SYSTEM_DATA if service == "system" else "~/.local/state/peerdisco"
         return {
             "python": PYTHON,
+            "interpreter": sys.executable,
             "system": f"{sys.platform} {platform.machine()}",
             "data": os.path.expanduser(data),
             "home": os.path.expanduser("~"),
@@ -164,7 +174,10 @@ class Agent:
             _works(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
         command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
         _write(folder / "bin/peerdisco", command, 0o755)
-        os.sync()  # a power cut must not leave a complete build with empty files
+        # A power cut must not leave a complete build with empty files. To sync all file systems
+        # would wait for those of others, and for ever for an NFS server that is down.
+        if not _works("sync", "-f", str(folder)):
+            os.sync()
         (folder / "complete").touch()
         return missing
 
@@ -201,6 +214,8 @@ class Agent:
         setup = self._state.get("setup")
         if with_data and setup and _has_data(setup):
             for entry in Path(setup["data"]).iterdir():
+                if entry.name == "lost+found":  # of the file system, and root's
+                    continue
                 if entry.is_dir() and not entry.is_symlink():
                     shutil.rmtree(entry)
                 else:
@@ -348,6 +363,7 @@ class Agent:
         elif self._has_unit():
             self._stop()
             _run(*self._systemctl("disable", UNIT))
+            _works(*self._systemctl("reset-failed", UNIT))  # else systemd stays "degraded"
             self._unit().unlink()
             _run(*self._systemctl("daemon-reload"))
 
@@ -371,8 +387,7 @@ class Agent:
         return self._unit().exists() and f"{self._root}/current/" in self._unit().read_text()
 
     def _link(self) -> Path:
-        folder = "/usr/local/bin" if self._service == "system" else "~/.local/bin"
-        return Path(folder, "peerdisco").expanduser()
+        return Path(SYSTEM_LINK if self._service == "system" else USER_LINK).expanduser()
 
     def _owner(self) -> tuple[int, int]:
         return pwd.getpwnam(ACCOUNT)[2:4] if self._service == "system" else (-1, -1)
@@ -382,6 +397,14 @@ class Agent:
 
     def _save(self) -> None:
         _write(self._root / "state.json", json.dumps(self._state, indent=2), 0o644)
+
+
+def _linked_roots() -> list[Path]:
+    """Where the command's links say that a node is deployed, for one with its own directory."""
+    links = (Path(one).expanduser() for one in (USER_LINK, SYSTEM_LINK))
+    programs = (link.readlink() for link in links if link.is_symlink())
+    roots = (one.parents[2] for one in programs if one.match("current/bin/peerdisco"))
+    return [root for root in roots if "setup" in _load(root)]
 
 
 def _best_service() -> str:

@@ -11,6 +11,7 @@ import io
 import re
 import sys
 import tarfile
+import tempfile
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib import metadata, util
@@ -48,6 +49,7 @@ class Build:
         folder: Takes the archives, which are made when they are first needed.
 
     Attributes:
+        extras: Those that it includes.
         id: Differs if a file of peerdisco does, or the version of a library.
         requirements: What peerdisco and its extras require, for a host that needs other files.
         pins: `name==version` of these and of all that they require, as installed here.
@@ -55,11 +57,13 @@ class Build:
     """
 
     def __init__(self, extras: Sequence[str] | None, folder: Path) -> None:
-        self._folder, self._lock = folder, threading.Lock()
+        self._folder, self._lock = Path(tempfile.mkdtemp(dir=folder)), threading.Lock()
         own = _installed("peerdisco")
         if own is None:
             raise PeerdiscoError("peerdisco runs without being installed: `pip install .` first")
-        self.requirements = list(_requirements(own, extras))
+        by_extra = _requirements(own)
+        self.extras = _checked(extras, by_extra)
+        self.requirements = [line for extra in ("", *self.extras) for line in by_extra[extra]]
         self._libraries = _closure(self.requirements)
         self.pins = [f"{name}=={one.version}" for name, one in sorted(self._libraries.items())]
         direct = (_name(one).replace("-", "_") for one in self.requirements if ";" not in one)
@@ -102,11 +106,15 @@ class Build:
         return path
 
 
-def _requirements(own: metadata.Distribution, extras: Sequence[str] | None) -> Iterator[str]:
+def _requirements(own: metadata.Distribution) -> dict[str, list[str]]:
     by_extra: dict[str, list[str]] = {}
     for line in own.requires or ():
         found = _EXTRA.search(line)
         by_extra.setdefault(found[1] if found else "", []).append(_EXTRA.sub("", line).strip("; "))
+    return by_extra
+
+
+def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) -> tuple[str, ...]:
     here = [
         extra
         for extra, lines in by_extra.items()
@@ -117,8 +125,7 @@ def _requirements(own: metadata.Distribution, extras: Sequence[str] | None) -> I
             f"the extra {missing[0]!r} is not installed here, so it cannot be sent; these are: "
             f"{', '.join(here) or 'none'}"
         )
-    for extra in ("", *(here if extras is None else extras)):
-        yield from by_extra[extra]
+    return tuple(sorted(here if extras is None else extras))
 
 
 def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:

@@ -16,10 +16,9 @@ import zipfile
 from contextlib import suppress
 from pathlib import Path
 
-from peerdisco.deploy.agent import PYTHON, Agent, Failed, Json
+from peerdisco.deploy.agent import PYTHON, USER_LINK, Agent, Failed, Json
 
 ROOT = "~/.local/share/peerdisco-builds"
-LINK = "~/.local/bin/peerdisco"
 OLDEST, NEWEST = (3, 11), (3, 15)
 
 
@@ -89,7 +88,7 @@ def _choose_python(wanted: str) -> None:
 
 def _link(root: Path, program: Path) -> Path:
     """Put the program on the user's PATH, in place of an earlier build but of nothing else."""
-    link = Path(LINK).expanduser()
+    link = Path(USER_LINK).expanduser()
     with suppress(OSError):
         if link.is_symlink() and link.readlink().is_relative_to(root):
             link.unlink()

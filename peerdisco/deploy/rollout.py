@@ -17,9 +17,8 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound, Refused, Unavailable
 from peerdisco.client.target import parse_http, parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.deploy.build import Build
 from peerdisco.deploy.ssh import HostFailed
-from peerdisco.deploy.target import Setup, Target, is_storing
+from peerdisco.deploy.target import Builds, Setup, Target, is_storing
 from peerdisco.errors import NoCluster, PeerdiscoError
 from peerdisco.security.tokens import ADDRESSES_MAX, CLIENT_PREFIX, JOIN_PREFIX, Token, parse_token
 from peerdisco_webui.present import few, size
@@ -39,30 +38,34 @@ class Rollout:
     """Failures of hosts are reported by their targets; others raise PeerdiscoError.
 
     Args:
-        peer: The cluster; empty for that of the hosts, or a new one.
+        peer: The cluster; empty for that of the hosts, else `default`, else a new one.
         timeout_s: For each wait for the cluster.
 
     Attributes:
         cluster: Once it responds.
     """
 
-    def __init__(self, targets: Sequence[Target], peer: str, timeout_s: float) -> None:
+    def __init__(
+        self, targets: Sequence[Target], peer: str, default: str, timeout_s: float
+    ) -> None:
+        self._default, self._is_peer_given = default, bool(peer)
         self._targets, self._peer, self._timeout_s = targets, peer, timeout_s
         self._pool = ThreadPoolExecutor(PARALLEL_HOSTS_MAX)
         self._waited_s = 0.0
         self.cluster: Cluster | None = None
 
-    def deploy(self, build: Build, *, upgrade: bool) -> None:
+    def deploy(self, builds: Builds, *, upgrade: bool) -> None:
         """Make each host a running member; with `upgrade`, one that runs this build."""
-        self._each(Target.connect)
+        self._connect()
         for target in self._healthy():
             if upgrade and target.setup is None:
                 target.fail("no node is deployed there: leave out --upgrade to add one", "install")
         if self._peer and not any(one.cluster and not one.is_running for one in self._targets):
             self._reach()  # before anything is installed
-        wanted = {one: one.wanted(build, upgrade=upgrade) for one in self._healthy()}
+        build = {one: one.choose_build(builds, upgrade=upgrade) for one in self._healthy()}
+        wanted = {one: one.wanted(build[one], upgrade=upgrade) for one in build}
         changed = [one for one in wanted if one.is_running and wanted[one] != one.setup]
-        self._each(lambda one: one.install(build, wanted[one].build))
+        self._each(lambda one: one.install(build[one], wanted[one].build))
         for target in self._healthy():
             if target.cluster and target.is_running and target not in changed:
                 target.done("start", "runs already")
@@ -85,7 +88,7 @@ class Rollout:
 
     def remove(self, *, force: bool) -> None:
         """Drain each host's node and delete it; with `force`, only stop it and keep its data."""
-        self._each(Target.connect)
+        self._connect()
         # A node without data may have ended by itself, and has nothing to hand over.
         ended = [one for one in self._targets if not one.is_running and not is_storing(one.setup)]
         members = [one for one in self._healthy() if one.cluster and one not in ended and not force]
@@ -101,8 +104,8 @@ class Rollout:
         self._in_turn(self._drain_and_remove, members)
 
     def client_string(self) -> str:
-        """A value for PEERDISCO that names several nodes; empty unless the hosts gave it."""
-        if self._peer or self.cluster is None:
+        """A value for PEERDISCO that names several nodes; empty if `peer` was given."""
+        if self._is_peer_given or self.cluster is None:
             return ""
         target = self.cluster.session.target
         return str(Token(CLIENT_PREFIX, target.fingerprint, target.token, self._addresses()))
@@ -114,6 +117,15 @@ class Rollout:
             target.close()
         if self.cluster is not None:
             self.cluster.session.close()
+
+    def _connect(self) -> None:
+        self._each(Target.connect)
+        unknown = [one for one in self._healthy() if one.unknown_key]
+        for target in unknown:  # in this thread, which Ctrl-C interrupts
+            _attempt(Target.confirm_key, target)
+        self._each(Target.connect, unknown)
+        if not any(one.cluster and one.client for one in self._targets):
+            self._peer = self._peer or self._default
 
     def _found(self, setup: Setup | None) -> None:
         """Only the first host founds a cluster: it may have one already, though it has failed."""
@@ -139,7 +151,7 @@ class Rollout:
             try:
                 cluster.status()
             except (NoCluster, Refused) as error:
-                advice = "To make a new cluster, unset PEERDISCO"
+                advice = "To make a new cluster, unset PEERDISCO, and `peer` in `peerdisco config`"
                 if not self._peer:
                     advice = "Open that port to this machine, or set PEERDISCO; then repeat this"
                 reason = str(error).partition(". Start one")[0]

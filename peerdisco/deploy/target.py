@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,6 +14,7 @@ from peerdisco.addresses import is_loopback
 from peerdisco.deploy import units
 from peerdisco.deploy.build import Build
 from peerdisco.deploy.ssh import Connection, HostFailed, HostKey, Ssh, UnknownKey
+from peerdisco.errors import PeerdiscoError
 from peerdisco.host_names import Host
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
@@ -28,13 +30,18 @@ RUNS_AS = {
     "process": "as a background process, until the machine restarts",
 }
 
+Builds = Callable[[tuple[str, ...] | None], Build]
+"""Gives the build with some extras; see `Build`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Wishes:
     """What the operator has asked for; see `peerdisco deploy --help`.
 
     Attributes:
-        options: For the nodes; none leaves those of a deployed node as they are.
+        options: For the nodes. Without any, a deployed node keeps its own; so with `python`,
+            `extras` and `directory`.
+        keeps_options: Whether it does so in any case.
         key: The private key with which the nodes deploy to the hosts of `patterns`.
         confirm: Whether the unknown key of a host is the right one.
     """
@@ -44,7 +51,9 @@ class Wishes:
     service: str = "auto"
     directory: str = ""
     python: str = ""
+    extras: tuple[str, ...] | None = None
     options: tuple[str, ...] = ()
+    keeps_options: bool = False
     key: str = field(default="", repr=False)
     patterns: tuple[Host, ...] = ()
 
@@ -58,6 +67,7 @@ class Setup(msgspec.Struct, frozen=True):
         patterns: Of the hosts to which it deploys; `key` is a hash of its key for them.
         http: The address at which its own host reaches the client port.
         is_open: Whether other machines do, too.
+        python: The path of the interpreter from which the build was made.
     """
 
     build: str
@@ -69,6 +79,8 @@ class Setup(msgspec.Struct, frozen=True):
     is_open: bool = True
     command: tuple[str, ...] = ()
     unit: str = ""
+    python: str = ""
+    extras: tuple[str, ...] | None = None
 
 
 class Target:
@@ -79,6 +91,7 @@ class Target:
         cluster: The id of the cluster whose data it has; `node` is its own id in that.
         client: A client string that its node has made; empty if its port is closed.
         has_failed: Whether a step has, so that no other is taken.
+        unknown_key: What it has shown, until `confirm_key`.
     """
 
     def __init__(self, host: Host, wishes: Wishes, report: Callable[[DeployStep], None]) -> None:
@@ -86,6 +99,8 @@ class Target:
         self.setup: Setup | None = None
         self.cluster = self.node = self.client = ""
         self.is_running = self.has_failed = False
+        self.unknown_key: HostKey | None = None
+        self._is_confirmed = False
         self._step, self._said = "connect", ""
         self._connection: Connection | None = None
         self._facts: dict[str, Any] = {}
@@ -106,17 +121,20 @@ class Target:
             self._say(step or self._step, DeployState.FAILED, reason)
 
     def connect(self) -> None:
-        """Log in, and find out what is there."""
+        """Log in, and find out what is there; or only fetch `unknown_key`."""
         self.begin("connect", "logging in")
         try:
             connection = self._log_in()
         except UnknownKey:
-            self._confirm_key()
-            connection = self._log_in()
+            if self._is_confirmed:
+                raise
+            self.unknown_key = self._wishes.ssh.host_key(self.host)
+            return
         wishes = self._wishes
         facts = connection.call("choose", service=wishes.service, directory=wishes.directory)
-        if facts["needs_root"]:
-            connection.call("become_root")
+        python = "" if wishes.python else facts["earlier_python"]
+        if python or facts["needs_root"]:
+            connection.call("become", python=python, as_root=facts["needs_root"])
             connection.hello()
         facts |= connection.call("survey", service=facts["service"], root=facts["root"])
         self._facts, self.setup = facts, msgspec.convert(facts["setup"], Setup | None)
@@ -124,23 +142,53 @@ class Target:
         self.is_running = facts["is_running"]
         self.done("connect", f"{facts['system']}, Python {facts['python']}")
 
+    def confirm_key(self) -> None:
+        """Ask about the unknown key, and trust it for the next `connect`."""
+        key, self.unknown_key = self.unknown_key, None
+        assert key is not None
+        if self._wishes.confirm(self.host, key):
+            self._wishes.ssh.trust(self.host, key)
+            self._is_confirmed = True
+            return
+        detail = (
+            f"its {key.kind} key {key.fingerprint} is unknown. Compare it with what "
+            "`ssh-keyscan localhost | ssh-keygen -lf -` prints there"
+        )
+        self.has_failed = True
+        self._say("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
+
+    def choose_build(self, builds: Builds, *, upgrade: bool) -> Build:
+        """This installation with the extras that were asked for, else with those of the host."""
+        if self._wishes.extras is None and self.setup is not None:
+            try:
+                return builds(self.setup.extras)
+            except PeerdiscoError as error:
+                if upgrade:
+                    raise PeerdiscoError(
+                        f"{self.host} would lose an extra: {error}. Install it here, or name "
+                        "those to keep with --extras"
+                    ) from None
+        return builds(self._wishes.extras)
+
     def wanted(self, build: Build, *, upgrade: bool) -> Setup:
         """The operator's part of the setup: what is there, and what was asked for."""
-        name = f"{build.id}-py{self._facts['python']}"
-        old, wishes = self.setup or Setup(name), self._wishes
+        old, wishes = self.setup or Setup(""), self._wishes
+        if upgrade or self.setup is None:
+            name, python = self._name_of(build), self._facts["interpreter"]
+            old = msgspec.structs.replace(old, build=name, python=python, extras=build.extras)
+        is_kept = not wishes.options or (wishes.keeps_options and self.setup is not None)
         patterns = (one._replace(user=one.user or self._facts["user"]) for one in wishes.patterns)
         return msgspec.structs.replace(
             old,
-            build=name if upgrade else old.build,
-            options=wishes.options or old.options,
+            options=old.options if is_kept else wishes.options,
             patterns=",".join(map(str, patterns)) or old.patterns,
-            key=hashlib.sha256(wishes.key.encode()).hexdigest()[:16] if wishes.key else old.key,
+            key=_digest(wishes.key)[:16] if wishes.key else old.key,
         )
 
     def install(self, build: Build, name: str) -> None:
         """Put a build beside those that are there."""
-        if not name.startswith(build.id):
-            self.done("install", f"keeps the build {name}; --upgrade replaces it by {build.id}")
+        if name != (new := self._name_of(build)):
+            self.done("install", f"keeps the build {name}; --upgrade replaces it by {new}")
             return
         if name in self._facts["builds"]:
             self.done("install", f"has {build.id} already")
@@ -165,7 +213,8 @@ class Target:
                 ) from None
             self._send(build, name, with_libraries=False)
             missing = self._call("finish", build=name, modules=build.modules)
-        notes = [f"{build.id} in {self._facts['root']}"]
+        extras = f" with [{','.join(build.extras)}]" if build.extras else ""
+        notes = [f"{build.id}{extras} in {self._facts['root']}"]
         if missing:
             notes.append(f"without the compiled module, so jobs take more CPU time: {missing}")
         if python != PYTHON:
@@ -182,8 +231,13 @@ class Target:
 
     def start(self, wanted: Setup, join: str = "") -> None:
         """Start the node, or restart it; with a join token unless it is a member or the first."""
-        self.begin("start", "restarting the node" if self.is_running else "starting the node")
-        setup = self._completed(wanted, joins=bool(join))
+        what = "restarting the node" if self.is_running else "starting the node"
+        if self.setup and self.setup.options not in ((), wanted.options):
+            what += f" with new options in place of `{shlex.join(self.setup.options)}`"
+        self.begin("start", what)
+        # Without its token, a node that has lost its disk would found a cluster of its own.
+        has_joined = bool(self.cluster) and "--join-file" in wanted.command
+        setup = self._completed(wanted, joins=bool(join) or has_joined)
         answer = self._call(
             "start", setup=msgspec.to_builtins(setup), join=join, key=self._wishes.key
         )
@@ -213,17 +267,8 @@ class Target:
         self._connection.hello()
         return self._connection
 
-    def _confirm_key(self) -> None:
-        key = self._wishes.ssh.host_key(self.host)
-        if not self._wishes.confirm(self.host, key):
-            detail = (
-                f"its {key.kind} key {key.fingerprint} is unknown. Compare it with what "
-                "`ssh-keyscan localhost | ssh-keygen -lf -` prints there"
-            )
-            self.has_failed = True
-            self._say("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
-            raise UnknownKey(detail)
-        self._wishes.ssh.trust(self.host, key)
+    def _name_of(self, build: Build) -> str:
+        return f"{build.id}-py{self._facts['python']}-{_digest(self._facts['interpreter'])[:4]}"
 
     def _send(self, build: Build, name: str, *, with_libraries: bool) -> None:
         self.begin("install", "packing this installation")
@@ -281,6 +326,10 @@ class Target:
                 node=self.node,
             )
         )
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def is_storing(setup: Setup | None) -> bool:

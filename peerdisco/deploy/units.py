@@ -85,10 +85,12 @@ def system_unit(
     """
     if not re.fullmatch(r"\w[\w.@-]*", user, re.ASCII):
         raise ConfigurationError(f"a service cannot run as {user!r}: choose a plain user name")
+    # ProtectSystem makes /usr/local read-only, too.
+    state = _STATE if data == SYSTEM_DATA else f"ReadWritePaths={_quoted(data)}\n"
     return _UNIT.format(
         ordering=_ORDERING.format(data=_quoted(data)),
         command=_exec_start(executable, data, options, join_file),
-        account=_ACCOUNT.format(user=user, state=_STATE if data == SYSTEM_DATA else ""),
+        account=_ACCOUNT.format(user=user, state=state),
         target="multi-user.target",
     )
 

@@ -44,12 +44,17 @@ def read_configuration() -> Mapping[str, Entry]:
     return found
 
 
+def user_file() -> str:
+    """The path of this user's file."""
+    folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return f"{folder}/peerdisco/config.toml"
+
+
 def _files() -> tuple[str, ...]:
     named = os.environ.get(VARIABLE)
     if named is not None:
         return (named,) if named else ()
-    folder = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return tuple(dict.fromkeys((SYSTEM_FILE, f"{folder}/peerdisco/config.toml")))
+    return tuple(dict.fromkeys((SYSTEM_FILE, user_file())))
 
 
 def _read(file: str) -> Mapping[str, object]:

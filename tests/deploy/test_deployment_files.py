@@ -98,6 +98,10 @@ def test_systemd_accepts_the_units_and_reads_odd_words_as_they_were_given(unit, 
     assert [sys.executable, *words] == shlex.split(re.findall("Command Line: (.*)", dump)[0])
 
 
+def test_a_service_may_write_to_its_data_wherever_that_is():
+    assert "\nReadWritePaths=/usr/local/data\n" in system_unit(EXECUTABLE, "/usr/local/data")
+
+
 @pytest.mark.parametrize(
     "wrong", [{"data": "data"}, {"options": ["a\nUser=root"]}, {"user": "a b"}, {"join_file": "j"}]
 )

@@ -292,7 +292,7 @@ class Session:
                     )
                 raise wrong_cluster or NoCluster(
                     f"no node responds ({reason}). Start one with `peerdisco`, or set "
-                    "PEERDISCO to the address of one."
+                    "PEERDISCO to the address of one. `peerdisco config` shows the `peer` in use."
                 )
             if _StaleConnection in kinds:
                 # Other threads may return more dead connections to the pool.

@@ -1,31 +1,48 @@
 """`peerdisco deploy` as people use it, against real sshd on the machines of `ssh_hosts.py`."""
 
 import json
+import os
 import re
 import shutil
+import signal
+import subprocess
 import sys
 from importlib.metadata import requires
 from pathlib import Path
 
+import psutil
 import pytest
 
 import peerdisco
-from tests.ssh_hosts import QUICK, network, until
+from peerdisco.jobpack import PYTHON
+from tests.ssh_hosts import START_TIMEOUT_S, network
 from tests.wheels import Wheels
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
+NAMES = ("ada@node1", "ada@node2", "ada@node3")
+OWN, CONFIG = "ada/.local/share/peerdisco", "root/.config/peerdisco/config.toml"
+SETTINGS = """
+slots = 1
+[set]
+layout.join_after_s = 0
+storage.retry_s = 0.2
+gossip.probe_interval_s = 0.6
+"""
 JOB = """
 import peerdisco
 print(sorted(peerdisco.map(lambda number: number * 2, [1, 2, 3])))
 """
 REST = """
-import json, sys
+import json, sys, time
 from peerdisco.client.errors import Refused
 from peerdisco.client.resolve import find
 try:
-    value = json.loads(sys.argv[3])
-    print(json.dumps(find().session.call(*sys.argv[1:3], dict, value=value)))
+    now = find().session.call(*sys.argv[1:3], dict, value=json.loads(sys.argv[3]))
+    while now["state"] == "running":
+        time.sleep(0.3)
+        now = find().session.call("GET", "/api/v1/deployments/" + now["id"], dict)
+    print(json.dumps(now))
 except Refused as error:
     print(json.dumps({"status": error.status, "detail": str(error)}))
 """
@@ -41,7 +58,7 @@ class Outcome:
     """What a run of the command has printed."""
 
     def __init__(self, net, *words, **variables):
-        common = ("deploy", "--json", "--extras", "none", "--timeout", "3m")
+        common = ("deploy", "--json", "--timeout", "3m")
         done = net.peerdisco(*common, *words, check=False, **variables)
         self.status, self.text = done.returncode, done.stdout + done.stderr
         lines = list(map(json.loads, done.stdout.splitlines()))
@@ -69,105 +86,126 @@ def other_build(net, name, file, more):
     return {"PYTHONPATH": f"/srv/{name}"}
 
 
-def test_a_cluster_is_made_kept_upgraded_and_shrunk(net):
-    system = net.add_host(systemd=True, sudo=True)
-    user, plain = net.add_host(systemd=True), net.add_host()
-    hosts, names = (system, user, plain), ("ada@node1", "ada@node2", "node3")
+def test_a_cluster_is_made_grown_kept_upgraded_and_shrunk(net):
+    """One cluster serves all steps, since an installation takes seconds."""
+    system, user = net.add_host(systemd=True, sudo=True), net.add_host(systemd=True)
+    plain = net.add_host(known=False)
+    for host in net.hosts:
+        (host.folder / "etc/peerdisco").mkdir()
+        (host.folder / "etc/peerdisco/config.toml").write_text(SETTINGS)
+    make(net, system, user)
+    add_by_rest(net, plain)
+    assert [nodes_on(host)[0][1] for host in net.hosts] == ["peerdisco", "ada", "ada"]
+    assert "can lose 1 of them" in net.peerdisco("status").stdout
+    assert net.operator.run(sys.executable, "-c", JOB).stdout == "[2, 4, 6]\n"
+    net.peerdisco("ddfs", "push", "kept", "/etc/hosts")
+    repeat(net, plain)
+    upgrade(net, user, plain)
+    shrink(net, system, user, plain)
 
-    first = Outcome(net, *names, "node1:2222", "--", *QUICK)
+
+def make(net, system, user):
+    offer = ("--offer", net.key, "ada@node?", "--extras", "none")
+    first = Outcome(net, *NAMES[:2], "node1:2222", *offer, "--", "--labels", "first")
     assert (first.status, first.summary["failed"]) == (1, ["node1:2222"]), first.text
     assert "Connection refused" in first.last("node1:2222")["detail"]
-    assert first.summary["verdict"]["can_lose"] == 1
-    assert [[node[1] for node in nodes_on(host)] for host in hosts] == [
-        ["peerdisco"],
-        ["ada"],
-        ["root"],
-    ]
     assert (system.folder / "etc/systemd/system/peerdisco.service").exists()
     assert "enable-linger" in (user.folder / "ada/.fake-systemd/calls").read_text()
     assert "pd1." not in first.text
     assert "pdc1." not in first.text
-    assert (plain.folder / "root/.local/share/peerdisco/join").stat().st_mode & 0o777 == 0o600
-    ours = {"PEERDISCO": net.operator.run("cat", first.summary["client_file"]).stdout.strip()}
-    assert net.operator.run(sys.executable, "-c", JOB, **ours).stdout == "[2, 4, 6]\n"
-    net.peerdisco("ddfs", "push", "kept", "/etc/hosts", **ours)
+    for secret in (user.folder / OWN / "join", net.operator.folder / CONFIG):
+        assert secret.stat().st_mode & 0o777 == 0o600
 
-    # Repeating changes nothing, but starts what is down.
-    before = list(map(nodes_on, hosts))
+
+def add_by_rest(net, new):
+    def call(method, path="", value=None):
+        words = (method, f"/api/v1/deployments{path}", json.dumps(value))
+        return json.loads(net.operator.run(sys.executable, "-c", REST, *words, **first).stdout)
+
+    client = (net.hosts[0].folder / "var/lib/peerdisco/identity/client").read_text()
+    first = {"PEERDISCO": client.strip()}
+    assert call("POST", value={"host": "root@node3"})["status"] == 403
+    asked = call("POST", value={"host": "node3"})
+    assert (asked["state"], asked["fingerprint"]) == ("unknown-key", new.fingerprint), asked
+    assert "Accepted" not in (new.folder / "sshd.log").read_text()
+    confirm = f"/{asked['id']}/confirm"
+    assert call("POST", confirm, {"fingerprint": "SHA256:other"})["status"] == 409
+
+    done = call("POST", confirm, {"fingerprint": new.fingerprint})
+    assert done["state"] == "done", done
+    assert [one["step"] for one in done["steps"]] == ["connect", "install", "start", "join"]
+    members = json.loads(net.peerdisco("nodes", "--json").stdout)
+    assert [one["name"] for one in members if one["id"] == done["node"]] == ["node3"]
+    # A deployed node passes on the very build that it was given.
+    assert len({next(one.folder.glob("**/peerdisco/builds/*")).name for one in net.hosts}) == 1
+
+
+def repeat(net, plain):
+    """It changes nothing, but starts what is down."""
+    before = list(map(nodes_on, net.hosts))
     plain.run("kill", "-KILL", before[2][0][0])
-    again = Outcome(net, *names)
+    again = Outcome(net, *NAMES, "--accept-host-key", plain.fingerprint)
     assert again.status == 0, again.text
-    assert list(map(nodes_on, hosts[:2])) == before[:2]
-    assert "--slots 1" in nodes_on(plain)[0][2]
+    after = list(map(nodes_on, net.hosts))
+    assert after[:2] == before[:2]
+    assert after[2][0][2] == before[2][0][2]
 
-    # A build that does not start is taken back, and reaches no second node.
-    broken = other_build(net, "broken", "daemon/daemon.py", "run = lambda _: sys.exit('broken!')\n")
-    failed = Outcome(net, "--upgrade", "node3", "ada@node2", **ours, **broken)
-    assert failed.summary["failed"] == ["node3", "ada@node2"], failed.text
-    assert "broken!\nThe node runs as before" in failed.last("node3")["detail"]
-    assert nodes_on(user) == before[1]
 
-    newer = other_build(net, "newer", "limits.py", "# newer\n")
-    upgraded = Outcome(net, "--upgrade", "ada@node2", "node3", **ours, **newer)
+def upgrade(net, user, plain):
+    # A build that does not start is taken back, and reaches no second node. It fails by a file, so
+    # that the same build can succeed afterwards.
+    breaks = "if os.path.exists('/srv/broken'):\n    run = lambda _: sys.exit('broken!')\n"
+    newer = other_build(net, "newer", "daemon/daemon.py", f"import os\n{breaks}")
+    (plain.folder / "broken").touch()
+    before = nodes_on(user)
+    failed = Outcome(net, "--upgrade", "ada@node3", "ada@node2", **newer)
+    assert failed.summary["failed"] == ["ada@node3", "ada@node2"], failed.text
+    assert "broken!\nThe node runs as before" in failed.last("ada@node3")["detail"]
+    assert nodes_on(user) == before
+
+    (plain.folder / "broken").unlink()
+    upgraded = Outcome(net, "--upgrade", *NAMES[1:], **newer)
     assert upgraded.status == 0, upgraded.text
     order = [one["host"] for one in upgraded.steps if one["step"] == "start"]
     assert order == sorted(order)
-    for host, home in ((user, "ada"), (plain, "root")):
-        python = nodes_on(host)[0][2].split()[0]
-        source = "import peerdisco.limits as one; print(open(one.__file__).read())"
-        assert "# newer" in host.run(python, "-c", source).stdout
-        assert len(list(host.folder.glob(f"{home}/.local/share/peerdisco/builds/*"))) == 2
+    assert nodes_on(user)[0][2].split()[1:] == before[0][2].split()[1:]
+    for host in (user, plain):
+        build = host.folder / Path(nodes_on(host)[0][2].split()[0]).parents[1].relative_to("/srv")
+        assert breaks in next(build.glob("**/peerdisco/daemon/daemon.py")).read_text()
+        assert list(build.glob("lib/*/site-packages/uv")) == []  # no extras, as before
+        assert len(list(host.folder.glob(f"{OWN}/builds/*"))) == 2
 
-    refused = Outcome(net, "--remove", *names)
-    assert "no node would be left" in refused.text
-    removed = Outcome(net, "--remove", "ada@node1", "ada@node2", **ours)
+
+def shrink(net, system, user, plain):
+    assert "no node would be left" in Outcome(net, "--remove", *NAMES).text
+    removed = Outcome(net, "--remove", *NAMES[:2])
     assert removed.status == 0, removed.text
     assert removed.summary["verdict"]["headline"].startswith("1 node alive;")
     assert nodes_on(system) == nodes_on(user) == []
     for folder in ("opt", "var/lib", "etc/systemd/system", "usr/local/bin"):
         assert list((system.folder / folder).iterdir()) == []
-    kept = net.peerdisco("ddfs", "cat", "kept", **ours).stdout
+    kept = net.peerdisco("ddfs", "cat", "kept").stdout
     assert kept == (net.operator.folder / "etc/hosts").read_text()
 
-    assert Outcome(net, "--remove", "--force", "node3").status == 0
+    assert Outcome(net, "--remove", "--force", "ada@node3").status == 0
     assert nodes_on(plain) == []
-    assert (plain.folder / "root/.local/state/peerdisco/identity/cluster.secret").exists()
+    assert (plain.folder / "ada/.local/state/peerdisco/identity/cluster.secret").exists()
+    assert not (net.operator.folder / CONFIG).exists()
 
 
-def test_a_node_adds_a_machine_once_its_key_is_confirmed(net):
-    net.add_host(systemd=True)
-    new = net.add_host(known=False)
-    made = Outcome(net, "node1", "--offer", net.key, "ada@node?", "--", *QUICK)
-    assert made.status == 0, made.text
-    client = net.operator.run("cat", made.summary["client_file"]).stdout.strip()
-
-    def call(method, path="", value=None):
-        words = (method, f"/api/v1/deployments{path}", json.dumps(value))
-        return json.loads(
-            net.operator.run(sys.executable, "-c", REST, *words, PEERDISCO=client).stdout
-        )
-
-    def ended():
-        now = call("GET", path)
-        return now["state"] != "running" and now
-
-    assert call("GET")["patterns"] == ["ada@node?"]
-    assert call("POST", value={"host": "root@node2"})["status"] == 403
-    path = "/" + call("POST", value={"host": "node2"})["id"]
-    asked = until(ended, 300, pause_s=1)
-    assert (asked["state"], asked["fingerprint"]) == ("unknown-key", new.fingerprint), asked
-    assert "Accepted" not in (new.folder / "sshd.log").read_text()
-    assert call("POST", f"{path}/confirm", {"fingerprint": "SHA256:other"})["status"] == 409
-
-    call("POST", f"{path}/confirm", {"fingerprint": new.fingerprint})
-    done = until(ended, 600, pause_s=2)
-    assert done["state"] == "done", done
-    assert [one["step"] for one in done["steps"]] == ["connect", "install", "start", "join"]
-    members = json.loads(net.peerdisco("nodes", "--json", PEERDISCO=client).stdout)
-    assert [one["name"] for one in members if one["id"] == done["node"]] == ["node2"]
-    # A deployed node passes on the very build that it was given.
-    builds = [next(host.folder.glob("**/peerdisco/builds/*")).name for host in net.hosts]
-    assert builds[0] == builds[1]
+def test_ctrl_c_ends_the_question_about_a_key(net):
+    net.add_host(known=False)
+    ours, terminal = os.openpty()
+    words = net.operator.command(sys.executable, "-m", "peerdisco", "deploy", "node1")
+    with subprocess.Popen(words, stdin=terminal, stderr=subprocess.PIPE) as process:
+        try:
+            assert any(b"has the unknown" in line for line in process.stderr)
+            psutil.Process(process.pid).children()[0].send_signal(signal.SIGINT)
+            assert process.wait(START_TIMEOUT_S) != 0
+        finally:
+            os.close(ours)
+            os.close(terminal)
+    assert net.known_hosts.read_text() == ""
 
 
 def test_each_host_says_why_it_cannot_be_used(net):
@@ -204,7 +242,17 @@ def test_libraries_that_do_not_work_on_a_host_come_from_its_index(net):
     lacking = "_all = _files\n_files = lambda one: () if one.name == 'msgspec' else _all(one)\n"
     build = other_build(net, "lacking", "deploy/build.py", lacking)
 
-    outcome = Outcome(net, "node1", "--directory", "/srv/local disk", **build)
+    with (host.folder / "etc/pip.conf").open("a") as settings:
+        settings.write("compile=false\n")
+    (host.folder / "python").symlink_to(f"bin/python{PYTHON}")
+
+    chosen = ("--directory", "/srv/local disk", "--python", "/srv/python", "--extras", "none")
+    outcome = Outcome(net, "node1", *chosen, **build)
     assert outcome.status == 0, outcome.text
     assert "fetching libraries from its index" in outcome.text
     assert (host.folder / "local disk/data/format").exists()
+
+    # The host remembers all that was chosen, so this finds nothing to change.
+    before = nodes_on(host)
+    again = Outcome(net, "--upgrade", "node1", **build)
+    assert (again.status, nodes_on(host)) == (0, before), again.text

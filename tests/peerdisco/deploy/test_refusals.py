@@ -68,6 +68,7 @@ def test_patterns_allow_only_what_they_name(patterns, host, expected):
         ("a -- --slot 1", "No such option"),
         ("a -- --slots 1 b", "name all hosts before --"),
         ("a -- --join=x", "deploy sets it"),
+        ("a -- --secret-file x", "deploy sets it"),
         ("a b -- --name x", "one host at a time"),
         ("a --remove --upgrade", "--remove takes neither"),
         ("a --force", "only for --remove"),
