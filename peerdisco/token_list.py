@@ -35,7 +35,7 @@ ENTRIES_MAX = 2000
 """Of strict and of revoked tokens together, beyond which no strict one is created."""
 REVOCATIONS_MAX = 2 * ENTRIES_MAX
 PLAIN_MAX = 100
-"""Of the other tokens only the newest are listed: scripts create one for each request."""
+"""Of the others only the newest of each kind are listed: scripts create one for each request."""
 CLOCKS_DIFFER_S = 86400.0
 """A revocation outlives its token by this time, for nodes whose clocks are behind."""
 
@@ -210,9 +210,10 @@ class TokenList:
 def _with(entries: list[Entry], entry: Entry) -> list[Entry]:
     """The list with an entry, which replaces one of its id. Raises ListFull."""
     others = [one for one in entries if one.id != entry.id]
-    plain = [one.id for one in others if not (one.strict or one.revoked)]
+    plain = [one for one in others if not (one.strict or one.revoked)]
     if not (entry.strict or entry.revoked):
-        dropped = set(plain[: 1 - PLAIN_MAX])
+        alike = [one.id for one in plain if one.kind == entry.kind]
+        dropped = set(alike[: 1 - PLAIN_MAX])
         return [*(one for one in others if one.id not in dropped), entry]
     count = len(others) - len(plain)
     is_listed = entry.strict and len(others) < len(entries)

@@ -111,8 +111,8 @@ def _inputs(spec: JobSpec) -> Iterator[InputView]:
     origins, names = chain(spec.origins, repeat("")), chain(spec.input_names, repeat(""))
     for urls, origin, name in zip(spec.inputs, origins, names, strict=False):
         url = urls[0] if urls else ""
-        # Whoever knows the id of a blob can read it, without the token of its tag.
-        is_guarded = bool(spec.protected_tags) and url.startswith(BLOB)
+        # Whoever knows the id of a blob can read it, also without a right to the tag that lists it.
+        is_guarded = bool(spec.protected_tags or spec.temporary_tag) and url.startswith(BLOB)
         yield InputView(
             url="" if is_guarded else _public(url),
             origin="" if is_guarded and BLOB in origin else _public(origin),

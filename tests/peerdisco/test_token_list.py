@@ -116,10 +116,11 @@ async def test_one_dead_node_of_three_locks_nobody_out(cluster, dead):
 async def test_plain_tokens_need_no_majority_and_do_not_fill_the_list(cluster):
     async with running(cluster, 0) as tokens:
         await tokens.add(entry(STRICT))
+        await tokens.add(replace(entry(PLAIN), id="session", kind="session"))
         for number in range(PLAIN_MAX + 5):
             await tokens.add(replace(entry(PLAIN), id=str(number)))
         listed = [one.id for one in await tokens.entries()]
-        assert listed == ["strict", *map(str, range(5, PLAIN_MAX + 5))]
+        assert listed == ["strict", "session", *map(str, range(5, PLAIN_MAX + 5))]
         cluster.network.island[cluster[0].id] = 1
         began_at = now()
         for number in range(2000):

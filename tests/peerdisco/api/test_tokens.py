@@ -197,7 +197,7 @@ def test_every_route_for_read_only_tokens_has_been_checked(whole_node):
 
 
 @pytest.fixture(scope="module")
-def contents(cluster):
+def contents(cluster, tmp_path_factory):
     """The names of ended jobs, and the ids of the blobs that have their packs and items."""
     files = DDFS(cluster)
     files.tag("guarded", [["raw://a"]])
@@ -206,6 +206,9 @@ def contents(cluster):
         Job(name, cluster).run(input=["raw://a"], map=lambda line, _: [(line, 1)], params=params)
         for name, params in (("small", SECRET), ("large", [SECRET, random.randbytes(1 << 20)]))
     ]
+    brought = tmp_path_factory.mktemp("brought") / "private.txt"
+    brought.write_text(SECRET * 100_000)
+    jobs.append(Job("brings", cluster).run(input=[str(brought)], map=lambda line, _: []))
     for job in jobs:
         job.wait(timeout=60)
     items = peerdisco.map(len, [random.randbytes(2 << 20)], name="items", peer=cluster)
@@ -215,7 +218,7 @@ def contents(cluster):
     while not all(files.exists(JOB_TAG + name) for name in names):
         assert time.monotonic() < deadline
         time.sleep(0.05)
-    small, large = (files.urls(JOB_TAG + name) for name in names)
+    small, large = (files.urls(JOB_TAG + name) for name in names[:2])
     hidden = [blob_id(urls[0]) for urls in (small[0], large[0], large[1])]
     return [*names, items.name], hidden
 
