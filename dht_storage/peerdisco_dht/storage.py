@@ -221,7 +221,9 @@ class Storage:
 
     async def movement(self, command: Command) -> Movement:
         """What a change of the layout would move; nothing is changed."""
-        return movement(self.layout, command, (await self.health.inventory()).sizes())
+        sizes = (await self.health.inventory()).sizes()
+        await asyncio.sleep(0)  # with hundreds of nodes, each of the two takes a while
+        return movement(self.layout, command, sizes)
 
     def shares(self) -> dict[NodeId, int]:
         """How many partitions each node stores."""

@@ -44,10 +44,11 @@ AMBIGUOUS = (OOB, DISCO_RESULTS_TAG.removeprefix(JOB_TAG))
 RECORD_BYTES_MAX = 64 * 1024 * 1024
 TASKS_BYTES_MAX = 64 * 1024
 """Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
-NAMES_PER_PAGE = 1000
-NAME_PAGES_MAX = 100
-"""Maximum number of pages that are read; jobs beyond them are missing from lists."""
-KINDS_MAX = NAMES_PER_PAGE * NAME_PAGES_MAX
+NAMES_PER_PAGE = 12_500
+"""Each page is a call to every node. It may be shorter."""
+NAMES_MAX, NAME_PAGES_MAX = 100_000, 100
+"""So many names and pages are read at most; jobs beyond them are missing from lists."""
+KINDS_MAX = NAMES_MAX
 """Maximum number of ambiguous names whose kind is cached: enough for a whole list."""
 ORDERED_MAX = 16_384
 """Sort keys of job names that stay cached."""
@@ -107,6 +108,8 @@ class Archive:
             whole = whole and is_sure and not page.missing
             if page.next is None:
                 return found, whole
+            if len(found) >= NAMES_MAX:
+                break
             after = page.next
         return found, False
 

@@ -219,6 +219,32 @@ async def test_listing_pages_through_all_partitions_in_order(cluster):
 
 
 @in_cluster(6)
+async def test_a_page_is_full_although_nodes_have_more_than_their_share(cluster, monkeypatch):
+    monkeypatch.setattr("peerdisco_dht.registers.listing.SHARE_SLACK", 0)
+    tags, names = cluster[0].storage.tags, tuple(f"t{number:02}" for number in range(60))
+    for name in names:
+        await tags.append(name, [["x"]])
+    for limit in (12, 20, 40):
+        page = await tags.list(limit=limit)
+        assert (names[:limit], names[limit - 1]) == (page.names, page.next)
+
+
+@in_cluster(6)
+async def test_a_glance_has_what_a_majority_has_of_existing_tags(cluster):
+    storage, names = cluster[0].storage, [f"t{number}" for number in range(30)]
+    for name in names:
+        blob = await storage.blobs.put_bytes(name.encode(), owner="me")
+        await storage.tags.append(name, [[f"blob:{blob.id}"], ["x"]])
+    await storage.tags.delete(names.pop())
+    await asyncio.sleep(1)
+    exact = {name: await storage.tags.contents(name) for name in names}
+    assert exact == await storage.tags.glance([*names, "t29", "never"])
+    await cluster.crash("n1")
+    await cluster.crash("n2")
+    assert (await storage.tags.glance(names)).items() < exact.items()
+
+
+@in_cluster(6)
 async def test_listing_names_the_partitions_that_did_not_answer(cluster):
     for number in range(30):
         await cluster[0].storage.tags.append(f"t{number}", [["x"]])

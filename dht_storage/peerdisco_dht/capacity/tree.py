@@ -163,7 +163,7 @@ class TagTree:
             while after is not None:
                 if loop.time() > count.asked_at + UNWATCHED_S:
                     return
-                tags, after = await self._usage.page(prefix, after)
+                tags, after = await self._usage.page(prefix, after, is_for_display=True)
                 await builder.add(tags, self._usage)
                 count.tags_read += len(tags)
             count.levels, count.began = await builder.finish(), began

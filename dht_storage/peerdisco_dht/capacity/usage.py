@@ -28,6 +28,8 @@ BLOBS_MAX = 2_000_000
 TAGS_AT_A_TIME = 32
 PAGE = 1000
 """Maximum number of names in a request."""
+MANY_NODES, LARGE_PAGE = 20, 5000
+"""Every page asks all nodes, so with many of them a count for display takes larger ones."""
 PAGE_BLOBS = 100_000
 """A page of tags ends early once they name more blobs."""
 
@@ -106,13 +108,14 @@ class Usage:
         return [await tally.used(sizes) for tally in tallies]
 
     async def page(
-        self, prefix: str, after: str
+        self, prefix: str, after: str, *, is_for_display: bool = False
     ) -> tuple[dict[str, tuple[str, Sequence[str]]], str | None]:
         """The owner and the blobs of the next tags, in order, and the name to continue after.
 
         Raises Unavailable when one cannot be read.
         """
-        page = await self._tags.list(prefix, after=after, limit=PAGE)
+        is_large = is_for_display and len(self._site.layouts.layout.nodes) >= MANY_NODES
+        page = await self._tags.list(prefix, after=after, limit=LARGE_PAGE if is_large else PAGE)
         if page.missing:
             raise Unavailable(
                 f"partition {page.missing[0]} of the tags is not readable at the moment"
@@ -125,10 +128,13 @@ class Usage:
                 raise ConnectionError(f"tag {name}: {error}") from error
 
         tags: dict[str, tuple[str, Sequence[str]]] = {}
+        glanced = await self._tags.glance(page.names) if is_for_display else {}
         named = 0
         for start in range(0, len(page.names), TAGS_AT_A_TIME):
             some = page.names[start : start + TAGS_AT_A_TIME]
-            for name, contents in (await ask_all(some, read)).items():
+            others = await ask_all([name for name in some if name not in glanced], read)
+            for name in some:
+                contents = glanced.get(name) or others[name]
                 if isinstance(contents, Exception):
                     raise Unavailable(str(contents))
                 if contents is not None:

@@ -8,9 +8,12 @@ snapshot: names that are created or deleted while it runs may or may not be in i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from operator import attrgetter
+
+from msgspec.structs import replace
 
 from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.calls import complete
@@ -27,6 +30,8 @@ from peerdisco_dht.registers.service import NAMES
 
 CORRUPT = NameEntry(Ballot(-1), listed=False)
 """An entry that cannot be read: one from any other node outranks it."""
+SHARE_SLACK, SHARE_MIN = 2, 10
+"""A node is first asked only for this multiple of its usual share of a page, and so many more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,18 +68,34 @@ async def list_names(
         if node.id not in layouts.layout.lost
     )
 
-    async def ask(node: NodeId) -> NamesPage:
-        page = await epochs.call(node, NAMES, request, timeout_s=config.call_timeout_s)
-        complete(node, page.entries, page.names)
-        return page
+    async def ask_for(limit: int, some: Sequence[NodeId]) -> dict[NodeId, NamesPage]:
+        async def ask(node: NodeId) -> NamesPage:
+            wanted = replace(request, limit=limit)
+            page = await epochs.call(node, NAMES, wanted, timeout_s=config.call_timeout_s)
+            complete(node, page.entries, page.names)
+            return page
 
-    responses = await ask_all(list(nodes), ask)
-    pages = {node: page for node, page in responses.items() if isinstance(page, NamesPage)}
+        responses = await ask_all(some, ask)
+        return {node: page for node, page in responses.items() if isinstance(page, NamesPage)}
+
+    share = SHARE_SLACK * request.limit * layouts.layout.replicas // max(len(nodes), 1) + SHARE_MIN
+    pages = await ask_for(min(share, request.limit), list(nodes))
+    if share < request.limit and (cut := _cut_short(pages, request.limit)):
+        pages |= await ask_for(request.limit, cut)
     if not pages:
         raise Unavailable("no storage node responds")
     names, following = merge(pages, request.limit, hidden=hidden)
     missing = () if len(pages) == len(nodes) else _without_quorum(layouts, pages)
     return Page(names, following, missing)
+
+
+def _cut_short(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
+    """The nodes that may have more of the first `limit` names than they have sent."""
+    ends = {node: page.names[-1] for node, page in pages.items() if page.more and page.names}
+    if not ends:
+        return []
+    names = sorted(dict.fromkeys(chain.from_iterable(page.names for page in pages.values())))
+    return [node for node, end in ends.items() if len(names) < limit or end < names[limit - 1]]
 
 
 def merge(

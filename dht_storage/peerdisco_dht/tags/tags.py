@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
 
-from peerdisco_common.codec import decode, encode
+from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import is_id
 from peerdisco_dht.blobs.replica_sets import USUAL, check_replicas, check_setting
@@ -31,11 +32,13 @@ from peerdisco_dht.errors import (
 )
 from peerdisco_dht.fanout import ask_all
 from peerdisco_dht.pacing import in_steps
+from peerdisco_dht.registers.glancing import glance
 from peerdisco_dht.registers.listing import list_names
 from peerdisco_dht.registers.messages import (
     NamesRequest,
     Operation,
     OperationResponse,
+    RegisterValue,
     Result,
 )
 from peerdisco_dht.registers.router import Router
@@ -88,6 +91,7 @@ PREFIX = "t/"
 """The prefix of the names of tag registers, so that kinds never collide."""
 SEGMENTS_AT_A_TIME = 8
 SEGMENT_BYTES_MAX = 64 << 20
+GLANCE_STEP_BYTES = 64 << 10
 TAIL_CHARACTERS_MAX = 1 << 18
 """Entries whose URLs are longer than this in total go into segments, however few they are."""
 UNIQUE_TRIES_MAX = 16
@@ -448,6 +452,22 @@ class Tags:
         """Owner of a tag and what it names, for internal use without tokens; None without one."""
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.named(head)) if head is not None else None
+
+    async def glance(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
+        """As `contents`, for display and much cheaper; for those of the tags where that works."""
+        found: dict[str, tuple[str, Sequence[str]]] = {}
+        values = await glance(self._site, [PREFIX + name for name in names])
+        work = 0
+        for register, data in values.items():
+            with suppress(BadMessage, Unavailable):
+                head = open_content(register, decode(data, RegisterValue))
+                if head is not None and not head.deleted and not segments(head):
+                    urls = (url for one in head.items if isinstance(one, Entry) for url in one.urls)
+                    found[register.removeprefix(PREFIX)] = head.owner, ids_in(urls)
+            if (work := work + len(data)) > GLANCE_STEP_BYTES:
+                work = 0
+                await asyncio.sleep(0)
+        return found
 
     async def links(self, name: str) -> Sequence[str]:
         """The URLs of a tag's entries that have no blob, for internal use without tokens."""
