@@ -6,7 +6,12 @@ When the nodes ran too many attempts to show, consecutive ones of a stage are me
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from functools import reduce
+from itertools import groupby
+from operator import attrgetter
+
+from msgspec.structs import replace
 
 from peerdisco.coordination.details.messages import Span
 from peerdisco.coordination.state.messages import AttemptState
@@ -14,6 +19,8 @@ from peerdisco.coordination.state.messages import AttemptState
 SPANS_MAX = 3000
 """Spans of all nodes together, as long as no node has more than a few lanes of them."""
 
+FOLDED_FROM = 4500
+"""A timeline with more spans, of thousands of slots, is `folded`."""
 SEVERITY = (
     AttemptState.DONE,
     AttemptState.STOPPED,
@@ -63,6 +70,25 @@ class Lanes:
             lane[-1] = _joined(lane[-1], span)
         else:
             lane.append(span)
+
+
+def folded(spans: Iterable[Span]) -> Iterator[list[Span]]:
+    """For each node its share of SPANS_MAX, by merging spans that overlap too.
+
+    Only those of one stage and state are merged, so a node may have a few more.
+    """
+    nodes: dict[str, list[Span]] = {}
+    for span in spans:
+        nodes.setdefault(span.node, []).append(span)
+    for own in nodes.values():
+        size = -(-len(own) * len(nodes) // SPANS_MAX)
+        own.sort(key=attrgetter("stage", "state", "since"))
+        kinds = (list(kind) for _, kind in groupby(own, attrgetter("stage", "state")))
+        yield [_union(kind[at : at + size]) for kind in kinds for at in range(0, len(kind), size)]
+
+
+def _union(spans: Sequence[Span]) -> Span:
+    return replace(reduce(_joined, spans), until=max(span.until for span in spans))
 
 
 def _end(lane: list[Span]) -> float:

@@ -11,7 +11,7 @@ from collections.abc import Generator, Iterator, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
-from peerdisco.coordination.details.lanes import Lanes
+from peerdisco.coordination.details.lanes import FOLDED_FROM, Lanes, folded
 from peerdisco.coordination.details.messages import SlowTask, Span, Spread, StageSurvey, Survey
 from peerdisco.coordination.details.tasks import running_attempt
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
@@ -80,10 +80,16 @@ class Surveyor:
             yield
         stages = tuple(seen.summary(state, now) for seen in self._stages)
         slow = [one for stage in stages for one in stage.slow]
+        shown = [*self._lanes, *_running(state, len(stages))]
+        if len(shown) > FOLDED_FROM:
+            every, shown = shown, []
+            for of_node in folded(every):
+                shown += of_node
+                yield
         return Survey(
             at=now,
             stages=stages,
-            spans=(*self._lanes, *_running(state, len(stages))),
+            spans=tuple(shown),
             coordinators=tuple(state.coordinators),
             slow=_longest(slow),
         )

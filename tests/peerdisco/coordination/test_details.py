@@ -1,6 +1,7 @@
 """What people learn of a job's tasks: while it runs, and from the archive."""
 
 import itertools
+from collections import Counter
 
 import pytest
 
@@ -248,6 +249,23 @@ async def test_what_is_too_much_to_see_is_joined_but_no_failure_is_lost(monkeypa
     assert (400, 4) == (sum(span.attempts for span in spans), sum(span.bad for span in spans))
     for one, other in itertools.pairwise(spans):
         assert one.node != other.node or one.until <= other.since
+
+
+async def test_attempts_of_thousands_of_slots_are_joined_although_they_overlap():
+    job = Job(6000)
+    for task in range(6000):
+        attempt = job.begin(task, f"n{task % 20}", task / 6000)
+        if task == 7:
+            job.fail(attempt, 2.0)
+        elif task % 2:
+            job.finish(attempt, 2.0 + task)
+    spans = (await job.survey(7000.0)).spans
+    assert len(spans) < 3100
+    attempts = Counter()
+    for span in spans:
+        attempts[span.state.value] += span.attempts
+    assert {"running": 3000, "done": 2999, "failed": 1} == attempts
+    assert 6001.0 == max(span.until for span in spans)
 
 
 async def test_the_archive_has_the_same_tasks():

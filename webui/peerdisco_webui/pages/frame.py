@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import TypeVar, cast
 
 from aiohttp import hdrs, web
 
@@ -20,6 +21,8 @@ from peerdisco_webui.ports import Cluster
 from peerdisco_webui.rest.errors import ApiError, NotFound
 from peerdisco_webui.rest.messages import ClusterView, MemberView
 from peerdisco_webui.verdict import summarize
+
+T = TypeVar("T")
 
 REFRESH_HEADER = "X-Peerdisco-Refresh"
 """Marks the periodic requests of open tabs, which may share what was just made for another."""
@@ -73,6 +76,15 @@ class _Shared:
     rendered_at: float = 0.0
 
 
+@dataclass(slots=True)
+class _Read:
+    """What was last read for refreshes."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    value: object = None
+    until: float = 0.0
+
+
 class Frame:
     """Turns pages into responses."""
 
@@ -81,6 +93,7 @@ class Frame:
         self.wall_time = wall_time
         self._assets = Assets()
         self._shared: BoundedDict[tuple[str, Access], _Shared] = BoundedDict(SHARED_MAX)
+        self._read: BoundedDict[Hashable, _Read] = BoundedDict(SHARED_MAX)
         self._surveyed: tuple[float, ClusterView, Sequence[MemberView]] | None = None
 
     def routes(self) -> tuple[Route, ...]:
@@ -144,6 +157,17 @@ class Frame:
                     shared.still = page if page.is_still else None
                 shared.until = now() + SHARED_S
             return shared.html
+
+    async def once(self, request: web.Request, read: Callable[[str], Awaitable[T]], key: str) -> T:
+        """What `read` returns; different pages that refresh together share one call."""
+        if REFRESH_HEADER not in request.headers:
+            self._read.pop((read, key), None)  # no later refresh may show something older
+            return await read(key)
+        shared, now = self._read.setdefault((read, key), _Read()), asyncio.get_running_loop().time
+        async with shared.lock:
+            if now() >= shared.until:
+                shared.value, shared.until = await read(key), now() + SHARED_S
+            return cast("T", shared.value)
 
     def survey(self, request: web.Request) -> tuple[ClusterView, Sequence[MemberView]]:
         """The verdict and the members, which take milliseconds in a large cluster."""

@@ -105,7 +105,7 @@ class JobPages:
 
     async def job(self, tab: str, values_of: Tab, request: web.Request) -> Page:
         """One tab of a job."""
-        job, is_outdated = await self._status(request.match_info["name"])
+        job, is_outdated = await self._status(request)
         values: Values = {}
         with contextlib.suppress(Unavailable, OSError):
             # The overview does without each of its parts by itself.
@@ -114,12 +114,13 @@ class JobPages:
         values |= {"job": job, "tab": tab, "is_outdated": is_outdated, "is_loaded": bool(values)}
         return Page(f"job_{tab}.html", **values).still(when=job.state.is_final)
 
-    async def _status(self, name: str) -> tuple[JobView, bool]:
+    async def _status(self, request: web.Request) -> tuple[JobView, bool]:
         """The status, and whether it is only the last one known."""
+        name = request.match_info["name"]
         known = self._known.use(name)
         try:
             async with asyncio.timeout(STATUS_TIMEOUT_S if known else None):
-                job = await self._views.jobs.status(name)
+                job = await self._frame.once(request, self._views.jobs.status, name)
         except (Unavailable, OSError):
             if known is None:
                 raise

@@ -84,7 +84,10 @@ class StageReports:
             async with asyncio.timeout(REPORT_TIMEOUT_S), kept.lock:
                 if now() >= kept.until or kept.finished_at != job.finished_at:
                     times = await self._tasks.timeline(job.name)
-                    kept.report, kept.finished_at = _report(times, job), job.finished_at
+                    # In a thread, since thousands of spans would hold up the loop.
+                    loop = asyncio.get_running_loop()
+                    kept.report = await loop.run_in_executor(None, _report, times, job)
+                    kept.finished_at = job.finished_at
                     keep_s = float("inf") if job.finished_at else len(times.spans) / SPANS_PER_S
                     kept.until = now() + keep_s
                 is_missing = False
@@ -138,7 +141,8 @@ class StagePages:
         return Page("task.html", job=job, number=number, task=found.tasks[0])
 
     async def _stage(self, request: web.Request) -> tuple[JobView, int]:
-        job = await self._views.jobs.status(request.match_info["name"])
+        name = request.match_info["name"]
+        job = await self._frame.once(request, self._views.jobs.status, name)
         text = request.match_info["stage"]
         if not _is_number(text) or int(text) >= len(job.stages):
             raise NotFound(f"job {job.name} has no stage {text[:20]}")
