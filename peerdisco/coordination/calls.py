@@ -52,6 +52,7 @@ JOIN = Method("job/join", Form, Response)
 """`FORM` for jobs above wire version 1. The first release does not serve it, so it cannot join."""
 OVER = Method("job/over", Over, Response)
 LIST = Method("job/list", Nothing, JobSummaries)
+AWAIT_LIST = Method("job/await_list", Nothing, JobSummaries)
 OFFER = Method("job/offer", Offer, Nothing)
 FAULT = Method(FAULT_METHOD, Fault, Nothing)
 """A task failed on the called node, and then succeeded on another one."""

@@ -31,6 +31,7 @@ from peerdisco.coordination.details.messages import (
 from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.known_names import RecentChanges
 from peerdisco.coordination.ports import RAFT_ERRORS, STORAGE_ERRORS, Ports
+from peerdisco.coordination.quiet_nodes import next_report
 from peerdisco.coordination.replica import JobGroup, JobReplica, command
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobEnded, JobPhase
@@ -394,6 +395,7 @@ class JobGroups:
         calls.serve(rpc, calls.JOIN, lambda _, form: self.form(form))
         calls.serve(rpc, calls.OVER, self._serve_over)
         calls.serve(rpc, calls.LIST, self._serve_list)
+        calls.serve(rpc, calls.AWAIT_LIST, self._serve_await_list)
         serve(calls.START, lambda leader, _, request: leader.start(request))
         serve(calls.PACK, lambda leader, *_: leader.logged_pack())
         serve(calls.KILL, lambda leader, *_: leader.kill())
@@ -413,6 +415,9 @@ class JobGroups:
     async def _serve_over(self, _node: str, request: Over) -> Response:
         await self.over(request.job, may_keep=request.may_keep)
         return Response(ResponseCode.OK)
+
+    async def _serve_await_list(self, node: str, request: Nothing) -> JobSummaries:
+        return await next_report(lambda: self._serve_list(node, request))
 
     async def _serve_list(self, _node: str, _request: Nothing) -> JobSummaries:
         shown = [self._shown(hosted) for hosted in self._hosted.values()]

@@ -21,6 +21,7 @@ from peerdisco.coordination.archive import Archive, newest_first
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.known_names import KnownNames
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.coordination.quiet_nodes import NODES_MIN, QUIET, QuietNodes
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobSummaries, JobSummary, RecordState
 from peerdisco.coordination.state.view import job_summary
@@ -88,6 +89,7 @@ class Listing:
         self._rejected: BoundedDict[Hashable, dict[str, None]] = BoundedDict(SEARCHES_MAX)
         self._reported: tuple[float, Sequence[JobSummaries]] = float("-inf"), ()
         self._periodic = asyncio.Lock()
+        self._quiet = QuietNodes(ports, config.call_timeout_s)
         self._reader = _Reader(lambda names: each(names, self._read_ahead))
         self._measurer = _Reader(self._measure)
 
@@ -96,6 +98,7 @@ class Listing:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reader.run())
             group.create_task(self._measurer.run())
+            group.create_task(self._quiet.run())
 
     async def page(
         self,
@@ -185,9 +188,9 @@ class Listing:
         """
         return _merged(await self._reports())
 
-    async def _reports(self) -> Sequence[JobSummaries]:
+    async def _reports(self, *, is_periodic: bool = False) -> Sequence[JobSummaries]:
         rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
-        summaries: dict[str, JobSummaries] = {}
+        summaries = self._quiet.reports() if is_periodic else {}
 
         async def ask(node: str) -> None:
             try:
@@ -196,7 +199,10 @@ class Listing:
                 logger.debug("event=list_failed node=%s error=%s", node, error)
 
         nodes = self._ports.members.lasting()
-        await each(nodes, ask)
+        asked = [node for node in nodes if node not in summaries]
+        await each(asked, ask)
+        if is_periodic and len(nodes) >= NODES_MIN:
+            self._quiet.watch(node for node in asked if summaries.get(node) == QUIET)
         return [summaries.get(node, JobSummaries(whole=False)) for node in nodes]
 
     async def _names(self, prefix: str, text: str, after: str, *, is_periodic: bool) -> _Names:
@@ -227,7 +233,7 @@ class Listing:
         now, known = asyncio.get_running_loop().time, self._known_names
         async with self._periodic:
             if now() >= self._reported[0]:
-                began, responses = now(), await self._reports()
+                began, responses = now(), await self._reports(is_periodic=True)
                 if not known.follow(responses, began):
                     names, is_whole = await self._archived_names("")
                     live = [job.name for response in responses for job in response.jobs]

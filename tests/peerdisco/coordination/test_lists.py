@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 
-from peerdisco.coordination import known_names, listing
+from peerdisco.coordination import calls, known_names, listing
 from peerdisco.coordination.state.messages import JobSummaries
 
 
@@ -143,6 +143,26 @@ async def test_a_periodic_list_follows_other_nodes_without_listing_names(world, 
     assert [names[::-1], names[1::-1]] == await shown()
     await world.nodes["n1"].jobs.purge(names[1])
     assert [names[::-2], names[:1]] == await shown()
+
+
+async def test_periodic_lists_ask_quiet_nodes_again_once_they_have_a_job(world, pack, monkeypatch):
+    monkeypatch.setattr(listing, "NODES_MIN", 2)
+    monkeypatch.setattr(listing, "SHARED_S", 0.0)
+    world.gates["map"] = asyncio.Event()
+    await world.start("n0", "n1", "n2", "n3")
+    watcher, call, called = world.nodes["n3"].jobs.listing, calls.call, []
+
+    async def noted(rpc, node, method, *more):
+        called.append(method)
+        return await call(rpc, node, method, *more)
+
+    await watcher.page(is_periodic=True)
+    monkeypatch.setattr(calls, "call", noted)
+    assert (await watcher.page(is_periodic=True)).whole
+    assert calls.LIST not in called
+    await submit(world, "n0", pack())
+    await world.until(lambda: "n0" not in watcher._quiet.reports())
+    assert ["job@1"] == [job.name for job in (await watcher.page(is_periodic=True)).jobs]
 
 
 def test_names_are_listed_anew_when_a_change_may_have_been_missed():
