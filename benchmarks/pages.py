@@ -1,6 +1,6 @@
 """What the pages cost a node among 200, with 10,000 jobs, 100,000 tags and a job of 50,000 tasks.
 
-    make bench NAME=pages                                    under four minutes
+    make bench NAME=pages                                    about four minutes
     make bench NAME=pages ARGS="--size 0.05 --seconds 3"     a quick look
     make bench NAME=pages ARGS="--inputs /tmp/pages"         keeps the data for the next run
 
@@ -23,6 +23,8 @@ The last line is one JSON object:
     loop_ms_max        the longest callback or garbage collection meanwhile, cold visits included,
                        in CPU time; `turn_ms_max` has all callbacks that were due together
     ten_tabs_cpu_pct   the most that ten tabs add to `idle_cpu_pct`, the node's cost without any
+    count_cpu_s        the sizes of all tags, which a visit of `/data` counts in the background;
+                       open tabs repeat that too seldom to show in their figure
 """
 
 from __future__ import annotations
@@ -85,6 +87,8 @@ class Measurement:
                 with closing(Tab(self._cluster.node.http, page)) as tab:
                     with self._cluster.spending() as spent:
                         visits[page].append((tab.load(), spent))
+                if page == "/data":
+                    self._count()
             with self._cluster.spending() as afterwards:
                 time.sleep(PAUSE_SHARE * self._seconds)
             self._note(loop_ms_max=afterwards.hold_ms, turn_ms_max=afterwards.turn_ms)
@@ -100,6 +104,13 @@ class Measurement:
             figures = f"{cold_ms:8.0f}{1000 * cold.cpu_s:8.0f}{page_ms:8.0f}{cpu_ms[page]:8.0f}"
             print(f"{_short(page):60}{figures}{_held(longest)}", flush=True)
         return cpu_ms
+
+    def _count(self) -> None:
+        with self._cluster.spending() as spent:
+            self._cluster.finish_count()
+        self._note(count_cpu_s=spent.cpu_s, loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
+        if spent.seconds > 1:
+            print(f"{'sizes of all tags':60}{spent.cpu_s:8.1f} CPU s{_held(spent)}", flush=True)
 
     def _tabs(self, title: str, pages: Sequence[str]) -> None:
         with ExitStack() as stack:

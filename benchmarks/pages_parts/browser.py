@@ -21,7 +21,7 @@ QUERIES: Mapping[str, Sequence[str]] = {
     "/": ("nodes=table",),
     "/jobs": ("name=job7", "state=failed"),
     "/jobs/{name}/stages/{stage}": ("only=running",),
-    "/data": ("prefix=flat:",),
+    "/data": ("prefix=flat:", "prefix=flat:&sort=size", "deleted=1"),
 }
 """What makes a page do other work, by its route."""
 

@@ -21,7 +21,7 @@ from peerdisco import Job, connect
 from peerdisco.demo.nodes import HOST, DaemonProcess, _environment
 
 BENCHMARKS = Path(__file__).parent.parent
-PATIENCE_S = 600.0
+PATIENCE_S = 240.0
 POLL_S = 1.0
 
 
@@ -115,6 +115,10 @@ class Cluster:
         """Let the waiting tasks end, and wait until the job is archived."""
         print(file=self._crowd.stdin, flush=True)
         self._until(lambda: is_archived(self.node, name), "the job does not end")
+
+    def finish_count(self) -> None:
+        """Wait for the sizes of all tags, which a visit of `/data` has asked for."""
+        self._until(lambda: self._get("usage/tree?wait_s=0")["tags_read"] is None, "no sizes")
 
     def job(self, name: str) -> dict[str, Any]:
         """The status of a job."""

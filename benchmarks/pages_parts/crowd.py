@@ -3,8 +3,10 @@
     python -m pages_parts.crowd FOLDER SEED_PORT TASKS RESULT_URL
 
 They are the product's `Node`, each with its own ports, TLS and stores, but start no workers and do
-not check each other's copies, which would connect each to all. It prints the paths of all pages
-once the nodes are ready. A line of input ends the waiting tasks, and the end of input the process.
+not check each other's copies, which would connect each to all. Each counts its own copies only
+once, since on machines of their own they would count at the same time. It prints the paths of all
+pages once the nodes are ready.
+A line of input ends the waiting tasks, and the end of input the process.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ from peerdisco.host.machine import host_machine
 from peerdisco.machine import NoMeter, SameInstallation
 from peerdisco.messages import Finished, Output
 from peerdisco.node import Node, run_node
+from peerdisco_dht.capacity.inventory import NodeInventory
 from peerdisco_gossip.broadcast import Rumours
 from peerdisco_webui.pages import Pages
 
@@ -48,11 +51,16 @@ SETTINGS = {
     "raft.election_timeout": 10.0,
     "storage.call_timeout_s": 10.0,
     "coordination.call_timeout_s": 10.0,
+    "coordination.commit_timeout_s": 60.0,
+    "coordination.ask_timeout_s": 90.0,
+    "coordination.silence_s": 30.0,
+    "coordination.scheduler.copies_max": 1,  # else each slow task would get backups
 }
 """Of all nodes. Those of the crowd wait for one core, which is no reason to suspect them."""
 SLOTS = 8
 QUICK_SHARE = 0.85
-"""Of the tasks; they end at once."""
+QUICK_S = 0.3
+"""So many of the tasks take only so long. Of shorter ones each slot would take dozens at a time."""
 SLOW_S = (40.0, 120.0)
 """How long the others take, so that the job changes all the time while it is looked at."""
 
@@ -67,6 +75,7 @@ class Tasks:
 
     async def attempt(self, running: Any, *_: object) -> Finished:
         """Do nothing for a while, and report a result."""
+        await asyncio.sleep(QUICK_S)
         if running.assignment.task >= QUICK_SHARE * self._count:
             with suppress(TimeoutError):
                 async with asyncio.timeout(random.uniform(*SLOW_S)):
@@ -121,6 +130,13 @@ class Crowd:
             node.storage._repair._coverage.scan_begins(0.0, node.storage.layout.since)
             node.storage._repair._coverage.scan_ends()
 
+        async def count_once() -> NodeInventory:
+            if not counted:
+                counted.append(await count())
+            return counted[0]
+
+        count, counted = node.storage.health._counter.count, []
+        vars(node.storage.health._counter).update(count=count_once)
         vars(node).update(_clients=nullcontext)
         vars(node._clock).update(run=_nothing)
         vars(node.membership).update(run=gossip_later)
