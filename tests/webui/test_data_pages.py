@@ -70,7 +70,7 @@ async def test_an_open_tab_shows_changes_without_counting_again(web, monkeypatch
 
 
 async def test_names_are_there_before_the_first_count_ends(web, monkeypatch):
-    async def never(*_):
+    async def never(*_, **options):
         await asyncio.Event().wait()
 
     monkeypatch.setattr(Usage, "page", never)
