@@ -149,7 +149,7 @@ class FakeDirectory:
     async def sizes(self, names, *, wait_s):
         return {}
 
-    async def page(self, prefix, *, text, after, limit):
+    async def page(self, prefix, *, text, after, limit, is_periodic=False):
         job = JobSummary(f"{prefix}@{after}", "me", JobPhase.KILLED, 1.0, coordinator="n1")
         return JobList([job][:limit], self.whole, job.name)
 
