@@ -437,6 +437,7 @@ def jobdict(name: str, cluster: Cluster, output: Output) -> None:
 @client_command
 def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
     """Stop jobs. Their finished tasks stay on the disks for --resume; `purge` deletes them."""
+    _check_named(*names)
     for name in names:
         found = resolve_job(cluster, name, only_reads=False)
         cluster.kill(found)
@@ -473,6 +474,7 @@ def purge(
         cluster.job(found)  # a mistyped name must not look purged
         return found
 
+    _check_named(*names)
     if not owner and click.get_current_context().get_parameter_source("owner") is _GIVEN:
         raise click.UsageError("--owner is empty")  # an unset variable must not select all jobs
     if older_than is not None or states or owner or any(map(is_pattern, names)):
@@ -500,6 +502,7 @@ def _print_urls(urls: list[list[str]], output: Output) -> None:
 
 def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
     """The full name of a job, where `@` is the newest, and `@?TEXT` the newest with that text."""
+    _check_named(name)
     if "@" not in name:
         return _by_plain_name(cluster, name, only_reads=only_reads)
     if not name.startswith("@"):
@@ -521,6 +524,11 @@ def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
             if wanted in found.name:
                 return found.name
     raise NotFound(404, f"no job name contains {wanted!r}" if wanted else "no jobs")
+
+
+def _check_named(*names: str) -> None:
+    if not all(names):  # as from an unset variable
+        raise click.UsageError("the name of a job is empty; `peerdisco job list` has the names")
 
 
 def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:

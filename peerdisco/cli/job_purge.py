@@ -72,6 +72,8 @@ def purge_selected(
     else:
         if asks:
             _confirm(jobs)
+            if jobs[0].outcome is not None:  # the answer may have taken hours
+                jobs = _without_needed(jobs, cluster)
         with progress_line() as show:
             for done, job in enumerate(jobs):
                 show(f"{done:,} of {len(jobs):,} jobs purged")

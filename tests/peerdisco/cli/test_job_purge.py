@@ -158,6 +158,28 @@ def test_a_terminal_is_asked_first(jobs):
         assert left == jobs.names()
 
 
+def test_a_job_that_became_needed_before_the_answer_is_spared(jobs):
+    name, _ = jobs.ready("old"), jobs.ready("other")
+    ours, theirs = pty.openpty()
+    command = [sys.executable, "-m", "peerdisco", "job", "purge", "o*", "--peer", jobs.node.address]
+    with subprocess.Popen(command, stdin=theirs, stderr=subprocess.PIPE, text=True) as purge:
+        assert "ready" in purge.stderr.readline()
+        DDFS(jobs.cluster).tag("link", [[f"tag://disco:job:{name}"]])
+        os.write(ours, b"y\n")
+        said = purge.stderr.read()
+    os.close(ours)
+    os.close(theirs)
+    assert f"Keeping {name}: the tag link" in said
+    assert ["old"] == jobs.names()
+
+
+@pytest.mark.parametrize("command", ["purge", "kill", "show"])
+def test_an_empty_name_is_refused_before_anything_changes(run, jobs, command):
+    others = [jobs.ready("old")] if command == "purge" else []
+    assert "the name of a job is empty" in run("job", command, *others, "").stderr
+    assert len(others) == len(jobs.names())
+
+
 @pytest.mark.usefixtures("mixed")
 def test_filters_hold_on_a_node_that_ignores_them(run, jobs, monkeypatch):
     """A node of an earlier release lists all jobs, and they would all have been purged."""
