@@ -6,6 +6,7 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.api.jobs import STATES, WAIT_S_MAX, error_view, translated_jobs
+from peerdisco.api.masking import masked
 from peerdisco.coordination import JobPhase
 from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.state.messages import AddItems, DoneRequest
@@ -74,6 +75,6 @@ class ItemsApi:
                 state=STATES[found.phase],
                 error=error_view(found.error) if found.error else None,
                 is_last=found.phase is not JobPhase.ACTIVE and not found.has_more,
-                warnings=found.warnings,
+                warnings=tuple(map(masked, found.warnings)),
             )
         )

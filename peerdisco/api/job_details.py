@@ -8,12 +8,12 @@ from itertools import chain, repeat
 from aiohttp import web
 
 from peerdisco.api.jobs import LIST_MAX, JobsApi, translated_jobs
+from peerdisco.api.masking import masked
 from peerdisco.coordination.details.messages import DescriptionRequest
 from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.error_groups import OTHERS, ErrorGroup
 from peerdisco.messages import GPU, JobSpec, RunOptions, Stage
-from peerdisco.written_output import shown
-from peerdisco_common.urls import BLOB, RAW
+from peerdisco_common.urls import BLOB
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
@@ -87,15 +87,15 @@ class JobDetailsApi:
         nodes = sorted(group.nodes, key=lambda one: -one[1])
         return ErrorGroupView(
             failing=Failing(group.failing),
-            message=group.examples[0].message if group.signature else OTHERS,
+            message=masked(group.examples[0].message) if group.signature else OTHERS,
             count=group.count,
-            traceback=group.traceback,
+            traceback=masked(group.traceback),
             stage=group.stage,
             nodes=tuple((self._name_of(node), count) for node, count in nodes),
             examples=tuple(
                 ErrorExample(
                     number=one.number,
-                    message=one.message,
+                    message=masked(one.message),
                     node=self._name_of(one.node),
                     input=_public(one.input),
                     record=one.record,
@@ -123,7 +123,7 @@ def _inputs(spec: JobSpec) -> Iterator[InputView]:
 
 def _public(url: str) -> str:
     """A URL or a display name without credentials, and not too long."""
-    text = url if url.startswith(RAW) or "://" not in url else shown(url)
+    text = masked(url)
     return text if len(text) <= URL_CHARACTERS_MAX else f"{text[:URL_CHARACTERS_MAX]}…"
 
 

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.api.failures import translated
+from peerdisco.api.masking import masked
 from peerdisco.coordination import (
     JobPhase,
     JobRefused,
@@ -28,7 +29,7 @@ from peerdisco.coordination.state.history import forecasts_in, numbered, prepari
 from peerdisco.coordination.state.view import job_summary
 from peerdisco.messages import TaskError
 from peerdisco_common.urls import SEGMENT
-from peerdisco_webui.events import EventFilter
+from peerdisco_webui.events import PRINTED, EventFilter
 from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -311,6 +312,7 @@ class JobsApi:
                 if number > after + 1:
                     views.append(_left_out(after, number - 1, event.at))
                 text = _PREDECESSOR.sub(lambda id_: self._name(id_[0]), event.message)
+                text = text if text.startswith(PRINTED) else masked(text)
                 node = self._name(event.node)
                 views.append(EventView(number=number, at=event.at, node=node, text=text))
                 after = number
@@ -337,7 +339,7 @@ class JobsApi:
             items_done=job.items_done,
             items_failed=job.items_failed,
             outcome=OUTCOMES[job.status],
-            reason=job.reason,
+            reason=masked(job.reason),
             bytes=size,
         )
 
@@ -370,8 +372,8 @@ class JobsApi:
             results=job.results,
             error=error_view(job.error) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
-            forecasts=forecasts_in(job.events),
-            warnings=_warnings(job),
+            forecasts=tuple(map(masked, forecasts_in(job.events))),
+            warnings=tuple(map(masked, _warnings(job))),
             preparing=preparing_in(job),
             sampling=tuple(_stage(one, job.error) for one in job.sampling),
             ranges=job.ranges,
@@ -383,7 +385,7 @@ class JobsApi:
             items_done=summary.items_done,
             items_failed=summary.items_failed,
             outcome=OUTCOMES[job.status],
-            reason=summary.reason,
+            reason=masked(summary.reason),
         )
 
 
@@ -437,9 +439,9 @@ def error_view(error: TaskError) -> ErrorView:
     """An error as REST shows it."""
     return ErrorView(
         kind=error.kind.value,
-        message=error.message,
-        traceback=error.traceback,
-        input=_input(error),
+        message=masked(error.message),
+        traceback=masked(error.traceback),
+        input=masked(_input(error)),
         record=error.record,
         node=error.node,
         stage=error.stage,

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from aiohttp import web
 
 from peerdisco.api.jobs import translated_jobs
+from peerdisco.api.masking import masked
 from peerdisco.coordination.details.messages import (
     SlowTask,
     Span,
@@ -127,7 +128,7 @@ class TasksApi:
         return TaskView(
             task=task.number,
             state=TaskState(task.state),
-            input=task.input + node,
+            input=masked(task.input) + node,
             inputs=task.inputs,
             bytes_in=task.bytes_in,
             records_in=task.records_in,
@@ -152,7 +153,7 @@ class TasksApi:
             started_at=attempt.since,
             finished_at=attempt.until,
             state=AttemptState(attempt.state),
-            reason=attempt.reason,
+            reason=masked(attempt.reason),
             backup=attempt.backup,
         )
 
@@ -166,7 +167,7 @@ class TasksApi:
             state=AttemptState(span.state),
             attempts=span.attempts,
             failed=span.bad,
-            reason=span.reason,
+            reason=masked(span.reason),
             backup=span.backup,
             retry=span.retry,
             stage_number=span.stage,

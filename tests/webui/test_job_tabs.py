@@ -120,7 +120,7 @@ async def test_inputs_come_in_pages_and_without_credentials(cluster, web, whole_
     for word in ("running", "killed"):
         page = await eventually(web, f"/jobs/{job.name}/inputs?first=50", f"</span> {word}<")
         assert ["raw://49" in page, "raw://50" in page, "sesame" in page] == [False, True, False]
-        assert f"http://{place}<" in page
+        assert f"http://***@{place}?key=***<" in page
         found = await get(web, f"/api/v1/jobs/{job.name}/description?limit=2")
         assert (61, 2, 2) == (found["total"], found["next"], len(found["inputs"]))
         assert {"name": "max_cores", "value": "1"} in found["options"]
@@ -128,6 +128,24 @@ async def test_inputs_come_in_pages_and_without_credentials(cluster, web, whole_
     assert "dead" == (await get(web, f"/api/v1/jobs/{job.name}"))["state"]
     listed = [await get(web, f"/jobs?{query}") for query in ("state=killed", "state=failed")]
     assert [True, False] == ["waits" in page for page in listed]
+
+
+async def test_no_page_and_no_call_shows_the_credentials_of_an_input(cluster, web, whole_node):
+    place = f"{whole_node.address}/static/none"
+    url = f"http://ann:sesame@{place}?day=7&Signature=sesame"
+    job = Job("signed", cluster).run(input=[url], map=lambda *_: (), retries=0)
+    with pytest.raises(peerdisco.JobError):
+        job.wait()
+    pages = ("", "/errors", "/events", "/inputs", "/stages/0", "/stages/0/tasks/0")
+    calls = ("", "/errors", "/events", "/description", "/timeline", "/stages/0/tasks")
+    for path in (
+        *(f"/jobs/{job.name}{one}" for one in pages),
+        *(f"/api/v1/jobs/{job.name}{one}" for one in calls),
+        *("/", "/jobs", "/api/v1/jobs", f"/disco/ctrl/rawevents?name={job.name}"),
+    ):
+        text = html.unescape(str(await get(web, path)))
+        assert "sesame" not in text, path
+        assert path == "/" or f"http://***@{place}?day=7&Signature=***" in text, path
 
 
 async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):

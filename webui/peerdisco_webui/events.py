@@ -19,6 +19,9 @@ LEVELS = {
 }
 """The levels that each value of `level` selects."""
 
+PRINTED = "MSG:"
+"""Begins what a task has printed."""
+
 _WORDS = {
     "ERROR": "error",
     "FATAL": "error",

@@ -1,0 +1,39 @@
+"""The credentials of URLs in texts about a job."""
+
+import pytest
+
+from peerdisco.api.masking import masked
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("cannot read http://ann:p@ss@h/a: 403", "cannot read http://***@h/a: 403"),
+        ("https://token@h:8/a or ftp://ann:7@h/b", "https://***@h:8/a or ftp://***@h/b"),
+        ("s3://key:se/cr+et@bucket/a", "s3://***@bucket/a"),
+        ("zip://a.csv::https://ann:p@h/a.zip", "zip://a.csv::https://***@h/a.zip"),
+        ("a reason that is cut at http://ann:sesa", "a reason that is cut at http://***"),
+        ("(in https://h/a?page=2&sig=a/b%3D): 403", "(in https://h/a?page=2&sig=***): 403"),
+        ("with url: /a?t=0123456789abcdef&API_KEY=1", "with url: /a?t=***&API_KEY=***"),
+        ("https://h?MDEyMzQ1Njc4OWFiY2RlZg==", "https://h?***"),
+    ],
+)
+def test_credentials_are_masked(text, shown):
+    assert shown == masked(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "https://h/weather?city=Oslo&day=2026-01-02",
+        "http://h:8989/jobs/a@1:2 and http://[::1]:80/a@b and http://h:80",
+        "tag://disco:results:count@706:1:2",
+        "job://digest@node/count@706:1:2/0/1/2",
+        "ddfs://shop:sales",
+        "raw://ann@example.org",
+        "file:///mail/ann@example.org s3://logs/2026-0?.gz",
+        "which key? key=value",
+    ],
+)
+def test_all_else_stays(text):
+    assert text == masked(text)
