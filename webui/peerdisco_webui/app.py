@@ -230,7 +230,7 @@ async def _error_response(
     """A page for browsers with access, Disco's text for its programs, else problem+json."""
     if is_discos(request.path):
         return disco_error_response(error)
-    is_page = not request.path.startswith("/api/")
+    is_page = not request.path.startswith("/api/") or request.path.endswith("/download")
     wants_page = is_page and "text/html" in request.headers.get(hdrs.ACCEPT, "")
     if wants_page and isinstance(error, Unauthorized):
         return await frame.login_needed(request)

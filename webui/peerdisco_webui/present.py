@@ -144,7 +144,7 @@ def lasted(job: JobSummary, now: float) -> str:
     """How long a job ran, or has been running."""
     if job.submitted_at <= 0:
         return UNKNOWN
-    return span((job.finished_at or now) - job.submitted_at)
+    return brief_span((job.finished_at or now) - job.submitted_at)
 
 
 def time_left(job: JobSummary, now: float) -> str:
@@ -295,7 +295,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "current_stage": current_stage,
     "lasted": lasted,
     "time_left": time_left,
-    "resume_hint": resume_hint,
     "bar": bar,
     "tally": tally,
     "item_bar": item_bar,

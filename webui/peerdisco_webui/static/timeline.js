@@ -4,7 +4,7 @@
 // keyboard, and no state is shown by colour alone.
 
 const SVG = "http://www.w3.org/2000/svg";
-const LEFT = 110, RIGHT = 12, TOP = 34, LANE = 15, BAR = 12, MARK = 14;
+const NAME_WIDTH = 7.5, NAMES_SHARE = 0.3, RIGHT = 12, TOP = 34, LANE = 15, BAR = 12, MARK = 14;
 const LONG = 600, LONG_STEPS = [60, 120, 300, 600, 900, 1800, 3600, 7200, 14400, 28800, 86400];
 const ZOOM = 1.6, SPAN_MIN = 0.002, LINKS_MAX = 1500, NEAR = 12;
 const SHAPES = {
@@ -58,6 +58,12 @@ function tint(shape, hue) {
   shape.style.setProperty("--hue", `var(--stage-${hue}, var(--quiet))`);
 }
 
+/** Without its middle, since the names of machines often differ only at one end. */
+function shortened(name, length) {
+  const half = Math.floor(length / 2);
+  return name.length <= length ? name : `${name.slice(0, length - half - 1)}…${name.slice(name.length - half)}`;
+}
+
 /** Gives each bar the first lane that is free at its time; returns the number of lanes. */
 function pack(bars) {
   const free = [];
@@ -77,6 +83,7 @@ class TimeLine extends HTMLElement {
   #row = -1;
   #chosen = null;
   #withLinks = false;
+  #left = 0;
 
   connectedCallback() {
     if (this.shadowRoot) return;
@@ -163,21 +170,24 @@ class TimeLine extends HTMLElement {
 
   // -- drawing ------------------------------------------------------------------------------------
 
-  get #width() { return (this.picture.clientWidth || 1000) - LEFT - RIGHT; }
-  #x(at) { return LEFT + ((at - this.#from) / (this.#to - this.#from)) * this.#width; }
+  get #width() { return (this.picture.clientWidth || 1000) - this.#left - RIGHT; }
+  #x(at) { return this.#left + ((at - this.#from) / (this.#to - this.#from)) * this.#width; }
   #sees(start, end = start) { return end >= this.#from && start <= this.#to; }
 
   #draw() {
     if (!this.data) return;
     const { picture, height } = this;
-    const width = this.#width + LEFT + RIGHT;
+    const longest = Math.max(0, ...this.rows.map((row) => row.name.length));
+    const room = Math.min(longest, Math.floor(((picture.clientWidth || 1000) * NAMES_SHARE) / NAME_WIDTH));
+    this.#left = 24 + room * NAME_WIDTH;
+    const width = this.#width + this.#left + RIGHT;
     picture.replaceChildren();
     picture.setAttribute("viewBox", `0 0 ${width} ${height}`);
     picture.setAttribute("height", height);
     this.#drawAxis();
     this.rows.forEach((row, index) => {
       make(picture, "line", { x1: 0, x2: width, y1: row.top, y2: row.top, class: "border" });
-      make(picture, "text", { x: 8, y: row.top + row.height / 2 + 4 }, (index === this.#row ? "▸ " : "") + row.name);
+      make(picture, "text", { x: 8, y: row.top + row.height / 2 + 4 }, (index === this.#row ? "▸ " : "") + shortened(row.name, room));
       row.bars.forEach((bar, number) => this.#drawBar(bar, row.top + MARK + row.lanes[number] * LANE));
     });
     const note = this.#withLinks ? this.#drawLinks() : "";
@@ -202,13 +212,13 @@ class TimeLine extends HTMLElement {
     const line = (at, name) => make(axis, "line", { x1: this.#x(at), x2: this.#x(at), y1: 16, y2: this.height, class: name });
     for (let at = Math.ceil(this.#from / step) * step; at <= this.#to; at += step) {
       line(at, "");
-      if (this.#x(at) < LEFT + this.#width - 20) make(axis, "text", { x: this.#x(at) + 3, y: 12 }, this.#clock(at, digits));
+      if (this.#x(at) < this.#left + this.#width - 20) make(axis, "text", { x: this.#x(at) + 3, y: 12 }, this.#clock(at, digits));
     }
     let free = 0; // names of phases that begin close together must not overlap
     for (const [at, name] of this.data.phases) {
       if (!this.#sees(at)) continue;
       line(at, "phase");
-      const room = name.length * 6.5, x = Math.min(this.#x(at) + 3, LEFT + this.#width + RIGHT - room);
+      const room = name.length * 6.5, x = Math.min(this.#x(at) + 3, this.#left + this.#width + RIGHT - room);
       if (x < free) continue;
       make(axis, "text", { x, y: 27 }, name);
       free = x + room;
@@ -217,7 +227,7 @@ class TimeLine extends HTMLElement {
 
   #drawBar([start, end, look, text, hue = -1], y) {
     if (!this.#sees(start, end)) return;
-    const x = Math.max(this.#x(start), LEFT), width = Math.max(1, Math.min(this.#x(end), LEFT + this.#width) - x);
+    const x = Math.max(this.#x(start), this.#left), width = Math.max(1, Math.min(this.#x(end), this.#left + this.#width) - x);
     const group = make(this.picture, "g", { class: "bar" });
     make(group, "title", {}, `${text}\n${this.#clock(start, 2)} to ${this.#clock(end, 2)}`);
     const shape = make(group, "rect", { x, y, width, height: BAR, rx: 2, class: look });
@@ -320,7 +330,7 @@ class TimeLine extends HTMLElement {
     picture.addEventListener("wheel", (event) => {
       if (!event.ctrlKey) return;
       event.preventDefault();
-      const at = this.#from + ((event.offsetX - LEFT) / this.#width) * (this.#to - this.#from);
+      const at = this.#from + ((event.offsetX - this.#left) / this.#width) * (this.#to - this.#from);
       this.#zoom(event.deltaY < 0 ? ZOOM : 1 / ZOOM, at);
     }, { passive: false });
     picture.addEventListener("pointerdown", (event) => {
