@@ -195,13 +195,14 @@ class ItemJob:
         `of_items` does. After any of these it takes no more calls, since their numbers would be
         uncertain.
         """
-        maker, self._maker = self._maker, None
-        if maker is None:
+        if (maker := self._maker) is None:
             raise Closed(f"job {self.job.name} takes no more calls")
         with self._submitting():
-            blocks, numbers = maker.of_calls(calls, alone)
-            if self._has_new_libraries(maker) and self._exists:  # nodes check them once for a job
-                raise Closed(f"job {self.job.name} does not have the libraries of these calls")
+            try:
+                blocks, numbers = maker.of_calls(calls, alone)
+            finally:
+                self._maker = None
+            self._check_libraries(maker)
             if blocks and self._exists:
                 self._add(maker, blocks)
             elif blocks:
@@ -209,13 +210,14 @@ class ItemJob:
         self._maker = maker
         return numbers
 
-    def _has_new_libraries(self, maker: BlockMaker) -> bool:
-        """Whether the last calls import a library that those before did not."""
+    def _check_libraries(self, maker: BlockMaker) -> None:
+        """Raises Closed if the last calls import a new library: nodes check a job's only once."""
         before, self._imports = self._imports, maker.imports()
         if self._imports == before:
-            return False
+            return
         maker.other_imports.update(self._imports)
-        return not set(libraries_of(self._imports)) <= set(libraries_of(before))
+        if self._exists and not set(libraries_of(self._imports)) <= set(libraries_of(before)):
+            raise Closed(f"job {self.job.name} does not have the libraries of these calls")
 
     def close(self) -> None:
         """Let the job end when the calls so far are done."""
@@ -341,6 +343,8 @@ class ItemJob:
         self._warnings.clear()
 
     def _store(self, parts: Sequence[Part]) -> str:
+        if self._maker is not None and self._exists:  # or the next job would be sent it again
+            self._check_libraries(self._maker)
         if self._packages.are_asked_for and not self.bytes_sent and not self._exists:
             self._packages.prepare(self._libraries())  # it may refuse the job
         name, first = self.job.name, parts[0]

@@ -130,7 +130,8 @@ def test_a_large_array_is_sent_once_and_again_when_it_has_changed(configured, mo
 
     monkeypatch.setattr(Cluster, "put_blob", counted)
     array = np.arange(1 << 20)
-    with configured(n_jobs=2):
+    with configured(n_jobs=2, priority=1):  # an executor that no other test has left
+        Parallel()([delayed(abs)(1)])  # its open job lacks numpy, so the next calls begin another
         for round_ in (1, 2):
             calls = (delayed(np.take)(array, index) for index in range(20))
             assert list(array[:20]) == Parallel(batch_size=1)(calls)
