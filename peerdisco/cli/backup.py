@@ -69,9 +69,25 @@ def _without_cluster(function: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
+_MEANT = {
+    **dict.fromkeys(("ls", "show", "status"), "backup list TARGET"),
+    **dict.fromkeys(("rm", "remove", "delete"), "backup prune TARGET"),
+    "check": "backup verify TARGET",
+    "restore": "restore TARGET",
+    "help": "backup --help",
+}
+"""Words that people take for commands, and not for folders."""
+
+
 class _CreatesByDefault(Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Take anything but a command for the arguments of `create`."""
+        if args and args[0] in _MEANT and not ctx.resilient_parsing:
+            raise click.UsageError(
+                f"No such command {args[0]!r}. Use `peerdisco {_MEANT[args[0]]}`; to back up into "
+                f"a folder of that name, write ./{args[0]}",
+                ctx,
+            )
         is_known = not args or args[0] in (*self.commands, *ctx.help_option_names)
         return super().parse_args(
             ctx, args if is_known or ctx.resilient_parsing else ["create", *args]

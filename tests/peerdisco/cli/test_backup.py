@@ -1,0 +1,15 @@
+"""The command line of backups; they are made in `end_to_end/test_backups.py`."""
+
+import pytest
+from click.testing import CliRunner
+
+from peerdisco.cli.start import peerdisco
+
+
+@pytest.mark.parametrize(("word", "meant"), [("ls", "backup list"), ("restore", "restore")])
+def test_a_guessed_command_is_not_taken_for_a_folder(word, meant, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(peerdisco, ["backup", word])
+    assert result.exit_code == 2
+    assert f"Use `peerdisco {meant} TARGET`" in result.output
+    assert not list(tmp_path.iterdir())
