@@ -70,13 +70,13 @@ class ClientAccess:
     def policy(self) -> Policy:
         """The access policy of the client port."""
         if not is_loopback(self._config.http_host):
-            return Policy(self._verify, lambda _: False, self.confirmed)
+            return Policy(self._verify, lambda _: False, self.confirmed, self._name_of)
         trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)
-        return Policy(self._verify, trusts, self.confirmed)
+        return Policy(self._verify, trusts, self.confirmed, self._name_of)
 
     def public_policy(self) -> Policy:
         """The access policy of a port on a trusted network."""
-        return Policy(self._verify, any_client, self.confirmed)
+        return Policy(self._verify, any_client, self.confirmed, self._name_of)
 
     @property
     def wall_time(self) -> Callable[[], float]:
@@ -151,6 +151,11 @@ class ClientAccess:
         grant, access = self._read(token)
         is_valid = grant and self.wall_time() <= grant.expires_at and self.tokens.admits(grant)
         return access if is_valid else Access.PUBLIC
+
+    def _name_of(self, token: str) -> str:
+        grant, _ = self._read(token)
+        is_valid = grant is not None and self.wall_time() <= grant.expires_at
+        return self.tokens.name_of(grant) if grant and is_valid else ""
 
     def _read(self, token: str) -> tuple[Grant | None, Access]:
         for purpose, access in ACCESS.items():

@@ -81,6 +81,8 @@ class TokenList:
         self._now = asyncio.get_running_loop().time
         self._revoked: dict[str, Entry] = {}
         """Loses only what has expired, so that a late response cannot undo a revocation."""
+        self._names: dict[str, str] = {}
+        """Of the strict tokens that were last seen in the list, by their ids."""
         self._is_loaded = False
         self._confirmed_at = self._wanted_at = -math.inf
         self._is_failing = False
@@ -91,9 +93,10 @@ class TokenList:
     async def check(self, grant: Grant) -> None:
         """Raises BadToken for a revoked grant, Unconfirmed for a strict one that may be revoked."""
         age_s = self._now() - self._confirmed_at
-        if age_s > REFRESH_AFTER_S and grant.id not in self._revoked:
+        is_new = grant.is_strict and grant.id not in self._names  # made at another node
+        if (is_new or age_s > REFRESH_AFTER_S) and grant.id not in self._revoked:
             self._want()
-            if age_s > WAIT_AFTER_S and not self._is_failing:
+            if (is_new or age_s > WAIT_AFTER_S) and not self._is_failing:
                 await self._wait()
         if grant.id in self._revoked:
             raise BadToken(f"the token {grant.id} has been revoked: ask for a new one")
@@ -107,6 +110,10 @@ class TokenList:
         """Whether the copy, as it is, admits a grant."""
         is_trusted = self._now() - self._confirmed_at <= TRUSTED_S
         return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
+
+    def name_of(self, grant: Grant) -> str:
+        """The name of a grant that was checked; empty if it has none, or was revoked."""
+        return "" if grant.id in self._revoked else self._names.get(grant.id, "")
 
     async def entries(self) -> list[Entry]:
         """The tokens that have not expired, also revoked ones. Raises Unconfirmed."""
@@ -199,6 +206,7 @@ class TokenList:
         self._is_loaded = True
 
     async def _remember(self, entries: list[Entry]) -> None:
+        self._names = {one.id: one.name for one in entries if one.strict}
         new = {one.id: one for one in entries if one.revoked and one.id not in self._revoked}
         if new:
             self._revoked = {key: one for key, one in self._revoked.items() if self._is_kept(one)}

@@ -70,6 +70,7 @@ class Access(enum.IntEnum):
 
 GRANTED: web.RequestKey[Access] = web.RequestKey("access", Access)
 """The request's key for the access that its caller was granted."""
+TOKEN_NAME: web.RequestKey[str] = web.RequestKey("token_name", str)
 
 
 class InsecureListener(Exception):
@@ -84,11 +85,13 @@ class Policy:
         verify: The access that a token grants; PUBLIC if it is not a token of this cluster.
         trusts: Whether a connection has full access without a token.
         confirm: Awaited before `verify`; raises for a token that was, or may have been, revoked.
+        name_of: The name of a valid token, after `confirm`; else empty.
     """
 
     verify: Callable[[str], Access]
     trusts: Callable[[web.Request], bool]
     confirm: Callable[[str], Awaitable[object]] | None = None
+    name_of: Callable[[str], str] | None = None
 
     def __call__(self, request: web.Request) -> Access:
         """The access of a request."""
@@ -211,6 +214,8 @@ class Guard:
             if token_of(request) and granted is not Access.PUBLIC:
                 raise _lacking(granted, needed)
             raise Unauthorized(LOG_IN if request.secure else f"{LOCAL_USERS}; {LOG_IN}")
+        if self.authorize.name_of is not None and (token := token_of(request)):
+            request[TOKEN_NAME] = self.authorize.name_of(token)
 
     def is_probe(self, request: web.Request) -> bool:
         """Whether a page of another member asks if this node responds."""

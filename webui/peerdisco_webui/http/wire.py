@@ -23,7 +23,7 @@ import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
 from peerdisco_common.urls import lists_code
-from peerdisco_webui.http.security import refuse_read_only
+from peerdisco_webui.http.security import TOKEN_NAME, refuse_read_only
 from peerdisco_webui.rest.errors import (
     ApiError,
     BadRequest,
@@ -79,7 +79,7 @@ class Caller:
 
     Attributes:
         token: The token of the tag that came with the request; None when none did.
-        user: Who the client says it is, or `anonymous@` and its address.
+        user: Who the client says it is, else the name of its token, else `anonymous@ADDRESS`.
         operation: The client's session and the operation's number in it, which make a retry
             idempotent.
     """
@@ -239,12 +239,14 @@ def caller_of(request: web.Request, token: str | None = None) -> Caller:
     """The caller of a request about a tag, from three headers.
 
     `X-Peerdisco-Tag-Token` is a token of the tag, percent-encoded and possibly empty; it defaults
-    to `token`. `X-Peerdisco-User` names the user; without it, as from curl, the client's address is
-    used, so that every tag has an owner for quotas. `X-Peerdisco-Operation` is `<session>/<number>`
-    and identifies retries. None of them is ever part of a URL, which logs would keep.
+    to `token`. `X-Peerdisco-User` names the user; without it, as from a browser, the name of the
+    client's token or else its address is used, so that every tag has an owner for quotas.
+    `X-Peerdisco-Operation` is `<session>/<number>` and identifies retries. None of them is ever
+    part of a URL, which logs would keep.
     """
     given = _unquoted(request, PROOF_HEADER)
-    user = _unquoted(request, USER_HEADER) or f"anonymous@{request.remote or 'unknown'}"
+    user = _unquoted(request, USER_HEADER) or request.get(TOKEN_NAME)
+    user = user or f"anonymous@{request.remote or 'unknown'}"
     if len(user) > USER_CHARACTERS_MAX or not user.isprintable():
         raise BadRequest(
             f"invalid {USER_HEADER}: use at most {USER_CHARACTERS_MAX} printable characters"
