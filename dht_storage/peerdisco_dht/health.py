@@ -7,7 +7,7 @@ it may be requested often.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from peerdisco_common.codec import Message
 from peerdisco_dht.blobs.blob_store import BlobStore
@@ -20,6 +20,7 @@ from peerdisco_dht.layout.layout import NodeState
 from peerdisco_dht.pacing import Throttle, Traffic
 from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.backlog import RepairProgress
+from peerdisco_dht.repair.census import Copies, count_copies
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.scrub import Scrub, ScrubState
 from peerdisco_dht.site import Site
@@ -83,6 +84,10 @@ class Health:
     async def inventory(self) -> Inventory:
         """What every node holds, as counted now."""
         return await self._counter.inventory()
+
+    async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
+        """How many copies some blobs of a tag with these attributes have; see `census.py`."""
+        return await count_copies(self._site, blobs, attributes)
 
     async def is_drained(self) -> bool | None:
         """Whether all that this node held has moved to others; None unless it is to be drained."""

@@ -11,7 +11,7 @@ import io
 import logging
 import re
 from codecs import BOM_UTF8
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import quote
 
@@ -39,6 +39,7 @@ from peerdisco_webui.http.wire import (
 )
 from peerdisco_webui.rest import messages
 from peerdisco_webui.rest.errors import ApiError, BadRequest, NotFound, RangeNotSatisfiable
+from peerdisco_webui.rest.exports import TagCopies
 from peerdisco_webui.rest.file_names import printable_name
 from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 
@@ -234,6 +235,22 @@ class BlobsApi:
             raise NotFound(f"invalid blob id {blob!r}: expected b3- and 64 hexadecimal digits")
         with translated(f"the blob {blob}"):
             return BlobView(id=blob, size=await self._storage.blobs.size(blob))
+
+    async def copies(
+        self, blobs: Sequence[str], attributes: Mapping[str, str], *, has_more: bool
+    ) -> TagCopies:
+        """Count the copies of some blobs of a tag with these attributes."""
+        valid = [blob for blob in blobs if _BLOB.fullmatch(blob)]
+        with translated("the blobs"):
+            copies = await self._storage.health.copies(valid, attributes)
+        return TagCopies(
+            wanted=copies.wanted,
+            blobs=len(valid),
+            has_more=has_more,
+            fewest=min(copies.found, default=0),
+            lacking=sum(found < copies.wanted for found in copies.found),
+            silent=copies.silent,
+        )
 
     @asynccontextmanager
     async def open(

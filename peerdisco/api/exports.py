@@ -6,9 +6,10 @@ This module finds out what is to be read, with the caller's right to it; `export
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b
+from itertools import islice
 from typing import NamedTuple
 
 from aiohttp import hdrs, web
@@ -22,10 +23,10 @@ from peerdisco.api.tags import ENTRY_BYTES, TagsApi
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.state.messages import DoneBatch, DoneRequest
 from peerdisco.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
-from peerdisco.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
+from peerdisco.written_output import COMMIT, EXTENSIONS, FORMATS, is_part, shown
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.urls import BLOB, blob_id
+from peerdisco_common.urls import BLOB, RAW, blob_id, split_token
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import (
@@ -39,7 +40,14 @@ from peerdisco_webui.http.wire import (
     tag_name,
 )
 from peerdisco_webui.rest import errors
-from peerdisco_webui.rest.exports import FileKind, FilePage, FileView, Preview, PreviewKind
+from peerdisco_webui.rest.exports import (
+    FileKind,
+    FilePage,
+    FileView,
+    Preview,
+    PreviewKind,
+    TagCopies,
+)
 from peerdisco_webui.rest.file_names import (
     StoredFile,
     file_id,
@@ -56,6 +64,7 @@ LISTINGS_CACHED_MAX = 8
 SIZES_CACHED_MAX = 20_000
 SIZE_LOOKUPS_MAX = 200
 """For one page of files; later requests find more of the sizes."""
+COUNTED_BLOBS_MAX = 100
 PART_COLUMNS = ("part", "records")
 
 
@@ -66,12 +75,15 @@ class _Listing(NamedTuple):
         ids: Of the files, in their order.
         newest: The id of the first file of each name.
         whole: The id of all of them together; empty unless they make one text or table.
+        blobs: The newest ones, up to one more than COUNTED_BLOBS_MAX.
     """
 
     ids: Sequence[str]
     files: dict[str, StoredFile]
     newest: dict[str, str]
     whole: str
+    blobs: Sequence[str]
+    attributes: Mapping[str, str]
 
 
 class ExportsApi:
@@ -102,6 +114,7 @@ class ExportsApi:
             Route("GET", f"{results}/download", self._download_results, Access.READ),
             Route("GET", f"{tag}/preview", self._preview_file, Access.READ),
             Route("GET", f"{tag}/download", self._download_file, Access.READ),
+            Route("GET", f"{tag}/copies", self._copies, Access.READ),
             Route("GET", f"{tag}/files", self._list, Access.READ),
             Route("GET", f"{tag}/files/{{file}}", self._download_file, Access.READ),
             Route("GET", f"{tag}/files/{{file}}/preview", self._preview_file, Access.READ),
@@ -130,6 +143,9 @@ class ExportsApi:
             caller=caller_of(request),
         )
         return json_response(page)
+
+    async def _copies(self, request: web.Request) -> web.Response:
+        return json_response(await self.copies(tag_name(request), caller=caller_of(request)))
 
     async def _preview_file(self, request: web.Request) -> web.Response:
         """The beginning of a file or of a whole tag; 202 if it takes longer than `wait_s`."""
@@ -207,17 +223,25 @@ class ExportsApi:
             is_whole=bool(listing.whole),
         )
 
+    async def copies(self, tag: str, *, caller: Caller = ANONYMOUS) -> TagCopies:
+        """How many copies the newest blobs of a tag have now."""
+        listing = await self._listing(tag, caller, stale_ok=True)
+        some, more = listing.blobs[:COUNTED_BLOBS_MAX], listing.blobs[COUNTED_BLOBS_MAX:]
+        return await self._blobs.copies(some, listing.attributes, has_more=bool(more))
+
     async def _look_up(self, blob: str) -> None:
         with suppress(errors.ApiError, OSError):
             self._sizes[blob] = (await self._blobs.stat(blob)).size
 
     def _view(self, key: str, file: StoredFile) -> FileView:
         sizes = [self._sizes.get(blob, -1) for blob in _blobs_of(file)]
+        url = file.entries[0][0]
+        url = url if url.startswith(RAW) or "://" not in url else shown(split_token(url)[0])
         return FileView(
             id=key,
-            name=printable_name(str(file.name or file.entries[0][0])),
+            name=printable_name(str(file.name or url)),
             kind=_kind(file),
-            url=file.entries[0][0],
+            url=url,
             entries=len(file.entries),
             stored_bytes=sum(sizes) if sizes and -1 not in sizes else -1,
         )
@@ -229,7 +253,7 @@ class ExportsApi:
             if len(tag.urls) < tag.entries:
                 tag = await self._tags.tag(name, stale_ok=stale_ok, caller=caller)
             # An entry takes about as long here as a KiB of JSON elsewhere.
-            listing = await offload(len(tag.urls) << 10, _listed, tag.urls)
+            listing = await offload(len(tag.urls) << 10, _listed, tag.urls, tag.attributes)
             self._listings.put((name, tag.version, tag.modified), listing)
         return listing
 
@@ -305,7 +329,7 @@ def _as_asked(request: web.Request, subject: Subject) -> Subject:
     return subject._replace(export=export)
 
 
-def _listed(entries: Sequence[Sequence[str]]) -> _Listing:
+def _listed(entries: Sequence[Sequence[str]], attributes: Mapping[str, str]) -> _Listing:
     files = list(stored_files(entry for entry in entries if entry))
     ids = list(map(file_id, files))
     kinds = set(map(_kind, files))
@@ -316,7 +340,9 @@ def _listed(entries: Sequence[Sequence[str]]) -> _Listing:
     whole = ids[0] if len(ids) == 1 else blake2b("".join(ids).encode()).hexdigest()
     by_id = dict(zip(ids, files, strict=True))
     newest = {str(file.name): key for key, file in reversed(by_id.items()) if file.name}
-    return _Listing(ids, by_id, newest, whole if is_whole else "")
+    blobs = dict.fromkeys(blob for file in files for blob in _blobs_of(file))
+    counted = list(islice(blobs, COUNTED_BLOBS_MAX + 1))
+    return _Listing(ids, by_id, newest, whole if is_whole else "", counted, attributes)
 
 
 def _are_parts(files: Sequence[StoredFile]) -> bool:

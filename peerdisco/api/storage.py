@@ -129,7 +129,7 @@ class StorageApi:
 
     async def collection(self) -> CollectionView:
         """The newest garbage collection and its progress."""
-        with translated():
+        with translated("the state of the garbage collection"):
             state = await self._storage.collector.state()
             progress = await self._storage.collector.progress()
         tallies = tuple(
@@ -413,7 +413,7 @@ class StorageApi:
 
     async def quotas(self, *, count: bool = True) -> QuotaList:
         """All quotas; with `count` also what is used of them, which reads their tags."""
-        with translated():
+        with translated("the quotas and their tags"):
             if count:
                 counted = await self._storage.quotas.usage()
             else:

@@ -2,9 +2,11 @@
 
 import asyncio
 import re
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from peerdisco.api.exports import ExportsApi
 from peerdisco_dht.capacity import tree
 from peerdisco_dht.capacity.usage import Usage
 from peerdisco_webui import tag_levels
@@ -111,3 +113,67 @@ async def test_an_unchanged_page_is_not_sent_again(web):
     async with web.get("/data", headers={"If-None-Match": etag}) as response:
         assert response.status == 304
         assert await response.read() == b""
+
+
+async def test_a_folder_with_one_tag_leads_straight_to_it(web):
+    for name in ("deep:a:b:c", "deep:d:1", "deep:d:2"):
+        await tag(web, name)
+    html = await page(web, "/data?prefix=deep:")
+    assert '<a href="/data/deep%3Aa%3Ab%3Ac">a:b:c</a>' in html
+    assert 'href="/data?prefix=deep%3Ad%3A">d:</a>' in html
+
+
+async def test_links_are_shown_without_their_credentials(web):
+    await tag(web, "links", "https://ada:s3cret@example.org/a?key=s3cret", "tag://a:s3cret@/other")
+    html = await page(web, "/data/links")
+    assert "s3cret" not in html
+    assert "https://example.org/a" in html
+    assert 'href="/data/other"' in html
+
+
+async def test_the_files_of_one_upload_are_one_change(web):
+    for name in "abc":
+        async with web.post(f"/api/v1/tags/three/files?name={name}", data=name) as response:
+            assert response.status == 201
+    assert ["3 entries"] == re.findall("added ([^<]+)", await page(web, "/data/three"))
+
+
+async def test_an_open_tab_does_not_count_copies_at_each_refresh(web, monkeypatch):
+    await tag(web, "counted")
+    monkeypatch.setattr("peerdisco_webui.pages.data.RECOUNT_SOON_S", 1e6)
+    await page(web, "/data/counted")
+    monkeypatch.setattr(ExportsApi, "copies", count := AsyncMock(side_effect=OSError))
+    await page(web, "/data/counted", **{REFRESH_HEADER: "1"})
+    count.assert_not_called()
+    await page(web, "/data/counted", "not known now")
+
+
+@pytest.mark.slow
+async def test_a_tag_shows_the_copies_that_exist(nodes):
+    async with nodes[0].client(nodes[0].app(), headers={"X-Peerdisco": "1"}) as web:
+        urls = []
+        for number in range(3):
+            async with web.post("/api/v1/blobs?durability=all", data=f"copy {number}") as response:
+                urls.append(f"blob:{(await response.json())['id']}")
+        await tag(web, "copied", *urls)
+        assert "too few nodes" in await page(web, "/data/copied", ">2 of 3<")
+
+        store = nodes[1].node.storage._blob_store
+        with patch.object(store, "counts", lambda blob: blob not in urls[1]):
+            assert "see repair" in await page(web, "/data/copied", 'class="bad">1 of 3<')
+            async with web.put(
+                "/api/v1/tags/copied/attributes/ddfs:replicas", json={"value": "2"}
+            ) as response:
+                assert response.status == 200
+            async with web.get("/api/v1/tags/copied/copies") as response:
+                found = await response.json()
+        assert [2, 3, 1, 1] == [found[key] for key in ("wanted", "blobs", "fewest", "lacking")]
+
+
+async def test_the_tag_of_a_job_leads_to_the_job_instead_of_a_button(web):
+    for name in ("disco:input:j@1:2", "disco:results:j@1:2"):
+        await tag(web, name)
+    html = await page(web, "/data/disco:input:j@1:2")
+    assert 'href="/jobs/j%401%3A2"' in html
+    assert ">Delete<" not in html
+    assert ">Delete<" in await page(web, "/data/disco:results:j@1:2"), "no purge deletes it"

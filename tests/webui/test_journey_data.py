@@ -2,6 +2,7 @@
 
 import base64
 import json
+from functools import partial
 from urllib.request import Request, urlopen
 
 import pytest
@@ -55,7 +56,7 @@ def test_people_drop_a_file_look_at_it_delete_its_tag_and_restore_it(site, brows
     file.write_bytes(TABLE + b"eve,5\n")
     drop(browser, file)
     browser.click("Upload")
-    browser.wait_for("already has a file named")
+    browser.wait_for("already in the tag")
     assert browser.violations() == []
     browser.script("document.querySelector('#queue .existing').value = 'replace'")
     browser.click("Upload")
@@ -69,6 +70,68 @@ def test_people_drop_a_file_look_at_it_delete_its_tag_and_restore_it(site, brows
     assert browser.violations() == []
     browser.click("Restore")
     assert file.read_bytes() == download(browser, file.name)[0]
+
+
+def test_people_choose_files_and_what_they_skip_in_one_tag_is_stored_in_another(
+    site, browser, tmp_path
+):
+    paths = [tmp_path / name for name in ("a.txt", "b.txt")]
+    for path in paths:
+        path.write_text("new\n")
+        address = f"{site}/api/v1/tags/taken/files?name={path.name}"
+        urlopen(Request(address, b"old\n", {"X-Peerdisco": "1"}), timeout=60).close()
+
+    def choose_for_the_taken_tag():
+        browser.visit(f"{site}/data")
+        browser.script("document.querySelector('#chosen').onclick = () => !(window.asked = true)")
+        browser.click("Choose files")
+        assert browser.script("window.asked")
+        field = browser.call("Runtime.evaluate", expression="document.querySelector('#chosen')")
+        files = list(map(str, paths))
+        browser.call("DOM.setFileInputFiles", files=files, objectId=field["result"]["objectId"])
+        browser.wait_for("2 files, 8 B")
+        browser.fill("#target", "taken")
+        browser.click("Upload")
+        browser.wait_for("2 of 2 not stored")
+
+    choose_for_the_taken_tag()
+    assert browser.violations() == []
+    browser.fill("#target", "free")
+    browser.click("Upload")
+    assert [b"new\n"] * 2 == [download(browser, path.name)[0] for path in paths]
+
+    choose_for_the_taken_tag()
+    browser.script("document.querySelector('#all select').focus()")
+    browser.press("r")
+    browser.click("Upload")
+    assert [b"new\n"] * 2 == [download(browser, path.name)[0] for path in paths]
+
+
+def test_a_cancelled_upload_stores_nothing_and_can_be_repeated(site, browser, tmp_path):
+    (file := tmp_path / "slow.bin").write_bytes(bytes(4 << 20))
+    browser.visit(f"{site}/data")
+    drop(browser, file)
+    browser.fill("#target", "cancelled")
+    speed = partial(
+        browser.call, "Network.emulateNetworkConditions", offline=False, latency=0,
+        downloadThroughput=-1,
+    )  # fmt: skip
+    browser.call("Network.enable")
+    try:
+        speed(uploadThroughput=50_000)
+        browser.click("Upload")
+        browser.until("document.querySelector('#queue progress').value > 0")
+        browser.click("Cancel")
+        browser.wait_for("1 of 1 not stored")
+    finally:
+        speed(uploadThroughput=-1)
+        browser.call("Network.disable")
+    with urlopen(f"{site}/api/v1/tags?prefix=cancelled", timeout=60) as response:
+        assert json.load(response)["names"] == []
+    browser.click("Upload")
+    assert file.read_bytes() == download(browser, file.name)[0]
+    browser.wait_for("1 of 3")
+    assert browser.violations() == []
 
 
 def test_a_folder_is_stored_with_its_paths_and_nothing_in_it_is_run(site, browser, tmp_path):

@@ -27,7 +27,7 @@ async def test_the_worst_disks_come_first_and_all_work_shows_its_progress(web, m
             address="127.0.0.1:1",
             state=MemberState.DEAD if number == 7 else MemberState.ALIVE,
             storage=True,
-            free_bytes=(200 - number) * 10**10,
+            free_bytes=-1 if number == 7 else (200 - number) * 10**10,
             total_bytes=2 * 10**12,
             space="read-only" if number == 199 else "ok",
             rebuild_bytes=10**6,
@@ -50,6 +50,7 @@ async def test_the_worst_disks_come_first_and_all_work_shows_its_progress(web, m
     async with web.get("/storage") as response:
         html = await response.text()
     assert ["n7", "n199"] == re.findall('<tr id="disk-([^"]+)"', html)[:2]
+    assert "%" not in html.partition('id="disk-n7"')[2].partition("</tr>")[0], "nobody knows it"
     assert HOSTILE not in html
     for words in (
         "Show all 200 nodes",

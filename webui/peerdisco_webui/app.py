@@ -20,6 +20,7 @@ from peerdisco_webui.elsewhere import MemberOrigins
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
 from peerdisco_webui.http.routes import Handler, Route
 from peerdisco_webui.http.security import (
+    GRANTED,
     ISOLATING_HEADERS,
     Access,
     Guard,
@@ -234,7 +235,7 @@ async def _error_response(
     wants_page = is_page and "text/html" in request.headers.get(hdrs.ACCEPT, "")
     if wants_page and isinstance(error, Unauthorized):
         return await frame.login_needed(request)
-    may_read = (
+    may_read = request.get(GRANTED, Access.PUBLIC) >= Access.READ or (
         not isinstance(error, Unauthorized | Forbidden) and guard.authorize(request) >= Access.READ
     )
     if wants_page and may_read:

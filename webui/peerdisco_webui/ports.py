@@ -12,7 +12,7 @@ from typing import Protocol
 
 from peerdisco_webui.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
 from peerdisco_webui.rest.deployments import DeploymentList
-from peerdisco_webui.rest.exports import FilePage, Preview
+from peerdisco_webui.rest.exports import FilePage, Preview, TagCopies
 from peerdisco_webui.rest.job_details import ErrorGroups, JobDescription
 from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
 from peerdisco_webui.rest.messages import (
@@ -130,6 +130,9 @@ class Exports(Protocol):
 
     async def files(self, tag: str, *, first: int, limit: int) -> FilePage:
         """Files of a tag, from number `first` on."""
+
+    async def copies(self, tag: str) -> TagCopies:
+        """How many copies the newest blobs of a tag have now."""
 
 
 class Tags(Protocol):

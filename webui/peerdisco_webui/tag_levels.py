@@ -5,8 +5,8 @@ A count may be old or missing, since it reads every tag. Names are cheap, so the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from peerdisco_webui.ports import Tags
 from peerdisco_webui.rest.space import TreePage, TreeRow
@@ -25,26 +25,31 @@ class Names:
 
     Attributes:
         missing: How many partitions did not respond, so that names may be missing.
+        only: For the folders with a single tag: that tag.
     """
 
     names: Sequence[str] = ()
     end: str = ""
     missing: int = 0
+    only: Mapping[str, str] = field(default_factory=dict)
 
 
 async def list_level(tags: Tags, prefix: str, after: str) -> Names:
     """About a page of names. Each call asks all nodes, and skips the rest of a large folder."""
-    names: dict[str, None] = {}
+    names: dict[str, str] = {}
     end, missing = after, 0
     for _ in range(CALLS_MAX):
         start = end + LAST if is_folder(prefix, end) else end
         page = await tags.list(prefix, after=start, limit=NAMES_PER_CALL)
-        names |= dict.fromkeys(row_name(prefix, name) for name in page.names)
+        for name in page.names:
+            row = row_name(prefix, name)
+            names[row] = "" if row in names or name == page.next else name
         missing = max(missing, page.missing)
         end = row_name(prefix, page.next) if page.next else LAST
         if end == LAST or len(names) > ROWS:
             break
-    return Names(tuple(names), end, missing)
+    only = {row: tag for row, tag in names.items() if tag and is_folder(prefix, row)}
+    return Names(tuple(names), end, missing, {} if missing else only)
 
 
 def row_name(prefix: str, tag: str) -> str:

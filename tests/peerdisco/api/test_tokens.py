@@ -35,7 +35,7 @@ READABLE = re.compile(
     /(jobs|data)?(/\{name\}(/stages/\{stage\})?)? | /metrics | /settings
     | /api/v1/(status|health|members|gc|layout|storage|scrub|usage|quotas|dht|cache|segments)
     | /api/v1/(settings|retention|usage/tree) | /api/v1/jobs/\{name\}/results/(preview|download)
-    | /api/v1/tags/\{name\}/(preview|download|files(/\{file\}(/preview|/image)?)?)
+    | /api/v1/tags/\{name\}/(copies|preview|download|files(/\{file\}(/preview|/image)?)?)
     | /jobs/\{name\}/stages/\{stage\}/tasks/\{task\}
     | /api/v1/jobs/\{name\}/(errors|description) | /(job|config)\.html
     | /jobs/\{name\}/(results|errors|events|inputs)
@@ -317,3 +317,24 @@ async def test_the_file_of_the_nodes_own_user_is_renewed(
                 await asyncio.sleep(0.01)
             assert path.read_text() != old
     assert list(tmp_path.glob(".config/peerdisco/*")) == []
+
+
+async def test_what_a_named_token_stores_is_owned_by_that_name_at_once_at_any_node(nodes):
+    async with nodes[0].client(nodes[0].app(), headers=WRITE) as maker:
+        app = nodes[1].app(authorize=nodes[1].node.access.policy())
+        async with nodes[1].client(app, headers=WRITE) as other:
+            for name in ("ada", "ben"):
+                async with maker.post("/api/v1/tokens", json={"name": name}) as response:
+                    grant = grant_in((await response.json())["client"])
+                headers = {"Authorization": f"Bearer {grant}"}
+                path = f"/api/v1/tags/of-{name}"
+                async with other.put(path, json={"urls": []}, headers=headers) as response:
+                    assert (await response.json())["owner"] == name
+
+
+async def test_a_browser_is_told_on_a_page_what_its_token_may_not_see(web, stranger):
+    async with web.post("/api/v1/tokens", json={"read_only": True}) as response:
+        grant = grant_in((await response.json())["client"])
+    headers = {"Authorization": f"Bearer {grant}", "Accept": "text/html"}
+    async with stranger.get(f"/data/{JOB_TAG}any", headers=headers) as response:
+        assert (response.status, response.content_type) == (403, "text/html")

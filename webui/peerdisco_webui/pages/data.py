@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import lists_code
@@ -18,10 +19,17 @@ from peerdisco_webui.http.security import may_write
 from peerdisco_webui.http.wire import query_flag, query_int, tag_name
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.ports import Views
-from peerdisco_webui.readings import Readings
-from peerdisco_webui.rest.errors import ApiError, BadRequest, NotFound
-from peerdisco_webui.rest.exports import FileKind, FilePage, FileView, Preview, PreviewKind
-from peerdisco_webui.rest.messages import TagHistory, TagView
+from peerdisco_webui.readings import Reading, Readings
+from peerdisco_webui.rest.errors import ApiError, BadRequest, NotFound, TagTokenNeeded
+from peerdisco_webui.rest.exports import (
+    FileKind,
+    FilePage,
+    FileView,
+    Preview,
+    PreviewKind,
+    TagCopies,
+)
+from peerdisco_webui.rest.messages import TagEvent, TagHistory, TagView
 from peerdisco_webui.rest.space import TreeOrder, TreePage, TreeRow
 from peerdisco_webui.tag_levels import ROWS, Names
 
@@ -34,7 +42,10 @@ POLLED_PATIENCE = 15
 QUICK_COUNT_TAGS = 500
 """So few are counted again at once after a change."""
 NEW_ROWS_MAX = 10
-PREVIEWS_MAX = 16
+MERGED_S = 60.0
+PREVIEWS_MAX = COUNTS_MAX = 16
+RECOUNT_S, RECOUNT_SOON_S = 30.0, 5.0
+"""When an open tab has a tag's copies counted again; soon if repair may have made some."""
 _PREFIX = re.compile(r"[A-Za-z0-9_@:\-]{0,511}")
 
 
@@ -55,6 +66,7 @@ class DataPages:
         self._views = views
         self._readings = readings
         self._previews: BoundedDict[tuple[str, str, float], Preview] = BoundedDict(PREVIEWS_MAX)
+        self._counts: BoundedDict[str, Reading[TagCopies]] = BoundedDict(COUNTS_MAX)
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -90,12 +102,15 @@ class DataPages:
         first = query_int(request, "first", 0, most=FIRST_MAX)
         if is_by_size:
             rows, onward = await self._by_size(tree, rows, exists, first)
+        only = names.only
         if not may_write(request):
             rows = [row for row in rows if row.is_folder or not lists_code(row.name)]
+            only = {row: tag for row, tag in only.items() if not lists_code(tag)}
         return page(
             "data.html",
             tree=tree,
             rows=rows,
+            only=only,
             largest=max((row.bytes for row in rows), default=0),
             onward=onward,
             is_by_size=is_by_size,
@@ -141,22 +156,33 @@ class DataPages:
         )
         if (found := reading.value) is None:
             assert reading.error is not None
+            if isinstance(reading.error, TagTokenNeeded):
+                raise TagTokenNeeded(
+                    f"The tag {name} has a read token, which pages do not ask for. Read it in a "
+                    f"terminal: DDFS_READ_TOKEN=... peerdisco ddfs pull {name} FOLDER"
+                )
             raise reading.error.with_traceback(None)
-        page = partial(
-            Page, "tag.html", name=name, trail=tag_levels.trail(name), history=found.history
-        )
+        events = _merged(found.history)
+        page = partial(Page, "tag.html", name=name, trail=tag_levels.trail(name), events=events)
         if found.tag is None or found.files is None:
             return page(tag=None)
         shown = _shown(found.files, request.query.get("file", ""))
-        preview = None
-        if shown is not None or (found.files.is_whole and found.files.total):
-            preview = await self._preview(found.tag, shown, 0.0 if is_polled else WAIT_S)
+        wait_s = 0.0 if is_polled else WAIT_S
+        has_preview = shown is not None or (found.files.is_whole and found.files.total)
+        copies, size, preview = await asyncio.gather(
+            self._copies(name, is_polled=is_polled),
+            self._size(name, found.files, is_polled=is_polled),
+            self._preview(found.tag, shown, wait_s) if has_preview else asyncio.sleep(0),
+        )
         return page(
             tag=found.tag,
             files=found.files,
             first=first,
             per_page=FILES_PER_PAGE,
-            bytes=await self._size(name, found.files, is_polled=is_polled),
+            bytes=size,
+            copies=copies.value,
+            is_counting=copies.error is None,
+            job=_job_of(name),
             shown=shown,
             preview=preview,
         ).still(when=True)
@@ -172,6 +198,21 @@ class DataPages:
                 history = await tags.history(name)
         files = await self._views.exports.files(name, first=first, limit=FILES_PER_PAGE)
         return _Tag(history, tag, files)
+
+    async def _copies(self, name: str, *, is_polled: bool) -> Reading[TagCopies]:
+        """Counted at each visit, but seldom for an open tab: it asks many nodes."""
+        known = self._counts.use(name) or Reading()
+        is_settled = known.value and known.value.blobs and not known.value.lacking
+        due = known.began + (RECOUNT_S if is_settled else RECOUNT_SOON_S)
+        now = asyncio.get_running_loop().time()
+        if is_polled and now < due:
+            return known
+        read = partial(self._views.exports.copies, name)
+        known = await self._readings.get(("copies", name), read, is_polled=is_polled, wait_s=WAIT_S)
+        if not is_polled and known.began < now - RECOUNT_S:
+            known = Reading()  # that of an earlier visit
+        self._counts.put(name, known)
+        return known
 
     async def _preview(self, tag: TagView, file: FileView | None, wait_s: float) -> Preview:
         """A finished preview is kept, since asking for it reads the tag again."""
@@ -195,6 +236,24 @@ class DataPages:
             return sum(sizes.values())
         tree = await self._counted(name, "", is_polled=is_polled)
         return next((row.bytes for row in tree.rows if row.name == name), -1)
+
+
+def _job_of(tag: str) -> str:
+    """The job whose purge deletes a tag; empty for other tags, such as saved results."""
+    return tag.split(":", 2)[2] if lists_code(tag) else ""
+
+
+def _merged(history: TagHistory | None) -> list[TagEvent]:
+    """The changes, newest first. What one person has added within a minute is one change."""
+    merged: list[TagEvent] = []
+    for event in history.events if history else ():
+        last = merged[-1] if merged else None
+        is_alike = last and (last.what, event.what, last.by) == ("append", "append", event.by)
+        if last and is_alike and last.at - event.at < MERGED_S:
+            merged[-1] = replace(last, entries=last.entries + event.entries)
+        else:
+            merged.append(event)
+    return merged
 
 
 def _shown(page: FilePage, wanted: str) -> FileView | None:

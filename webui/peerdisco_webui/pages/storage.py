@@ -70,7 +70,8 @@ def _worst_first(nodes: Sequence[MemberView]) -> list[MemberView]:
     """By whole percent, so that rows seldom change places."""
 
     def key(node: MemberView) -> tuple[bool, int, str]:
-        free = 100 * node.free_bytes // node.total_bytes if node.total_bytes > 0 else 100
+        is_known = node.total_bytes > 0 and node.free_bytes >= 0
+        free = 100 * node.free_bytes // node.total_bytes if is_known else 100
         return node.state is MemberState.ALIVE, free, node.name
 
     return sorted(nodes, key=key)

@@ -66,7 +66,7 @@ class FileView(View, frozen=True, kw_only=True):
     Attributes:
         id: For its routes. It stays the same while the tag has the file.
         name: For display: its name, or else its URL.
-        url: That of its first entry.
+        url: That of its first entry, without a login, a query or the token of a tag.
         entries: How many entries of the tag it consists of.
         stored_bytes: Of one copy, as it is compressed; -1 if that is unknown.
     """
@@ -92,3 +92,23 @@ class FilePage(View, frozen=True, kw_only=True):
     total: int
     next: int = 0
     is_whole: bool = False
+
+
+class TagCopies(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/tags/{name}/copies`, counted now. Links are not followed.
+
+    Attributes:
+        wanted: Of each blob.
+        blobs: How many were counted, the newest first.
+        has_more: Whether the tag has further ones.
+        fewest: The copies of the rarest, on nodes that respond; caches do not count.
+        lacking: How many blobs have fewer than are wanted.
+        silent: Nodes that seem alive and did not respond, so that there may be more copies.
+    """
+
+    wanted: int
+    blobs: int
+    has_more: bool
+    fewest: int
+    lacking: int
+    silent: int

@@ -13,6 +13,7 @@ const CONFLICT = 409;
 const form = document.getElementById("upload");
 const part = (selector, within = form) => within.querySelector(selector);
 let queue = [];
+let lastTag = "";
 let sending = null; // the AbortController of the running uploads
 
 async function add(found) {
@@ -25,7 +26,7 @@ async function add(found) {
   const kinds = await Promise.all(found.map(hasLines));
   for (const [index, { name, file }] of found.entries()) {
     const row = part("template").content.firstElementChild.cloneNode(true);
-    part(".name", row).textContent = name;
+    part(".name", row).textContent = part(".name", row).title = name;
     part(".count", row).textContent = size(file.size);
     part(".how", row).value = kinds[index] ? "1" : "0";
     part(".how", row).ariaLabel = `How to store ${name}`;
@@ -34,6 +35,7 @@ async function add(found) {
     part("ul").append(row);
     queue.push({ name, file, row, isDone: false });
   }
+  showTotal();
   (part("#target") ?? part("#send")).focus();
 }
 
@@ -65,13 +67,22 @@ async function filesIn(entries, found = []) {
 
 async function sendAll() {
   const tag = form.dataset.tag || part("#target").value;
+  // To skip or replace a file was chosen for one tag only.
+  if (tag !== lastTag) for (const { row } of queue) part(".existing", row).hidden = true;
+  lastTag = tag;
   const { signal } = (sending = new AbortController());
   setBusy(true);
-  for (const item of queue) if (!item.isDone && !signal.aborted) await send(item, tag, signal);
+  for (const item of queue) {
+    if (item.isDone || signal.aborted) continue;
+    reveal(item);
+    await send(item, tag, signal);
+    showTotal();
+  }
   sending = null;
   setBusy(false);
-  const left = queue.filter((item) => !item.isDone).length;
-  if (left) say(`${left} of ${queue.length} not stored. Press Upload to go on.`);
+  const left = queue.filter((item) => !item.isDone);
+  if (left.length) reveal(left[0]);
+  if (left.length) say(`${left.length} of ${queue.length} not stored. Press Upload to go on.`);
   else if (!form.dataset.tag && queue.length) return location.assign(`/data/${encodeURIComponent(tag)}`);
   else say("Done.");
   await refresh();
@@ -99,21 +110,38 @@ async function send(item, tag, signal) {
     item.isDone = how.disabled = existing.hidden = true;
   } catch (error) {
     bar.value = 0;
-    show(error.message, true);
-    if (error.status === CONFLICT) existing.hidden = false;
+    const isTaken = error.status === CONFLICT && existing.hidden;
+    show(isTaken ? "already in the tag" : error.message, true);
+    if (isTaken) [existing.hidden, existing.value] = [false, "skip"];
   }
+}
+
+function reveal({ row }) {
+  const list = part("ul");
+  list.scrollTop = row.offsetTop - list.clientHeight / 2;
+}
+
+function showTotal() {
+  const done = queue.filter((item) => item.isDone).length;
+  const bytes = queue.reduce((sum, { file }) => sum + file.size, 0);
+  part("#total").textContent = queue.length > 1 ? `${done ? `${done} of ` : ""}${queue.length} files, ${size(bytes)}` : "";
+  part("#all").hidden = form.querySelectorAll("ul .existing:not([hidden])").length < 2;
+  if (part("#all").hidden) part("#all select").value = "skip";
 }
 
 // Not fetch, which does not tell how much it has sent.
 function post(path, body, signal, onprogress = null) {
   return new Promise((resolve, reject) => {
+    if (signal.aborted) return reject(new Error("cancelled"));
     const request = new XMLHttpRequest();
+    let isSent = false;
     request.open("POST", path);
     request.setRequestHeader("X-Peerdisco", "1");
     request.responseType = "json";
     request.upload.onprogress = onprogress;
+    request.upload.onload = () => (isSent = body !== null);
     request.onerror = () => reject(new Error(SILENT));
-    request.onabort = () => reject(new Error("cancelled"));
+    request.onabort = () => reject(new Error(isSent ? "cancelled, but it may have been stored" : "cancelled"));
     request.onload = () => {
       const { status, statusText, response } = request;
       if (status < 300) resolve();
@@ -161,6 +189,9 @@ if (form) {
   part("#chosen").addEventListener("change", ({ target }) => {
     add(named(target.files));
     target.value = "";
+  });
+  part("#all select").addEventListener("change", ({ target }) => {
+    for (const { row } of queue) part(".existing", row).value = target.value;
   });
   form.addEventListener("submit", (event) => {
     event.preventDefault();

@@ -1,0 +1,65 @@
+"""Counts the copies of some blobs, for people who want to know. It repairs nothing."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from peerdisco_common.background import each
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.blobs.messages import BATCH_MAX, CheckRequest
+from peerdisco_dht.blobs.replica_sets import ReplicaSets, replicas_of
+from peerdisco_dht.calls import complete
+from peerdisco_dht.layout.epochs import StaleEpoch
+from peerdisco_dht.ports import NodeId
+from peerdisco_dht.repair.missing import CHECK
+from peerdisco_dht.site import Site
+
+ANSWER_TIMEOUT_S = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Copies:
+    """The result of a count.
+
+    Attributes:
+        found: For each blob, on nodes that have responded. Caches do not count.
+        silent: How many nodes seem alive, and did not respond.
+    """
+
+    wanted: int
+    found: Sequence[int]
+    silent: int
+
+
+async def count_copies(site: Site, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
+    """The copies of at most BATCH_MAX different blobs of a tag with these attributes."""
+    assert len(blobs) <= BATCH_MAX
+    sets, replicas = ReplicaSets(site.layouts), replicas_of(attributes)
+    wanted, alive = sets.count(replicas), set(site.members.alive())
+    homes = {blob: sets.nodes(blob, replicas) for blob in blobs}
+    found = dict.fromkeys(blobs, 0)
+    silent: set[NodeId] = set()
+
+    async def ask(task: tuple[NodeId, tuple[str, ...]]) -> None:
+        node, some = task
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                response = await site.call(node, CHECK, CheckRequest(some, report_only=True))
+            for blob, has in zip(some, complete(node, response.held, some), strict=True):
+                found[blob] += has
+        except (OSError, StaleEpoch, BadMessage):
+            silent.add(node)
+
+    # Others are asked only for what is missing: they stand in for the dead, or have yet to send it.
+    for is_home in (True, False):
+        lacking = [blob for blob in blobs if found[blob] < wanted]
+        tasks = [
+            (node.id, some)
+            for node in site.layouts.layout.nodes
+            if node.id in alive and node.id not in silent
+            if (some := tuple(blob for blob in lacking if (node.id in homes[blob]) is is_home))
+        ]
+        await each(tasks, ask)
+    return Copies(wanted, tuple(found.values()), len(silent))
