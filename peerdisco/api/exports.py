@@ -19,14 +19,15 @@ from peerdisco import jobpack
 from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.exporting import Exporting, Subject
 from peerdisco.api.jobs import WAIT_S_MAX, JobsApi, translated_jobs
+from peerdisco.api.masking import masked
 from peerdisco.api.tags import ENTRY_BYTES, TagsApi
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.state.messages import DoneBatch, DoneRequest
 from peerdisco.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
-from peerdisco.written_output import COMMIT, EXTENSIONS, FORMATS, is_part, shown
+from peerdisco.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_common.urls import BLOB, RAW, blob_id, split_token
+from peerdisco_common.urls import BLOB, blob_id, split_token
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access
 from peerdisco_webui.http.wire import (
@@ -235,8 +236,7 @@ class ExportsApi:
 
     def _view(self, key: str, file: StoredFile) -> FileView:
         sizes = [self._sizes.get(blob, -1) for blob in _blobs_of(file)]
-        url = file.entries[0][0]
-        url = url if url.startswith(RAW) or "://" not in url else shown(split_token(url)[0])
+        url = masked(split_token(file.entries[0][0])[0])
         return FileView(
             id=key,
             name=printable_name(str(file.name or url)),

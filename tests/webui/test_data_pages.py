@@ -127,7 +127,7 @@ async def test_links_are_shown_without_their_credentials(web):
     await tag(web, "links", "https://ada:s3cret@example.org/a?key=s3cret", "tag://a:s3cret@/other")
     html = await page(web, "/data/links")
     assert "s3cret" not in html
-    assert "https://example.org/a" in html
+    assert "example.org/a" in html
     assert 'href="/data/other"' in html
 
 

@@ -66,7 +66,7 @@ class FileView(View, frozen=True, kw_only=True):
     Attributes:
         id: For its routes. It stays the same while the tag has the file.
         name: For display: its name, or else its URL.
-        url: That of its first entry, without a login, a query or the token of a tag.
+        url: That of its first entry, without credentials.
         entries: How many entries of the tag it consists of.
         stored_bytes: Of one copy, as it is compressed; -1 if that is unknown.
     """
