@@ -24,7 +24,8 @@ retried as soon as it may be. So a large job whose tasks all fail ends as soon a
 A choice must not walk through all tasks or attempts: there may be 100,000 of them, and hundreds of
 nodes with free slots. Tasks that never ran are indexed by the nodes that hold their inputs
 (`_Untried`), those that pause after a failure by the end of the pause, and attempts are checked
-from the oldest on, until the first that is too young for a backup.
+from the oldest on, until the first that is too young for a backup. Where many run, all choices
+share one such search for a while.
 
 All times are those of the leader's own clock, so a new leader starts without any. That costs a
 little locality, never correctness.
@@ -38,7 +39,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
-from itertools import islice
+from itertools import islice, takewhile
 
 from peerdisco.coordination.state.placement import Placement
 from peerdisco.coordination.state.reuse import Reusable
@@ -49,6 +50,8 @@ from peerdisco.messages import ErrorKind, Grouping, Input, Resources
 ELSEWHERE_FACTOR = 8
 MACHINES = (ErrorKind.NODE, ErrorKind.WORKER_LOST)
 """Failures that may not happen on another node."""
+SEARCH_LASTS_S = 0.001
+"""For each running attempt, so that the search takes the same share of any job's time."""
 DURATIONS_MAX = 1000
 """Samples kept for a median of a stage; when there are more, every second one is dropped."""
 
@@ -81,7 +84,7 @@ class SchedulerConfig:
             durations, and at least `backup_blind_s`, counts as hung, and the same nodes may try
             again.
         copies_max: How many attempts of a task may run at a time, including the first one.
-        scan_max: How many waiting tasks of a stage are checked for one choice.
+        scan_max: How many waiting tasks of a stage, or attempts, are checked for one choice.
     """
 
     locality_delay_s: float = 0.2
@@ -187,6 +190,9 @@ class Scheduler:
         some have been assigned meanwhile."""
         self._started: dict[int, float] = {}
         """When each attempt had all its inputs, oldest first; some of them have ended."""
+        self._overdue: deque[int] = deque()
+        """The attempts that were due for a backup at the latest search, the most overdue first."""
+        self._search_at = -math.inf
         self._durations: dict[int, _Median] = {}
         """Of the attempts of each stage that succeeded."""
         self._sizes: dict[int, _Median] = {}
@@ -459,6 +465,8 @@ class Scheduler:
         """
         if not state.attempts or (min_age := self._backup_age_min(state)) == math.inf:
             return Choice()
+        if len(self._started) > self._config.scan_max:
+            return self._backup_among_many(state, node, alive, now, need)
         oldest: TaskKey | None = None
         oldest_due, again = now, []
         ended = []
@@ -483,6 +491,34 @@ class Scheduler:
         if oldest is not None:
             return Choice(oldest, backup=True)
         return Choice(again_at=min(again, default=None))
+
+    def _backup_among_many(
+        self, state: JobState, node: str, alive: Collection[str], now: float, need: Resources | None
+    ) -> Choice:
+        """As `backup`, from the latest search for overdue attempts."""
+
+        def due(number: int, node: str = "") -> float:
+            """Without a node: for one that has had nothing to do with the task."""
+            if (attempt := state.attempts.get(number)) is None or number not in self._started:
+                return math.inf
+            fitting = self.placement.nodes(attempt.stage, alive) if node else ()
+            return self._backup_due(state, number, attempt, node, fitting)
+
+        if now >= self._search_at:
+            self._started = {one: at for one, at in self._started.items() if one in state.attempts}
+            begun_by = now - self._backup_age_min(state)
+            old = takewhile(lambda number: self._started[number] <= begun_by, self._started)
+            found = sorted((due(number), number) for number in old)
+            self._overdue = deque(number for at, number in found if at <= now)
+            self._search_at = now + SEARCH_LASTS_S * len(self._started)
+        while self._overdue and due(self._overdue[0]) > now:
+            self._overdue.popleft()
+        for number in islice(self._overdue, self._config.scan_max):
+            if due(number, node) <= now:
+                attempt = state.attempts[number]
+                if self.placement.admits(attempt.stage, node, need):
+                    return Choice((attempt.stage, attempt.task), backup=True)
+        return Choice(again_at=self._search_at)
 
     def backups_at(self, state: JobState) -> float | None:
         """The earliest time at which an attempt may get a backup; None while none may."""

@@ -178,6 +178,28 @@ def test_a_task_whose_backup_hangs_too_gets_another_after_twice_the_patience():
     assert scheduler.choose(state, "c", alive=ALIVE, now=9000.0) == Choice()
 
 
+@pytest.mark.parametrize("slow", [200, 1000])
+def test_the_work_of_choosing_a_backup_does_not_grow_with_the_slow_attempts(slow, monkeypatch):
+    """Thousands of slow tasks among quick ones stalled their coordinator."""
+    state, scheduler = job([["a"]] * (slow + 1))
+    finish(state, scheduler, assign(state, scheduler, 0, "a", 0.0), 0.1)
+    for task in range(1, slow + 1):
+        assign(state, scheduler, task, "a", 0.1)
+    looked_at, look = [], JobState.task
+    monkeypatch.setattr(JobState, "task", lambda *both: looked_at.append(both) or look(*both))
+    now = 0.0
+    for node in ("b", "c", "d"):
+        now += 20.0
+        copied = []
+        while (choice := scheduler.choose(state, node, alive=ALIVE, now=now)).task:
+            copied.append(choice.task[1])
+            assign(state, scheduler, choice.task[1], node, now)
+        assert sorted(copied) == list(range(1, slow + 1))
+        assert choice.again_at > now
+    assert scheduler.choose(state, "e", alive=ALIVE, now=9000.0).task is None
+    assert len(looked_at) < 30 * 3 * slow
+
+
 def test_a_task_that_hangs_on_every_node_is_tried_there_again():
     """Seed 259: a job of a small cluster stood still for ever."""
     state, scheduler = job([["a"], ["a"]])
