@@ -50,3 +50,12 @@ def test_the_page_says_why_nothing_happened(whole_node, browser):
     )
     browser.click("Again")
     browser.wait_for("unknown job 'none'")
+
+
+def test_a_script_that_another_imports_is_loaded_once(whole_node, browser):
+    """Or one click would act twice."""
+    browser.visit(f"http://{whole_node.address}/nodes/add")
+    loaded = browser.script("performance.getEntriesByType('resource').map(one => one.name)")
+    scripts = [address for address in loaded if ".js" in address]
+    assert sum("/actions.js" in address for address in scripts) == 1
+    assert all("?" in address for address in scripts)  # so the browser keeps them

@@ -7,6 +7,7 @@ Every value is escaped unless a template says otherwise, and no template does.
 from __future__ import annotations
 
 import hashlib
+import re
 from dataclasses import dataclass
 from functools import cached_property
 from importlib import resources
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from jinja2 import Environment
 
 _TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml", "txt": "text/plain"}
+_IMPORT = re.compile(r'^(import\b[^";]*"\./[\w.-]+\.js)"', re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +29,6 @@ class StaticFile:
 
     content: bytes
     content_type: str
-    etag: str
 
 
 class Assets:
@@ -35,16 +36,20 @@ class Assets:
 
     @cached_property
     def static(self) -> dict[str, StaticFile]:
-        """Static files by name."""
+        """Static files by name.
+
+        Imports get the revision too: a browser runs a module once for each of its addresses.
+        """
+        revised = rf'\1?{self.revision}"'
         return {
-            name: StaticFile(text.encode(), _TYPES[name.rpartition(".")[2]], _digest(text))
+            name: StaticFile(_IMPORT.sub(revised, text).encode(), _TYPES[name.rpartition(".")[2]])
             for name, text in _texts("static").items()
         }
 
     @cached_property
     def revision(self) -> str:
         """Changes with any static file, so that browsers can cache them indefinitely."""
-        return _digest("".join(self.static[name].etag for name in sorted(self.static)))[:12]
+        return hashlib.sha256("".join(_texts("static").values()).encode()).hexdigest()[:12]
 
     def render(self, template: str, **context: object) -> str:
         """The HTML of a page."""
@@ -71,7 +76,3 @@ def _texts(folder: str) -> dict[str, str]:
     root = resources.files("peerdisco_webui") / folder
     files = sorted(root.iterdir(), key=lambda file: file.name)
     return {file.name: file.read_text(encoding="utf-8") for file in files if file.is_file()}
-
-
-def _digest(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()

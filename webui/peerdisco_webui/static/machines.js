@@ -1,5 +1,6 @@
 // The page that adds a machine: shows the lines, which only a click creates, and saves the installer.
 
+import { showFailure } from "./actions.js";
 import { file } from "./rest.js";
 
 const FILE = "peerdisco.pyz";
@@ -26,14 +27,13 @@ byId("ask").addEventListener("done", ({ detail }) => {
 document.querySelector("#download button").addEventListener("click", async ({ target: button }) => {
   const label = button.textContent;
   Object.assign(button, { disabled: true, textContent: "Packing…" });
-  byId("failure").hidden = true;
+  showFailure("");
   try {
     const href = URL.createObjectURL(await file("/api/v1/installer", { Authorization: `Bearer ${token}` }));
     Object.assign(document.createElement("a"), { href, download: FILE }).click();
     setTimeout(() => URL.revokeObjectURL(href), REVOKE_MS);
   } catch (error) {
-    byId("failure").querySelector("p").textContent = error.message;
-    byId("failure").hidden = false;
+    showFailure(error.message);
   }
   Object.assign(button, { disabled: false, textContent: label });
 });
