@@ -21,9 +21,8 @@ if TYPE_CHECKING:
 def status(cluster: Cluster, output: Output) -> None:
     """Show the cluster's health and which failures it can survive."""
     view = cluster.status()
-    lines = [view.verdict.headline]
-    if view.verdict.detail:
-        lines.append(view.verdict.detail)
+    verdict = view.verdict
+    lines = [line for line in (verdict.headline, verdict.detail, verdict.caution) if line]
     lines.append(f"{view.slots_busy} of {view.slots} slots busy; reported by {view.facts.name}")
     if not view.facts.ready:
         lines.append(f"That node is not ready: {view.facts.reason}")

@@ -1,6 +1,7 @@
 """The pages of the cluster and of nodes, and where they lead when their node dies."""
 
 import re
+from dataclasses import replace as altered
 from unittest.mock import AsyncMock
 
 import pytest
@@ -83,6 +84,29 @@ async def test_a_read_only_session_sees_no_log_and_no_buttons(whole_node, monkey
             html = await page(web, "/nodes/node-a", **headers)
             assert ("private" in html, "data-path" in html) == (status == 200,) * 2
             assert HOSTILE not in html
+
+
+async def test_a_refused_browser_gets_a_page_that_says_why(whole_node):
+    async def confirm(token):
+        if token == "doubtful":
+            raise OSError("cannot confirm the token")
+        return token
+
+    known = by_token(lambda token: Access.READ if token == "reads" else Access.PUBLIC)
+    async with whole_node.client(whole_node.app(authorize=altered(known, confirm=confirm))) as web:
+
+        async def get(token, **more):
+            headers = {"Authorization": f"Bearer {token}", "Accept": "text/html", **more}
+            async with web.get("/nodes/add", headers=headers) as response:
+                return response.status, response.content_type, await response.text()
+
+        status, kind, text = await get("reads")
+        assert (status, kind, "has read-only access" in text) == (403, "text/html", True)
+        status, kind, text = await get("doubtful")
+        assert (status, kind, "cannot confirm" in text) == (503, "text/html", True)
+        assert "node-a" not in text
+        status, _, text = await get("reads", Host="another.example")
+        assert (status, "node-a" in text) == (403, False)
 
 
 async def test_rest_has_what_the_pages_show(others, web):

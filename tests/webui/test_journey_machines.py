@@ -88,3 +88,19 @@ def test_a_dead_node_is_removed_only_if_it_is_lost_for_good(browser):
         browser.script("document.querySelector('[name=force]').click()")
         browser.click("Remove", "dialog")
         until(lambda: len(cluster.layout().nodes) == 2)
+
+
+def test_a_node_is_given_up_after_its_dialog_has_said_what_may_be_lost(browser):
+    with two_nodes() as (first, second):
+        cluster = connect(first.address)
+        browser.visit(page_of(second, first))
+        assert "Give up" not in browser.text
+        second.close()
+        said = press(browser, second, "Give up")
+        assert "100 % of all tags may lack their last changes" in said
+        assert "node-a sees no majority" in said
+        assert "cannot be undone" in said
+        assert browser.violations() == []
+        browser.click("Give up", "dialog")
+        until(lambda: [one.name for one in cluster.layout().nodes] == ["node-a"])
+        browser.until("location.pathname == '/'")

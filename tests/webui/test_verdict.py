@@ -120,3 +120,13 @@ def test_no_promise_includes_tags_that_asked_for_one_copy():
 def test_the_verdict_says_how_to_remove_a_job_without_voters():
     facts = msgspec.structs.replace(FACTS, stuck=("job/x",))
     assert "`peerdisco job purge JOB`" in judge(facts, members(3)).detail
+
+
+@pytest.mark.parametrize(
+    ("alive", "dead", "suspect", "words"),
+    [(1, 0, 0, ""), (2, 1, 0, ""), (1, 1, 0, "1 of 2"), (2, 1, 2, "2 of 5"), (3, 3, 0, "3 of 6")],
+)
+def test_a_node_without_a_majority_doubts_its_own_view(alive, dead, suspect, words):
+    passing = MemberView(id="e", name="e", address="a:1", state=MemberState.ALIVE, ephemeral=True)
+    caution = judge(FACTS, [*members(alive, dead, suspect), passing]).caution
+    assert f"a sees no majority: only {words} nodes" in caution if words else not caution

@@ -31,11 +31,25 @@ READ_ONLY = "read-only"
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     """The verdict on a cluster, as the responding node sees it."""
-    verdict = _of_lasting(facts, [member for member in members if not member.ephemeral])
+    lasting = [member for member in members if not member.ephemeral]
+    verdict = replace(_of_lasting(facts, lasting), caution=_caution(facts.name, lasting))
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
         what = f"In addition, {plural(count, 'ephemeral node')} may be lost at any time."
         return replace(verdict, detail=f"{verdict.detail} {what}".lstrip())
     return verdict
+
+
+def _caution(name: str, members: Sequence[MemberView]) -> str:
+    """From one side, a split network looks like the death of the other side."""
+    states = [member.state for member in members if member.state is not MemberState.LEFT]
+    alive = states.count(MemberState.ALIVE)
+    if 2 * alive > len(states) or not states:
+        return ""
+    return (
+        f"{name} sees no majority: only {alive} of {len(states)} nodes. If the network is split, "
+        f"the others are running, and see it the other way round. Check that on their machines "
+        "before you remove, give up or recover anything."
+    )
 
 
 def _of_lasting(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
@@ -113,7 +127,7 @@ def _with_full_disks(verdict: Verdict, names: Sequence[str]) -> Verdict:
 
 def _stuck(count: str, groups: Sequence[str]) -> Verdict:
     names = few(groups)
-    frozen = "Until then, no node can be added or replaced. "
+    frozen = "For now, no node can be added or replaced. "
     lost = " A job that has lost all its voters can only be removed: `peerdisco job purge JOB`."
     return Verdict(
         level=Level.DANGER,

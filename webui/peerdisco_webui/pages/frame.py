@@ -111,10 +111,11 @@ class Frame:
         page = Page("problem.html", problem=error.problem())
         return self._permit_probes(request, _html(await self._framed(request, page), error.status))
 
-    async def login(self, request: web.Request) -> web.Response:
+    async def login(self, request: web.Request, error: ApiError | None = None) -> web.Response:
         """The target of login links; reveals nothing about the cluster."""
         is_local = not request.secure  # without TLS a listener is on loopback
-        return _html(await self._render("login.html", {"is_local": is_local}))
+        values = {"is_local": is_local, "problem": error.problem().detail if error else ""}
+        return _html(await self._render("login.html", values), error.status if error else 200)
 
     async def login_needed(self, request: web.Request) -> web.Response:
         """The login page with status 401, for a request without a session."""

@@ -190,6 +190,7 @@ class Verdict(View, frozen=True, kw_only=True):
         can_lose: How many more nodes may be lost without losing anything, except in the tags of
             `ClusterFacts.single_copies`.
         copies: The minimum number of copies of every file on responding nodes.
+        caution: Why other nodes may judge the other way round; empty with a majority in sight.
     """
 
     level: Level
@@ -197,6 +198,7 @@ class Verdict(View, frozen=True, kw_only=True):
     detail: str = ""
     can_lose: int = 0
     copies: int = 0
+    caution: str = ""
 
 
 class ClusterView(View, frozen=True, kw_only=True):

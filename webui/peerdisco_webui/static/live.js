@@ -8,6 +8,8 @@ import { SILENT, page } from "./rest.js";
 const PERIOD_MS = 1500;
 const TIMEOUT_MS = 6000;
 const FAILURES_UNTIL_NOTICE = 2;
+// The frame is renewed with a page, but is no reason to fetch one.
+const PARTS = "[data-live], #caution, #footer";
 const THE_USERS = new Set(["open", "value", "checked", "selected", "disabled"]);
 
 let failures = 0;
@@ -29,7 +31,7 @@ export async function refresh(headers = {}) {
   const fresh = await page(location.href, request).catch((error) => error);
   if (mine !== latest) return;
   const problem = fresh instanceof Error ? fresh.message : "";
-  if (!problem) for (const part of document.querySelectorAll("[data-live]")) morph(part, fresh);
+  if (!problem) for (const part of document.querySelectorAll(PARTS)) morph(part, fresh);
   if (!problem) remember(fresh);
   failures = problem === SILENT ? failures + 1 : 0;
   showRefusal(problem === SILENT ? "" : problem);
