@@ -246,6 +246,7 @@ class ClusterApi:
             removed=state is NodeState.GONE,
             since=self._since(member.id),
             url=_url(facts.http, facts.has_tls),
+            zone=facts.zone,
         )
 
 

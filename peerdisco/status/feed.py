@@ -128,7 +128,7 @@ class Feed:
         if layout.replicas != before.replicas:
             self._add(_News("layout", f"Files now get {layout.replicas} copies"))
         if before.previous and not layout.previous:
-            text = f"Layout {layout.epoch} is in place"
+            text = f"All tags are handed over (layout {layout.epoch})"
             self._add(_News("layout", text, Level.GOOD))
 
     def _count_ephemeral(self, what: str) -> None:

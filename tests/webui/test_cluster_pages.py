@@ -49,7 +49,7 @@ def test_a_chart_leaves_out_the_steps_without_samples():
         "3",
         "4",
     )
-    assert charts(History(step_s=15, until=600, points=points))[0].curves[0].latest == "\N{EN DASH}"
+    assert charts(History(step_s=15, until=600, points=points))[0].curves[0].latest == ""
 
 
 async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
@@ -61,6 +61,28 @@ async def test_200_nodes_are_tiles_with_those_in_trouble_first(others, web):
     names = re.findall(r'<li id="node-[^>]*><a [^>]*><b>([^<]*)', html)
     assert (len(names), names[:3]) == (200, ["n150", "n170", "n100"])
     assert (await page(web, "/?nodes=table")).count('<tr id="node-') == 200
+
+
+async def test_tiles_are_in_the_order_of_their_numbers_and_without_domains(others, web):
+    others += [node(f"w{number}.example.org") for number in range(12, 4, -1)]
+    others.append(node("192.168.100.200"))
+    labels = re.findall(r'<li id="node-[^>]*><a [^>]*><b>([^<]*)', await page(web, "/"))
+    assert labels == ["192.168.100.200", "node-a", *(f"w{number}" for number in range(5, 13))]
+
+
+async def test_gpus_are_shown_only_where_there_are_some(others, web):
+    assert "GPUs" not in await page(web, "/") + await page(web, "/nodes/node-a")
+    others.append(node("big", slots=4, gpus=2, gpus_taken=(1.0, 0.25)))
+    assert ">1.25/2<" in await page(web, "/")
+    html = await page(web, "/nodes/big")
+    assert "GPUs taken</dt><dd>1.25 <small>of 2</small>" in html
+    assert "62 % used" in html
+
+
+async def test_versions_are_listed_once_they_differ(others, web):
+    assert "Version" not in await page(web, "/")
+    others.append(node("old", version="0.0.1"))
+    assert ">0.0.1<" in await page(web, "/")
 
 
 async def test_a_disagreement_is_shown(whole_node, web, monkeypatch):

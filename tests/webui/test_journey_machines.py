@@ -1,5 +1,6 @@
 """People change the machines of a cluster, in a real browser."""
 
+import asyncio
 import time
 
 import pytest
@@ -50,10 +51,24 @@ def test_people_pause_a_node_and_set_its_slots(whole_node, browser):
     browser.fill("dialog [name=slots]", "5000")
     browser.click("Set slots", "dialog")
     browser.wait_for("a node has 1 to 1024")
+    browser.click("Dismiss")
+    assert "1 to 1024" not in browser.text
     press(browser, whole_node, "Set slots")
     browser.fill("dialog [name=slots]", "3")
     browser.call("Input.dispatchKeyEvent", type="keyDown", key="Enter", text="\r")
     until(lambda: member(cluster, "node-a").slots == 3)
+
+
+def test_the_focus_returns_to_the_button_after_its_dialog(whole_node, browser, monkeypatch):
+    async def slowly():
+        await asyncio.sleep(0.2)  # the browser draws the disabled button
+
+    browser.visit(page_of(whole_node, whole_node))
+    monkeypatch.setattr(whole_node.node.api.cluster, "refresh", slowly)
+    browser.script("document.querySelector('[data-path$=slots]').focus()")
+    press(browser, whole_node, "Set slots")
+    browser.click("Cancel", "dialog")
+    browser.until("document.activeElement.matches('[data-path$=slots]')")
 
 
 def test_people_drain_a_node_undo_that_and_remove_it(browser):
@@ -68,6 +83,7 @@ def test_people_drain_a_node_undo_that_and_remove_it(browser):
         press(browser, second, "Drain")
         browser.click("Drain", "dialog")
         until(lambda: member(cluster, "node-b").drain == "drained")
+        browser.wait_for("It holds no data, and can be stopped")
         assert "until you stop it" in press(browser, second, "Remove")
         browser.click("Remove", "dialog")
         browser.wait_for("Store data again")
@@ -101,6 +117,9 @@ def test_a_node_is_given_up_after_its_dialog_has_said_what_may_be_lost(browser):
         assert "node-a sees no majority" in said
         assert "cannot be undone" in said
         assert browser.violations() == []
+        browser.click("Give up", "dialog")
+        assert browser.script("document.querySelector('dialog').open")
+        browser.script("document.querySelector('dialog [type=checkbox]').click()")
         browser.click("Give up", "dialog")
         until(lambda: [one.name for one in cluster.layout().nodes] == ["node-a"])
         browser.until("location.pathname == '/'")

@@ -46,6 +46,30 @@ def test_people_search_the_settings(whole_node, browser):
     browser.wait_for("Nothing matches")
 
 
+def test_people_set_the_retention_of_jobs_and_end_it(whole_node, browser):
+    cluster = connect(whole_node.address)
+
+    def set_limits(words, **fields):
+        browser.click("Set limits")
+        browser.until("document.querySelector('dialog').open")
+        for name, text in fields.items():
+            browser.fill(f"dialog [name={name}]", text)
+        browser.click("Set limits", "dialog")
+        browser.wait_for(words)
+        now = cluster.retention()
+        return now.max_age_s, now.max_jobs
+
+    cluster.set_retention(max_age_s=3600)
+    try:
+        browser.visit(f"http://{whole_node.address}/settings")
+        assert set_limits("1 h after its end, or", max_jobs="5000") == (3600, 5000)
+        assert set_limits("30 d after its end", max_age_s="30") == (30 * 86400, 5000)
+        assert set_limits("until somebody purges", max_age_s="", max_jobs="") == (None, None)
+        assert browser.errors == []
+    finally:
+        cluster.set_retention()
+
+
 def test_a_read_only_token_is_created_used_and_revoked(whole_node, browser, tmp_path):
     cluster = connect(whole_node.address)
     (tmp_path / "notes").write_text("some text")

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from peerdisco.api.jobs import JobsApi
+from peerdisco.machine import LogLine, NoLog
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.pages import frame
 from peerdisco_webui.rest.jobs import JobPage, JobState, JobSummary, StageView
@@ -47,7 +48,7 @@ async def test_tabs_share_a_refresh_but_only_with_equal_access(whole_node, liste
 @pytest.mark.slow
 @pytest.mark.needs_extra("chromium")
 def test_a_refresh_keeps_focus_scroll_position_and_selection(whole_node, listed, browser):
-    names, asked = listed
+    names, _ = listed
     names += [f"job-{number}" for number in range(50)]
     browser.visit(f"http://{whole_node.address}/jobs")
     link = "document.querySelector('[href=\"/jobs/job-40\"]')"
@@ -60,10 +61,22 @@ def test_a_refresh_keeps_focus_scroll_position_and_selection(whole_node, listed,
 
     browser.script(f"getSelection().selectAllChildren({link})")
     names.insert(0, "later")
-    seen = len(asked)
-    while len(asked) < seen + 2:
-        browser.script("new Promise(done => setTimeout(done, 50))")
+    browser.wait_for("is not updated meanwhile")
     assert browser.script("getSelection().toString()").strip() == "job-40"
     browser.script("getSelection().empty()")
     browser.wait_for("later")
+    assert "is not updated" not in browser.text
     assert browser.violations() == []
+
+
+@pytest.mark.slow
+@pytest.mark.needs_extra("chromium")
+def test_an_open_traceback_stays_with_its_line_of_the_log(whole_node, browser, monkeypatch):
+    lines = [LogLine(1.0, "error", "peerdisco", "first", "the first cause")]
+    monkeypatch.setattr(NoLog, "recent", lambda _: tuple(lines))
+    browser.visit(f"http://{whole_node.address}/nodes/node-a")
+    browser.click("Traceback")
+    lines.append(LogLine(2.0, "error", "peerdisco", "another", "the other cause"))
+    browser.wait_for("another")
+    assert "the first cause" in browser.text
+    assert "the other cause" not in browser.text

@@ -17,7 +17,10 @@ WINDOWS_MIN = (5, 15, 30, 60)
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """One quantity. `line` and `area` are paths, which leave out steps without a point."""
+    """One quantity. `line` and `area` are paths, which leave out steps without a point.
+
+    `latest` is empty if the last point is an old one.
+    """
 
     label: str
     kind: str
@@ -103,7 +106,7 @@ def _chart(
         line, area = _paths(ends, [round(HEIGHT * (1 - value / top)) for value in values])
         if kind == "failed" and not any(values):  # a red line would alarm
             line = area = ""
-        latest = plan.words(values[-1]) if ends[-1] >= steps - 1 else "\N{EN DASH}"
+        latest = plan.words(values[-1]) if ends[-1] >= steps - 1 else ""
         mean, peak = plan.words(sum(values) / len(values)), plan.words(max(values))
         curves.append(Curve(label, kind, line, area, latest, mean, peak))
     return Chart(plan.title, plan.words(top), steps, minutes, tuple(curves))

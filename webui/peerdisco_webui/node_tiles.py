@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import NamedTuple
@@ -13,7 +14,9 @@ WIDTH = 120
 """Of the picture of a node's slots."""
 SQUARES_MAX = 16
 """More slots are one bar."""
-PICTURES_CACHED_MAX = 1024
+LABEL_MAX = 12
+"""A longer name is shown without its domain."""
+CACHED_MAX = 1024
 
 
 class Trouble(NamedTuple):
@@ -42,6 +45,7 @@ class Tile(NamedTuple):
     """A member, with the paths of its busy and its free slots."""
 
     member: MemberView
+    label: str
     address: str
     trouble: Trouble
     is_living: bool
@@ -50,8 +54,8 @@ class Tile(NamedTuple):
 
 
 def tiles(members: Iterable[MemberView]) -> list[Tile]:
-    """Those in trouble first, else in the given order."""
-    return sorted(map(tile, members), key=lambda one: one.trouble.rank)
+    """Those in trouble first, else by name: `node9` before `node10`."""
+    return sorted(map(tile, members), key=lambda one: (one.trouble.rank, _natural(one.member.name)))
 
 
 def tile(member: MemberView) -> Tile:
@@ -60,10 +64,23 @@ def tile(member: MemberView) -> Tile:
     trouble = _STATES.get(member.state) or _SPACES.get(member.space)
     trouble = trouble or (_PAUSED if member.paused else _DRAINS.get(member.drain, _NONE))
     paths = slot_paths(member.slots_busy, member.slots if is_living else 0)
-    return Tile(member, f"/nodes/{quote(member.id, safe='')}", trouble, is_living, *paths)
+    address = f"/nodes/{quote(member.id, safe='')}"
+    return Tile(member, label(member.name), address, trouble, is_living, *paths)
 
 
-@lru_cache(PICTURES_CACHED_MAX)
+@lru_cache(CACHED_MAX)
+def label(name: str) -> str:
+    """A name as a tile shows it."""
+    host = name.partition(".")[0]
+    return name if len(name) <= LABEL_MAX or host.isdigit() else host or name
+
+
+@lru_cache(CACHED_MAX)
+def _natural(name: str) -> str:
+    return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(12), name)
+
+
+@lru_cache(CACHED_MAX)
 def slot_paths(busy: int, slots: int) -> tuple[str, str]:
     """The busy and the free slots, side by side over WIDTH."""
     busy = min(busy, slots)

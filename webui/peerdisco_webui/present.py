@@ -74,6 +74,11 @@ def gpus(member: MemberView) -> str:
     return f"{round(sum(member.gpus_taken), 3):g}/{member.gpus}" if member.gpus else UNKNOWN
 
 
+def pause(member: MemberView) -> str:
+    """Why a node gets no tasks: `paused by an operator`, or `paused: new fan`."""
+    return member.paused if member.paused.startswith("paused ") else f"paused: {member.paused}"
+
+
 def span(seconds: float) -> str:
     """A duration: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
     seconds = max(seconds, 0.0)
@@ -306,6 +311,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "brief_span": brief_span,
     "hue": hue,
     "many": many,
-    "memory": memory,
     "gpus": gpus,
+    "pause": pause,
 }

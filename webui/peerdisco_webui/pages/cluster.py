@@ -52,13 +52,14 @@ class ClusterPages:
             partial(both, partial(self._history, ""), partial(activity.agreement, WAIT_S)),
         )
         _, members = self._frame.survey(request)
-        usual = "table" if len(members) <= TABLE_NODES_MAX else "tiles"
+        is_large = len(members) > TABLE_NODES_MAX
         return Page(
             "cluster.html",
             newest=newest,
             agreement=agreement,
             tiles=tiles(members)[:TILES_MAX],
-            as_table=request.query.get("nodes", usual) == "table",
+            as_table=request.query.get("nodes", "tiles" if is_large else "table") == "table",
+            is_large=is_large,
             events=activity.events()[: min(max(len(members), EVENTS_SHOWN_MIN), EVENTS_SHOWN_MAX)],
             **history,
         )

@@ -24,14 +24,17 @@ T = TypeVar("T")
 
 
 class SettingsPages:
-    """Its handler."""
+    """Its handlers."""
 
     def __init__(self, frame: Frame, views: Views) -> None:
         self._frame = frame
         self._views = views
 
     def routes(self) -> tuple[Route, ...]:
-        return (self._frame.route("/settings", self.settings),)
+        return (
+            self._frame.route("/settings", self.settings),
+            self._frame.route("/settings/retention", self.retention, Access.ADMIN),
+        )
 
     async def settings(self, request: web.Request) -> Page:
         """The options that have all words of `q`, changed ones first."""
@@ -42,14 +45,21 @@ class SettingsPages:
         # A refresh takes only the live parts, and the options are most of the page.
         options = () if REFRESH_HEADER in request.headers else self._options
         found = [one for one in options if all(word in _text(one) for word in words)]
+        unchanged = [one for one in found if one.origin == "default"]
         return Page(
             "settings.html",
             tokens=tokens,
             tokens_max=TOKENS_MAX,
             retention=retention,
             changed=[one for one in found if one.origin != "default"],
-            unchanged=[one for one in found if one.origin == "default"],
+            unchanged=[one for one in unchanged if not one.name.startswith("set.")],
+            internal=[one for one in unchanged if one.name.startswith("set.")],
         )
+
+    async def retention(self, request: web.Request) -> Page:
+        """The fields of the dialog that changes it."""
+        del request
+        return Page("retention.html", retention=await self._views.space.retention())
 
     async def _tokens(self, request: web.Request) -> TokenPage | None:
         if access_of(request) < Access.ADMIN:

@@ -64,6 +64,7 @@ class MemberView(View, frozen=True, kw_only=True):
         removed: Whether it was removed from the layout, and still runs.
         since: When the responding node learned of its state; 0 if that was before it joined.
         url: Of its pages, without a path; empty when unknown.
+        zone: Its failure domain; empty if it has none.
     """
 
     id: str
@@ -95,6 +96,7 @@ class MemberView(View, frozen=True, kw_only=True):
     removed: bool = False
     since: float = 0.0
     url: str = ""
+    zone: str = ""
 
 
 class PauseRequest(View, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@
 //   data-question           is asked first
 //   data-preview            a page whose `main` says what will happen; shown with the question,
 //                           and its fields are added too
+//   data-harmless           the answer to the question is not red
 //   data-then               the page to go to; {key} in it is that value of the response
 //
 // Afterwards the element gets the event "done", with the response as its `detail`.
@@ -16,20 +17,27 @@ const COPIED_MS = 2000;
 
 export function showFailure(text) {
   const failure = document.getElementById("failure");
-  failure.querySelector("p").textContent = text;
+  const code = (words) => Object.assign(document.createElement("code"), { textContent: words });
+  failure.querySelector("p").replaceChildren(...text.split("`").map((part, at) => (at % 2 ? code(part) : part)));
   failure.hidden = !text;
 }
 
 async function act(element, button, fields) {
   // A refresh may change the element meanwhile.
-  const { path, method, body, question, preview, then } = element.dataset;
+  const { path, method, body, question, preview, harmless, then } = element.dataset;
   const label = button.textContent;
+  const hadFocus = document.activeElement === button;
+  const enable = () => {
+    button.disabled = false;
+    // A disabled button loses the focus.
+    if (hadFocus && document.activeElement === document.body) button.focus({ preventScroll: true });
+  };
   showFailure("");
   button.disabled = true;
   try {
     const consequences = preview ? (await page(preview)).querySelector("main").childNodes : [];
-    button.disabled = false; // or the dialog could not give the focus back
-    const answers = question ? await confirmed(question, consequences, label) : {};
+    enable(); // or the dialog could not give the focus back
+    const answers = question ? await confirmed(question, consequences, label, harmless !== undefined) : {};
     if (!answers) return;
     button.disabled = true;
     const json = { ...JSON.parse(body ?? "{}"), ...fields, ...answers };
@@ -39,28 +47,29 @@ async function act(element, button, fields) {
   } catch (error) {
     showFailure(error.message);
   } finally {
-    button.disabled = false;
+    enable();
   }
   await refresh();
 }
 
-// Numbers and checkboxes keep their types; empty fields are left out.
+// Numbers and checkboxes keep their types, and `data-unit` multiplies; empty fields are left out.
 function fieldsOf(form) {
   const fields = {};
   for (const field of form.elements) {
     if (!field.name || !field.value || (field.type === "radio" && !field.checked)) continue;
-    const typed = { checkbox: field.checked, boolean: field.value === "true", number: Number(field.value) };
+    const number = field.dataset.unit ? Math.round(field.value * field.dataset.unit) : Number(field.value);
+    const typed = { checkbox: field.checked, boolean: field.value === "true", number };
     fields[field.name] = typed[field.dataset.type ?? field.type] ?? field.value;
   }
   return fields;
 }
 
 // The fields of the dialog, or null if it is cancelled.
-function confirmed(question, consequences, label) {
+function confirmed(question, consequences, label, isHarmless) {
   const dialog = document.getElementById("confirm");
   document.getElementById("question").textContent = question;
   document.getElementById("consequences").replaceChildren(...consequences);
-  dialog.querySelector("[value=yes]").textContent = label;
+  Object.assign(dialog.querySelector("[value=yes]"), { textContent: label, className: isHarmless ? "primary" : "" });
   dialog.showModal();
   // Not "close": it comes with the next frame, and may then answer the next question.
   return new Promise((resolve) => {
@@ -86,6 +95,7 @@ document.addEventListener("click", (event) => {
   const button = event.target.closest("button");
   if (button?.matches("[data-path]")) act(button, button);
   if (button?.matches("[data-copy]")) copy(button);
+  if (button?.matches("#failure button")) showFailure("");
 });
 document.addEventListener("submit", (event) => {
   const form = event.target;

@@ -31,8 +31,7 @@ export async function refresh(headers = {}) {
   const fresh = await page(location.href, request).catch((error) => error);
   if (mine !== latest) return;
   const problem = fresh instanceof Error ? fresh.message : "";
-  if (!problem) for (const part of document.querySelectorAll(PARTS)) morph(part, fresh);
-  if (!problem) remember(fresh);
+  if (!problem) renew(fresh);
   failures = problem === SILENT ? failures + 1 : 0;
   showRefusal(problem === SILENT ? "" : problem);
   document.getElementById("silence").hidden = failures < FAILURES_UNTIL_NOTICE;
@@ -48,9 +47,19 @@ function showRefusal(text) {
   notice.hidden = !text;
 }
 
-function morph(part, fresh) {
-  const next = fresh.getElementById(part.id);
-  if (!next || part.isEqualNode(next) || holdsSelection(part)) return;
+function renew(fresh) {
+  let isHeld = false;
+  for (const part of document.querySelectorAll(PARTS)) {
+    const next = fresh.getElementById(part.id);
+    if (!next || part.isEqualNode(next)) continue;
+    if (holdsSelection(part)) isHeld = true;
+    else morph(part, next);
+  }
+  document.getElementById("held").hidden = !isHeld;
+  remember(fresh);
+}
+
+function morph(part, next) {
   part.className = next.className;
   Idiomorph.morph(part, [...next.childNodes], {
     morphStyle: "innerHTML",

@@ -13,7 +13,7 @@ document.addEventListener("done", ({ target, detail }) => {
     shown = detail.id;
     target.reset();
     created.focus();
-  } else if (detail.token.id === shown) {
+  } else if (detail.token?.id === shown) {
     show("");
   }
 });
