@@ -25,6 +25,7 @@ The last line is one JSON object:
     ten_tabs_cpu_pct   the most that ten tabs add to `idle_cpu_pct`, the node's cost without any
     count_cpu_s        the sizes of all tags, which a visit of `/data` counts in the background;
                        open tabs repeat that too seldom to show in their figure
+    search_cpu_s       reading all jobs, which a search by state or owner needs once after a start
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ import shutil
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -65,18 +66,22 @@ class Measurement:
     def of(self, pages: Sequence[str]) -> None:
         """Measure these pages in the cluster's present state."""
         time.sleep(self._seconds / 2)
-        with self._cluster.spending() as idle:
-            time.sleep(self._seconds)
-        self._idle_pct = idle.cpu_pct
-        self._note(idle_cpu_pct=idle.cpu_pct, idle_loop_ms_max=idle.hold_ms)
-        print(f"{'idle':60}{idle.cpu_pct:8.1f} % of a core{_held(idle)}")
         cpu_ms = self._visits(pages)
+        self._idle()
         groups = -(-len(pages) // TABS)
         for first in range(groups):
             different = list(dict.fromkeys([*pages[first::groups], *pages]))[:TABS]
             self._tabs(f"different ones, {first + 1} of {groups}", different)
         costliest = max(pages, key=cpu_ms.__getitem__)
         self._tabs(costliest, [costliest] * TABS)
+
+    def _idle(self) -> None:
+        time.sleep(self._seconds / 2)  # what the node does for tabs ends a while after them
+        with self._cluster.spending() as idle:
+            time.sleep(self._seconds)
+        self._idle_pct = idle.cpu_pct
+        self._note(idle_cpu_pct=idle.cpu_pct, idle_loop_ms_max=idle.hold_ms)
+        print(f"{'idle':60}{idle.cpu_pct:8.1f} % of a core{_held(idle)}")
 
     def _visits(self, pages: Sequence[str]) -> dict[str, float]:
         """The most CPU milliseconds that a visit of each page has taken, the first one apart."""
@@ -88,7 +93,9 @@ class Measurement:
                     with self._cluster.spending() as spent:
                         visits[page].append((tab.load(), spent))
                 if page == "/data":
-                    self._count()
+                    self._finish("count_cpu_s", "sizes of all tags", self._cluster.finish_count)
+                if page == "/jobs?state=failed" and not number:
+                    self._finish("search_cpu_s", "reading all jobs", self._cluster.finish_search)
             with self._cluster.spending() as afterwards:
                 time.sleep(PAUSE_SHARE * self._seconds)
             self._note(loop_ms_max=afterwards.hold_ms, turn_ms_max=afterwards.turn_ms)
@@ -105,12 +112,13 @@ class Measurement:
             print(f"{_short(page):60}{figures}{_held(longest)}", flush=True)
         return cpu_ms
 
-    def _count(self) -> None:
+    def _finish(self, figure: str, title: str, wait: Callable[[], None]) -> None:
+        """Measure what a visit has begun in the background."""
         with self._cluster.spending() as spent:
-            self._cluster.finish_count()
-        self._note(count_cpu_s=spent.cpu_s, loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
+            wait()
+        self._note(**{figure: spent.cpu_s}, loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
         if spent.seconds > 1:
-            print(f"{'sizes of all tags':60}{spent.cpu_s:8.1f} CPU s{_held(spent)}", flush=True)
+            print(f"{title:60}{spent.cpu_s:8.1f} CPU s{_held(spent)}", flush=True)
 
     def _tabs(self, title: str, pages: Sequence[str]) -> None:
         with ExitStack() as stack:

@@ -385,7 +385,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     cuts: tuple[Cut, ...] = ()
 
 
-class Input(Message, frozen=True, array_like=True):
+class Input(Message, frozen=True, array_like=True, gc=False):
     """One input of a task.
 
     Attributes:
@@ -571,7 +571,7 @@ class MoreInputs(Message, frozen=True, array_like=True):
     must_yield: bool = False
 
 
-class Output(Message, frozen=True, array_like=True):
+class Output(Message, frozen=True, array_like=True, gc=False):
     """A file that a task wrote under one label.
 
     Attributes:

@@ -120,6 +120,10 @@ class Cluster:
         """Wait for the sizes of all tags, which a visit of `/data` has asked for."""
         self._until(lambda: self._get("usage/tree?wait_s=0")["tags_read"] is None, "no sizes")
 
+    def finish_search(self) -> None:
+        """Search until the node has read all jobs."""
+        self._until(lambda: not self._get("jobs?owner=nobody&wait_s=10")["unsearched"], "no end")
+
     def job(self, name: str) -> dict[str, Any]:
         """The status of a job."""
         return self._get(f"jobs/{name}")

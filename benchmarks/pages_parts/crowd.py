@@ -3,10 +3,11 @@
     python -m pages_parts.crowd FOLDER SEED_PORT TASKS RESULT_URL
 
 They are the product's `Node`, each with its own ports, TLS and stores, but start no workers and do
-not check each other's copies, which would connect each to all. Each counts its own copies only
-once, since on machines of their own they would count at the same time. It prints the paths of all
-pages once the nodes are ready.
-A line of input ends the waiting tasks, and the end of input the process.
+not check each other's copies, which would connect each to all. Each counts its own copies once,
+at its start, since on machines of their own they would count at the same time.
+
+It prints the paths of all pages once the nodes are ready. A line of input ends the waiting tasks,
+and the end of input the process.
 """
 
 from __future__ import annotations
@@ -54,15 +55,14 @@ SETTINGS = {
     "coordination.commit_timeout_s": 60.0,
     "coordination.ask_timeout_s": 90.0,
     "coordination.silence_s": 30.0,
-    "coordination.scheduler.copies_max": 1,  # else each slow task would get backups
 }
 """Of all nodes. Those of the crowd wait for one core, which is no reason to suspect them."""
 SLOTS = 8
 QUICK_SHARE = 0.85
 QUICK_S = 0.3
 """So many of the tasks take only so long. Of shorter ones each slot would take dozens at a time."""
-SLOW_S = (40.0, 120.0)
-"""How long the others take, so that the job changes all the time while it is looked at."""
+SLOW_S = 100.0
+"""The mean of the others. Their times are exponential, so that they end at a steady rate."""
 
 
 class Tasks:
@@ -78,7 +78,7 @@ class Tasks:
         await asyncio.sleep(QUICK_S)
         if running.assignment.task >= QUICK_SHARE * self._count:
             with suppress(TimeoutError):
-                async with asyncio.timeout(random.uniform(*SLOW_S)):
+                async with asyncio.timeout(random.expovariate(1 / SLOW_S)):
                     await self.may_end.wait()
         records = random.randrange(1000, 2000)
         output = Output(0, self._result, 100 * records, records)
@@ -110,6 +110,8 @@ class Crowd:
             for node in (*nodes, *nodes):
                 await node.membership.join([self._seed])
         self._have_met.set()
+        for node in nodes:
+            await node.storage.health._counter.count()
         return nodes
 
     async def _run(self, root: Path, port: int) -> None:

@@ -39,6 +39,8 @@ UNWATCHED_S = 10.0
 """Reading in the background ends when nobody has asked for so long."""
 WANTED_MAX = 20_000
 """Jobs that wait to be read in the background; those of the latest request come first."""
+READ_AHEAD = 1000
+"""Jobs that a search has read beyond the one that it waits for."""
 RECORDS_TIMEOUT_S = 0.5
 SHARED_S = 0.3
 """For so long, periodic requests share what the nodes have reported."""
@@ -149,7 +151,7 @@ class Listing:
                 return JobList(_by_time(jobs), whole, names.ordered[place - 1])
             while (job := self._known(name, names)) is None and not self._has_failed(name):
                 if place >= asked_until or not self._reader.is_wanted(name):
-                    asked_until = place + self._summaries.maximum
+                    asked_until = place + min(READ_AHEAD, self._summaries.maximum)
                     self._reader.want(await self._unread(names, place, asked_until))
                 if not place:  # a page must get somewhere, or there is nothing to continue after
                     await self._read_first(name)

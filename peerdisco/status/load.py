@@ -26,7 +26,7 @@ CHANNEL = 4
 """The datagram channel. An empty datagram is a request; the response is a `NodeUse`."""
 INTERVAL_S = 2.0
 """How often a node measures its load, and may be polled by another one."""
-POLL_TIMEOUT_S = 0.3
+POLL_TIMEOUT_S = 0.2
 """How long a status request waits for the responses of all nodes."""
 FREE_BYTES_STEP = 64 << 20
 REBUILD_BYTES_STEP = 1 << 20

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
 
@@ -23,8 +24,10 @@ from peerdisco_webui.rest.errors import ApiError
 from peerdisco_webui.rest.jobs import JobSummary
 
 SHOWN_MAX = 12
-NEWEST_TIMEOUT_S = 0.5
+NEWEST_TIMEOUT_S = 0.15
 """How long the front page waits before it shows the previous list."""
+OUTDATED_S = 3.0
+"""The age from which that is marked."""
 
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8
@@ -92,7 +95,7 @@ class NewestJobs:
         self._progress = progress
         self._group: asyncio.TaskGroup | None = None
         self._fetching: asyncio.Task[Exception | None] | None = None
-        self._known = Newest()
+        self._known, self._known_at = Newest(), -math.inf
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
         """Run the background requests while the application serves."""
@@ -109,7 +112,8 @@ class NewestJobs:
             fetching = self._fetching = self._group.create_task(self._fetch())
         done, _ = await asyncio.wait([fetching], timeout=NEWEST_TIMEOUT_S)
         if not done:
-            return replace(self._known, incomplete=True)
+            is_outdated = asyncio.get_running_loop().time() > self._known_at + OUTDATED_S
+            return replace(self._known, incomplete=self._known.incomplete or is_outdated)
         if (error := fetching.result()) is not None:
             raise error
         return self._known
@@ -121,4 +125,5 @@ class NewestJobs:
         except Exception as error:  # raised in the waiting page; the next page retries
             return error
         self._known = Newest(jobs, bool(page.next), page.incomplete)
+        self._known_at = asyncio.get_running_loop().time()
         return None

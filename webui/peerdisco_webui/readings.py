@@ -65,6 +65,7 @@ class Readings:
         is_polled: bool,
         is_count: bool = False,
         wait_s: float | None = WAIT_S,
+        lasts_s: Callable[[T], float] | None = None,
     ) -> Reading[T]:
         """The latest reading, after a new one if that is due and ends within `wait_s`.
 
@@ -74,6 +75,7 @@ class Readings:
             is_polled: Whether an open tab asks by itself. A person gets a new reading.
             is_count: Whether it takes longer the more is stored. Then not even a person does.
             wait_s: None waits for the end.
+            lasts_s: How long a value lasts, if that does not follow from its duration.
         """
         assert self._spawn is not None, "requests come while the application serves"
         slot = self._slots.use(key) or self._slots.setdefault(key, _Slot())
@@ -82,7 +84,10 @@ class Readings:
         latest = slot.latest
         share = POLLED_REST if is_polled else ASKED_REST * is_count
         longest_s = COUNT_REST_S_MAX if is_count and latest.error is None else REST_S_MAX
-        due = latest.began + latest.took_s + min(share * latest.took_s, longest_s)
+        rest_s = min(share * latest.took_s, longest_s)
+        if lasts_s is not None:
+            rest_s = 0.0 if latest.value is None else lasts_s(latest.value)
+        due = latest.began + latest.took_s + rest_s
         if slot.running is None and asyncio.get_running_loop().time() >= due:
             slot.running = self._spawn(_renew(slot, read))
         if slot.running is not None:

@@ -16,6 +16,7 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.messages import Input
 from peerdisco_common.urls import BLOB, PINNED_INPUTS_TAG
+from peerdisco_dht.pacing import in_steps
 
 logger = logging.getLogger(__name__)
 
@@ -52,7 +53,8 @@ class InputPins:
 
     async def _name_blobs(self, inputs: Sequence[Input]) -> None:
         """Raises LookupError when one is gone already, and storage failures."""
-        entries = [one.urls for one in inputs if any(url.startswith(BLOB) for url in one.urls)]
+        every = in_steps(one.urls for one in inputs)
+        entries = [urls async for urls in every if any(url.startswith(BLOB) for url in urls)]
         async with self._turn:
             if entries and not self._is_over:
                 self._may_exist = True

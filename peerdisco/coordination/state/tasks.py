@@ -54,7 +54,7 @@ READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
 """Their tasks read from all tasks of the stage before."""
 
 
-class Attempt(msgspec.Struct, frozen=True, array_like=True):
+class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One run of a task on one node.
 
     Attributes:
@@ -80,7 +80,7 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True):
         return TaskAttempt(number, self.node, began, until, end_state, why, self.backup)
 
 
-class Task(msgspec.Struct, frozen=True, array_like=True):
+class Task(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One task. Invariant: `done` implies that `outputs` are what its consumers read.
 
     Attributes:

@@ -28,9 +28,9 @@ class Pages:
     def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
         frame = self.frame = Frame(views.cluster, wall_time)
         progress = StageLoader(views.jobs)
-        reports = StageReports(views.tasks)
         self.newest = NewestJobs(views.jobs, progress)
         self.readings = Readings()
+        reports = StageReports(views.tasks, self.readings)
         self.routes: tuple[Route, ...] = (
             *frame.routes(),
             *ClusterPages(frame, views, self.newest).routes(),

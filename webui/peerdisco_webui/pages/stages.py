@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import math
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from aiohttp import web
 
-from peerdisco_common.bounded import BoundedDict
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.wire import query_int
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Tasks, Views
-from peerdisco_webui.rest.errors import ApiError, NotFound
+from peerdisco_webui.readings import Readings
+from peerdisco_webui.rest.errors import NotFound
 from peerdisco_webui.rest.jobs import JobView
 from peerdisco_webui.rest.tasks import JobTimeline, SlowTaskView, StageTimes, TaskList
 from peerdisco_webui.stage_picture import Picture, picture_of
@@ -23,9 +24,8 @@ from peerdisco_webui.timeline import Encoded
 TASKS_PER_PAGE = 50
 NUMBER_DIGITS_MAX = 9
 SKEWED_SHOWN_MAX = 5
-REPORT_TIMEOUT_S = 1.5
+REPORT_WAIT_S = 0.15
 """How long a page waits for a report before it is rendered with the previous one, or none."""
-REPORTS_MAX = 16
 SPANS_PER_S = 200
 """A running job's report is kept for a second per so many spans, since making it takes time."""
 
@@ -36,13 +36,15 @@ class Report:
 
     Attributes:
         stages: By their numbers; only those that have begun.
-        is_missing: Whether the job's nodes did not respond in time.
+        spans: How many the timeline has.
+        is_missing: Whether the job's nodes have not responded yet.
     """
 
     job: str = ""
     picture: Picture | None = None
     stages: dict[int, StageTimes] = field(default_factory=dict)
     timeline: Encoded | None = None
+    spans: int = 0
     is_missing: bool = False
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
@@ -57,47 +59,36 @@ class Report:
         return [(number, task) for (number, _), task in ranked[:SKEWED_SHOWN_MAX]]
 
 
-@dataclass(slots=True)
-class _Kept:
-    """The latest report on a job, and the end of the job at that time: 0 while it ran."""
-
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    report: Report = field(default_factory=Report)
-    finished_at: float = 0.0
-    until: float = 0.0
-
-
 class StageReports:
     """Makes reports: once for an ended job, and for a running one as often as its size allows."""
 
-    def __init__(self, tasks: Tasks) -> None:
+    def __init__(self, tasks: Tasks, readings: Readings) -> None:
         self._tasks = tasks
-        self._kept: BoundedDict[tuple[str, float], _Kept] = BoundedDict(REPORTS_MAX)
+        self._readings = readings
 
     async def of(self, job: JobView) -> Report:
         """The report on a job."""
-        key = job.name, job.submitted_at  # the name of a purged job may be used again
-        kept = self._kept.use(key) or self._kept.setdefault(key, _Kept())
-        now = asyncio.get_running_loop().time
-        is_missing = True
-        with contextlib.suppress(ApiError, OSError):
-            async with asyncio.timeout(REPORT_TIMEOUT_S), kept.lock:
-                if now() >= kept.until or kept.finished_at != job.finished_at:
-                    times = await self._tasks.timeline(job.name)
-                    # In a thread, since thousands of spans would hold up the loop.
-                    loop = asyncio.get_running_loop()
-                    kept.report = await loop.run_in_executor(None, _report, times, job)
-                    kept.finished_at = job.finished_at
-                    keep_s = float("inf") if job.finished_at else len(times.spans) / SPANS_PER_S
-                    kept.until = now() + keep_s
-                is_missing = False
-        return replace(kept.report, job=job.name, picture=picture_of(job), is_missing=is_missing)
+        reading = await self._readings.get(
+            ("report", job.name, job.submitted_at, job.finished_at),  # names may be used again
+            partial(self._make, job),
+            is_polled=True,
+            wait_s=REPORT_WAIT_S,
+            lasts_s=lambda report: math.inf if job.finished_at else report.spans / SPANS_PER_S,
+        )
+        report = reading.value or Report(is_missing=True)
+        return replace(report, job=job.name, picture=picture_of(job))
+
+    async def _make(self, job: JobView) -> Report:
+        times = await self._tasks.timeline(job.name)
+        # In a thread, since thousands of spans would hold up the loop.
+        return await asyncio.get_running_loop().run_in_executor(None, _report, times, job)
 
 
 def _report(times: JobTimeline, job: JobView) -> Report:
     return Report(
         stages={} if job.sampling else dict(enumerate(times.stages)),
         timeline=Encoded(timeline_of(times, job).encode()) if times.spans else None,
+        spans=len(times.spans),
     )
 
 
