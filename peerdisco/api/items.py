@@ -6,7 +6,7 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.api.jobs import STATES, WAIT_S_MAX, error_view, translated_jobs
-from peerdisco.api.masking import masked
+from peerdisco.api.masking import mask_for
 from peerdisco.coordination import JobPhase
 from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.state.messages import AddItems, DoneRequest
@@ -55,12 +55,13 @@ class ItemsApi:
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         with translated_jobs():
             found = await self._jobs.done(DoneRequest(request.match_info["name"], after, wait_s))
+        mask = mask_for(request)
         batches = tuple(
             DoneBatch(
                 first=one.first,
                 count=one.count,
                 url=one.url,
-                error=error_view(one.error) if one.error else None,
+                error=error_view(one.error, mask) if one.error else None,
                 work_s=one.work_s,
                 size=one.size,
                 failed=one.failed,
@@ -73,8 +74,8 @@ class ItemsApi:
                 batches=batches,
                 next=after + len(batches),
                 state=STATES[found.phase],
-                error=error_view(found.error) if found.error else None,
+                error=error_view(found.error, mask) if found.error else None,
                 is_last=found.phase is not JobPhase.ACTIVE and not found.has_more,
-                warnings=tuple(map(masked, found.warnings)),
+                warnings=tuple(map(mask, found.warnings)),
             )
         )

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from peerdisco import jobpack
 from peerdisco.api.failures import translated
-from peerdisco.api.masking import masked
+from peerdisco.api.masking import Mask, mask_for, masked
 from peerdisco.coordination import (
     JobPhase,
     JobRefused,
@@ -154,8 +154,8 @@ class JobsApi:
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         since = query_int(request, "since", 0, most=1 << 53)
         if wait_s > 0:
-            return json_response(await self.wait(name, since, wait_s))
-        return json_response(await self.status(name))
+            return json_response(await self.wait(name, since, wait_s, mask_for(request)))
+        return json_response(await self.status(name, mask_for(request)))
 
     async def _results(self, request: web.Request) -> web.Response:
         """The URLs of the results, empty until the job is ready; 409 if they lack an item."""
@@ -165,7 +165,8 @@ class JobsApi:
                 lost = await self._items.first_lost(job.name)
             if lost is not None and lost.error is not None:
                 raise errors.Conflict(
-                    f"the results of job {job.name} lack item {lost.first}: {lost.error.message}. "
+                    f"the results of job {job.name} lack item {lost.first}: "
+                    f"{mask_for(request)(lost.error.message)}. "
                     f"GET /api/v1/jobs/{job.name}/batches lists the others"
                 )
         return json_response(JobResults(state=job.state, results=job.results))
@@ -175,7 +176,8 @@ class JobsApi:
         after = query_int(request, "after", 0, most=1 << 53)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
         wanted = EventFilter.of(request.query)
-        events = await self.events(request.match_info["name"], after=after, limit=sys.maxsize)
+        name, mask = request.match_info["name"], mask_for(request)
+        events = await self.events(name, after=after, limit=sys.maxsize, mask=mask)
         return json_response(EventList(events=tuple(filter(wanted.selects, events))[:limit]))
 
     async def _send_pack(self, request: web.Request) -> web.Response:
@@ -279,15 +281,16 @@ class JobsApi:
             if not (after := page.next):
                 return jobs
 
-    async def status(self, name: str) -> JobView:
+    async def status(self, name: str, mask: Mask = masked) -> JobView:
         """The current status of the job."""
         with translated_jobs():
-            return self._view(await self._directory.status(name))
+            return self._view(await self._directory.status(name), mask)
 
-    async def wait(self, name: str, since: int, timeout_s: float) -> JobView:
+    async def wait(self, name: str, since: int, timeout_s: float, mask: Mask) -> JobView:
         """The status once its version exceeds `since`, the job ends, or the timeout expires."""
         with translated_jobs():
-            return self._view(await self._directory.wait(name, since=since, timeout_s=timeout_s))
+            job = await self._directory.wait(name, since=since, timeout_s=timeout_s)
+        return self._view(job, mask)
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
         """Those of which another job can take over tasks."""
@@ -302,7 +305,9 @@ class JobsApi:
             raise errors.NotFound(f"the functions of {name} were never stored")
         return pack
 
-    async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
+    async def events(
+        self, name: str, *, after: int, limit: int, mask: Mask = masked
+    ) -> Sequence[EventView]:
         """Events with a number above `after`, oldest first."""
         with translated_jobs():
             status = await self._directory.status(name)
@@ -312,7 +317,7 @@ class JobsApi:
                 if number > after + 1:
                     views.append(_left_out(after, number - 1, event.at))
                 text = _PREDECESSOR.sub(lambda id_: self._name(id_[0]), event.message)
-                text = text if text.startswith(PRINTED) else masked(text)
+                text = text if text.startswith(PRINTED) else mask(text)
                 node = self._name(event.node)
                 views.append(EventView(number=number, at=event.at, node=node, text=text))
                 after = number
@@ -343,7 +348,7 @@ class JobsApi:
             bytes=size,
         )
 
-    def _view(self, job: JobStatus) -> JobView:
+    def _view(self, job: JobStatus, mask: Mask) -> JobView:
         stages, summary = tuple(_stage(one, job.error) for one in job.stages), job_summary(job)
         return JobView(
             name=job.name,
@@ -370,10 +375,10 @@ class JobsApi:
                 for attempt in job.running
             ),
             results=job.results,
-            error=error_view(job.error) if job.error else None,
+            error=error_view(job.error, mask) if job.error else None,
             side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
-            forecasts=tuple(map(masked, forecasts_in(job.events))),
-            warnings=tuple(map(masked, _warnings(job))),
+            forecasts=tuple(map(mask, forecasts_in(job.events))),
+            warnings=tuple(map(mask, _warnings(job))),
             preparing=preparing_in(job),
             sampling=tuple(_stage(one, job.error) for one in job.sampling),
             ranges=job.ranges,
@@ -385,7 +390,7 @@ class JobsApi:
             items_done=summary.items_done,
             items_failed=summary.items_failed,
             outcome=OUTCOMES[job.status],
-            reason=masked(summary.reason),
+            reason=mask(summary.reason),
         )
 
 
@@ -435,13 +440,13 @@ def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
     )
 
 
-def error_view(error: TaskError) -> ErrorView:
+def error_view(error: TaskError, mask: Mask) -> ErrorView:
     """An error as REST shows it."""
     return ErrorView(
         kind=error.kind.value,
-        message=masked(error.message),
-        traceback=masked(error.traceback),
-        input=masked(_input(error)),
+        message=mask(error.message),
+        traceback=mask(error.traceback),
+        input=mask(_input(error)),
         record=error.record,
         node=error.node,
         stage=error.stage,

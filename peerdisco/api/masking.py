@@ -1,4 +1,4 @@
-"""Hides the credentials of URLs in what REST and the pages say about a job. Pure.
+"""Hides the credentials of URLs in what REST and the pages say about a job.
 
 A job's state keeps its URLs whole, since its tasks need them, so each view masks its texts. The
 harmless parts of a query stay: they may be all that tells two inputs apart.
@@ -7,6 +7,13 @@ harmless parts of a query stay: they may be all that tells two inputs apart.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+
+from aiohttp import web
+
+from peerdisco_webui.http.security import may_write
+
+Mask = Callable[[str], str]
 
 MASK = "***"
 PLAIN_CHARACTERS_MAX = 15
@@ -30,6 +37,11 @@ def masked(text: str) -> str:
     if "://" in text:
         text = _LOGIN.sub(f"://{MASK}", text)
     return _QUERY.sub(_masked_query, text) if "?" in text else text
+
+
+def mask_for(request: web.Request) -> Mask:
+    """None for a caller who may read the job's pack: programs use the URLs of failed inputs."""
+    return str if may_write(request) else masked
 
 
 def _masked_query(found: re.Match[str]) -> str:

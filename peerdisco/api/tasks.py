@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from aiohttp import web
 
 from peerdisco.api.jobs import translated_jobs
-from peerdisco.api.masking import masked
+from peerdisco.api.masking import Mask, mask_for, masked
 from peerdisco.coordination.details.messages import (
     SlowTask,
     Span,
@@ -67,13 +67,16 @@ class TasksApi:
             only=request.query.get("only", "all"),
             first=query_int(request, "first", 0, most=NUMBER_MAX),
             limit=query_int(request, "limit", 100, least=1, most=LIMIT_MAX),
+            mask=mask_for(request),
         )
         return json_response(page)
 
     async def _show(self, request: web.Request) -> web.Response:
-        return json_response(await self.timeline(request.match_info["name"]))
+        return json_response(await self.timeline(request.match_info["name"], mask_for(request)))
 
-    async def tasks(self, name: str, stage: int, *, only: str, first: int, limit: int) -> TaskList:
+    async def tasks(
+        self, name: str, stage: int, *, only: str, first: int, limit: int, mask: Mask = masked
+    ) -> TaskList:
         """The tasks of a stage that `only` selects, starting at index `first`."""
         if only not in list(TaskFilter):
             raise errors.BadRequest(f"invalid only {only[:40]!r}: use {', '.join(TaskFilter)}")
@@ -82,19 +85,19 @@ class TasksApi:
             page = await self._details.tasks(request)
         following = first + len(page.tasks)
         return TaskList(
-            tasks=tuple(map(self._task, page.tasks)),
+            tasks=tuple(self._task(task, mask) for task in page.tasks),
             total=page.total,
             next=following if page.tasks and following < page.total else -1,
         )
 
-    async def timeline(self, name: str) -> JobTimeline:
+    async def timeline(self, name: str, mask: Mask = masked) -> JobTimeline:
         """An overview of all attempts of a job."""
         with translated_jobs():
             survey = await self._details.survey(name)
         return JobTimeline(
             at=survey.at,
             stages=tuple(self._stage(survey, number) for number in range(len(survey.stages))),
-            spans=tuple(self._span(survey, span) for span in survey.spans),
+            spans=tuple(self._span(survey, span, mask) for span in survey.spans),
             coordinators=tuple(
                 CoordinatorChange(at=at, node=self._name_of(node))
                 for at, node in survey.coordinators
@@ -119,8 +122,8 @@ class TasksApi:
     def _name(self, node: str) -> str:
         return self._name_of(node) if node else ""
 
-    def _task(self, task: TaskDetail) -> TaskView:
-        attempts = tuple(map(self._attempt, task.attempts))
+    def _task(self, task: TaskDetail, mask: Mask) -> TaskView:
+        attempts = tuple(self._attempt(one, mask) for one in task.attempts)
         good = [one for one in attempts if one.state is AttemptState.DONE]
         running = [one for one in attempts if one.state is AttemptState.RUNNING]
         counts = (running or good)[-1:]  # one that succeeded may have to run again
@@ -128,7 +131,7 @@ class TasksApi:
         return TaskView(
             task=task.number,
             state=TaskState(task.state),
-            input=masked(task.input) + node,
+            input=mask(task.input) + node,
             inputs=task.inputs,
             bytes_in=task.bytes_in,
             records_in=task.records_in,
@@ -146,18 +149,18 @@ class TasksApi:
             made_by=task.made_by,
         )
 
-    def _attempt(self, attempt: TaskAttempt) -> AttemptRecord:
+    def _attempt(self, attempt: TaskAttempt, mask: Mask) -> AttemptRecord:
         return AttemptRecord(
             attempt=attempt.number,
             node=self._name(attempt.node),
             started_at=attempt.since,
             finished_at=attempt.until,
             state=AttemptState(attempt.state),
-            reason=masked(attempt.reason),
+            reason=mask(attempt.reason),
             backup=attempt.backup,
         )
 
-    def _span(self, survey: Survey, span: Span) -> SpanView:
+    def _span(self, survey: Survey, span: Span, mask: Mask) -> SpanView:
         return SpanView(
             node=self._name(span.node),
             started_at=span.since,
@@ -167,7 +170,7 @@ class TasksApi:
             state=AttemptState(span.state),
             attempts=span.attempts,
             failed=span.bad,
-            reason=masked(span.reason),
+            reason=mask(span.reason),
             backup=span.backup,
             retry=span.retry,
             stage_number=span.stage,

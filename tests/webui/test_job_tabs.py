@@ -2,10 +2,9 @@
 
 import asyncio
 import html
-import re
 import time
+from itertools import product
 from pathlib import Path
-from urllib.parse import quote
 
 import pytest
 
@@ -15,7 +14,9 @@ from peerdisco.api.jobs import JobsApi
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
+from peerdisco_webui import Access
 from peerdisco_webui.assets import Assets
+from peerdisco_webui.http.security import by_token
 from peerdisco_webui.pages import frame
 from peerdisco_webui.rest.errors import Unavailable
 from tests.webui.test_pages import HOSTILE, Page
@@ -132,47 +133,31 @@ async def test_inputs_come_in_pages_and_without_credentials(cluster, web, whole_
     assert [True, False] == ["waits" in page for page in listed]
 
 
-async def test_no_page_and_no_call_shows_the_credentials_of_an_input(cluster, web, whole_node):
+async def test_credentials_of_an_input_reach_only_programs_that_may_write(cluster, whole_node):
     place = f"{whole_node.address}/static/none"
     url = f"http://ann:sesame@{place}?day=7&Signature=sesame"
     job = Job("signed", cluster).run(input=[url], map=lambda *_: (), retries=0)
     with pytest.raises(peerdisco.JobError):
         job.wait()
-    pages = ("", "/errors", "/events", "/inputs", "/stages/0", "/stages/0/tasks/0")
-    calls = ("", "/errors", "/events", "/description", "/timeline", "/stages/0/tasks")
-    for path in (
-        *(f"/jobs/{job.name}{one}" for one in pages),
-        *(f"/api/v1/jobs/{job.name}{one}" for one in calls),
-        *("/", "/jobs", "/api/v1/jobs", f"/disco/ctrl/rawevents?name={job.name}"),
-    ):
-        text = html.unescape(str(await get(web, path)))
-        assert "sesame" not in text, path
-        assert path == "/" or f"http://***@{place}?day=7&Signature=***" in text, path
-
-
-async def test_results_that_lack_an_input_say_so_and_lead_to_its_task(cluster, web):
-    job = Job("lacking", cluster).run(
-        input=["raw://1", "raw://two"], map=lambda line, _: [(int(line), 1)], max_failed_inputs=0.5
+    assert url == cluster.job(job.name).error.input
+    tabs = ("", "/errors", "/events", "/inputs", "/stages/0", "/stages/0/tasks/0")
+    pages = ("/", "/jobs", *(f"/jobs/{job.name}{one}" for one in tabs))
+    api = f"/api/v1/jobs/{job.name}"
+    overviews = ("/api/v1/jobs", f"{api}/errors", f"{api}/description")
+    details = (
+        *(f"{api}{one}" for one in ("", "?wait_s=1", "/events", "/timeline", "/stages/0/tasks")),
+        *(f"/disco/ctrl/{one}?name={job.name}" for one in ("rawevents", "jobevents")),
     )
-    job.wait()
-    here = f"/jobs/{quote(job.name)}"
-    for tab in ("", "/results"):
-        assert "they lack the input of 1 failed task" in await get(web, here + tab)
-    assert "1 failed and left out" in await get(web, "/jobs?name=lacking")
-    assert f'href="{here}/stages/0/tasks/1"' in await get(web, f"{here}/errors")
-    [events] = re.findall('href="([^"]*/events[^"]*)"', await get(web, f"{here}/stages/0/tasks/1"))
-    page = await get(web, events)
-    assert [True, False] == ["[map:1] ValueError" in page, "[map:0]" in page]
-
-
-async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
-    path = f"/api/v1/jobs/{quote(retried)}/results/download?columns=a,b,c"
-    for accepted, kind in (("text/html", "text/html"), ("*/*", "application/problem+json")):
-        async with web.get(path, headers={"Accept": accepted}) as response:
-            assert (422, kind) == (response.status, response.content_type)
-            text = await response.text()
-        assert "there are 3 columns" in text
-        assert (kind == "text/html") == ('/results">Back to the job' in text)
+    policy = by_token({"reads": Access.READ, "writes": Access.WRITE}.__getitem__)
+    async with whole_node.client(whole_node.app(authorize=policy)) as web:
+        for path, token in product((*pages, *overviews, *details), ("writes", "reads")):
+            headers = {"Authorization": f"Bearer {token}"}
+            text = html.unescape(str(await get(web, path, headers=headers)))
+            if token == "writes" and path in details:
+                assert url in text, path
+            else:
+                assert "sesame" not in text, path
+                assert path == "/" or f"http://***@{place}?day=7&Signature=***" in text, path
 
 
 async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):

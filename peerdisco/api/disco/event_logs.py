@@ -20,8 +20,9 @@ JOBS_MAX = 100
 BYTES_MAX = 32 << 20
 """Total size of all texts. Beyond either limit, the least recently used are evicted."""
 
-Job = tuple[str, float]
-"""A name and the time of submission: after a purge the name may be another job's."""
+Job = tuple[str, float, bool]
+"""A name, the time of submission (after a purge the name may be another job's), and whether the
+text shows the credentials of URLs."""
 
 
 def as_disco(event: EventView) -> tuple[str, str, str]:

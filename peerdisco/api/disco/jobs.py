@@ -21,6 +21,7 @@ from peerdisco.api.disco.outputs import DiscoOutputs, results_of
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
 from peerdisco.api.jobs import STATES, JobsApi, translated_jobs
+from peerdisco.api.masking import mask_for
 from peerdisco.api.outputs import OutputsApi
 from peerdisco.api.submissions import Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
@@ -201,8 +202,9 @@ class DiscoJobs:
     async def raw_events(self, request: web.Request) -> web.StreamResponse:
         """All events as lines, or the rest from a byte on."""
         status = await self._named(request)
-        job = status.name, status.submitted
-        events = await self._views.events(status.name, after=self._logs.last(job), limit=NEVER)
+        job, mask = (status.name, status.submitted, may_write(request)), mask_for(request)
+        after = self._logs.last(job)
+        events = await self._views.events(status.name, after=after, limit=NEVER, mask=mask)
         text = self._logs.extended(job, events)
         try:
             return bytes_response(request, text, "text/plain")
@@ -214,7 +216,8 @@ class DiscoJobs:
         count = query_int(request, "num", 10, most=EVENTS_MAX)
         text = request.query.get("filter", "").lower()
         name = (await self._named(request)).name
-        events = [as_disco(one) for one in await self._views.events(name, after=0, limit=NEVER)]
+        views = await self._views.events(name, after=0, limit=NEVER, mask=mask_for(request))
+        events = list(map(as_disco, views))
         found = [event for event in reversed(events) if text in " ".join(event).lower()]
         return web.Response(body=msgspec.json.encode(found[:count]), content_type="text/plain")
 
