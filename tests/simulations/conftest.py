@@ -21,6 +21,8 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.slow)
+            # Killed processes close nothing, and their world may be collected within its test.
+            item.add_marker(pytest.mark.filterwarnings("ignore:Unclosed:ResourceWarning"))
 
 
 @pytest.fixture(autouse=True, scope="module")

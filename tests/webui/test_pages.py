@@ -218,7 +218,11 @@ async def test_stages_missing_in_a_list_are_fetched_once_for_ended_jobs(jobs, we
     assert jobs.asked == 1 + 3
 
 
-async def test_the_first_page_works_without_a_response_about_jobs(jobs, web, whole_node):
+async def test_the_first_page_works_without_a_response_about_jobs(
+    jobs, web, whole_node, monkeypatch
+):
+    monkeypatch.setattr("peerdisco_webui.job_lists.OUTDATED_S", 0.0)
+
     async def first_page():
         async with web.get("/") as response:
             assert response.status == 200

@@ -126,7 +126,7 @@ def test_tasks_see_only_their_devices_and_nodes_show_them_as_taken(
         cluster.session.close()
     assert ["5", "GPU-ab12"] == sorted(values(job))
     assert ["4/4", "2/8G", "1.5/2", "ssd,gpu=a100"] == [cells[2], *cells[7:]]
-    assert all(f">{text}<" in page for text in ("2/8G", "1.5/2", "ssd, gpu=a100"))
+    assert all(f">{text}<" in page for text in ("2.1 GB of 8.6 GB", "1.5/2", "ssd, gpu=a100"))
     assert (8 << 30, 2 << 30) == (shown["memory_bytes"], shown["memory_taken_bytes"])
     assert (2, [0.75, 0.75]) == (shown["gpus"], shown["gpus_taken"])
 
