@@ -11,11 +11,13 @@ the other. Their tasks run no code, and they do not repair; all nodes probe seld
 for each other than usual. The jobs and tags are copies of real ones, written straight to the
 stores. Requests are a browser's, over HTTP on loopback.
 
-Every page of the route table is measured while the job runs, and again when it has ended:
+Every page of the route table is visited before the job, and measured while it runs and when it has
+ended:
 
     cold    the first visit of each: connections are opened, templates compiled, nothing is cached
     visit   the slowest of the further visits, which follow a pause; and the CPU time of that
-    tabs    all pages in tens, and ten of the costliest one, which refresh as `live.js` does
+    tabs    all pages in tens, and ten of the costliest live one, which refresh as `live.js` does;
+            less the node's cost without them, just before and after
 
 The last line is one JSON object:
 
@@ -61,29 +63,30 @@ class Measurement:
         self._cluster = cluster
         self._seconds = seconds
         self._idle_pct = 0.0
+        self._live: set[str] = set()
         self.most: dict[str, float] = defaultdict(float)
 
     def of(self, pages: Sequence[str]) -> None:
         """Measure these pages in the cluster's present state."""
         time.sleep(self._seconds / 2)
-        cpu_ms = self._visits(pages)
-        self._idle()
+        cpu_ms = self.visits(pages)
+        self._idle_pct = self._idle()
         groups = -(-len(pages) // TABS)
         for first in range(groups):
             different = list(dict.fromkeys([*pages[first::groups], *pages]))[:TABS]
             self._tabs(f"different ones, {first + 1} of {groups}", different)
-        costliest = max(pages, key=cpu_ms.__getitem__)
+        costliest = max((page for page in pages if page in self._live), key=cpu_ms.__getitem__)
         self._tabs(costliest, [costliest] * TABS)
 
-    def _idle(self) -> None:
+    def _idle(self) -> float:
         time.sleep(self._seconds / 2)  # what the node does for tabs ends a while after them
         with self._cluster.spending() as idle:
             time.sleep(self._seconds)
-        self._idle_pct = idle.cpu_pct
         self._note(idle_cpu_pct=idle.cpu_pct, idle_loop_ms_max=idle.hold_ms)
         print(f"{'idle':60}{idle.cpu_pct:8.1f} % of a core{_held(idle)}")
+        return idle.cpu_pct
 
-    def _visits(self, pages: Sequence[str]) -> dict[str, float]:
+    def visits(self, pages: Sequence[str]) -> dict[str, float]:
         """The most CPU milliseconds that a visit of each page has taken, the first one apart."""
         visits: dict[str, list[tuple[float, Spent]]] = defaultdict(list)
         for number in range(1 + VISITS):
@@ -92,6 +95,7 @@ class Measurement:
                 with closing(Tab(self._cluster.node.http, page)) as tab:
                     with self._cluster.spending() as spent:
                         visits[page].append((tab.load(), spent))
+                    self._live.update([page] * tab.is_live)
                 if page == "/data":
                     self._finish("count_cpu_s", "sizes of all tags", self._cluster.finish_count)
                 if page == "/jobs?state=failed" and not number:
@@ -125,7 +129,8 @@ class Measurement:
             tabs = opened(stack, self._cluster.node.http, pages)
             with self._cluster.spending() as spent:
                 page_ms = keep_fresh(tabs, self._seconds)
-        added_pct = spent.cpu_pct - self._idle_pct
+        before_pct, self._idle_pct = self._idle_pct, self._idle()
+        added_pct = spent.cpu_pct - (before_pct + self._idle_pct) / 2
         self._note(ten_tabs_cpu_pct=added_pct, page_ms_max=page_ms)
         self._note(loop_ms_max=spent.hold_ms, turn_ms_max=spent.turn_ms)
         figures = f"{added_pct:8.1f} % more, the slowest {page_ms:.0f} ms"
@@ -151,20 +156,23 @@ def pages_of(cluster: Cluster, folder: Path, job: str) -> list[str]:
     examples = {
         "jobs": [job],
         "stages": ["0"],
-        "tasks": ["1"],
+        "tasks": ["0"],
         "plan": ["drain"],
         "data": [data.LONG_TAG, data.TEXT_TAG],
         "nodes": [members[-1]["id"]],
     }
     small = f"/jobs/{known['ready']}", f"/jobs/{known['failed']}"
-    return [*addresses(cluster.routes, examples), *small]
+    return list(dict.fromkeys([*addresses(cluster.routes, examples), *small]))
 
 
 def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
     """The largest figures of a cluster whose data directories are in the folder."""
     with closing(Cluster(folder, size)) as cluster:
         cluster.start()
-        measurement, job = Measurement(cluster, seconds), cluster.begin_job()
+        measurement = Measurement(cluster, seconds)
+        print("\nBefore the job")
+        measurement.visits(pages_of(cluster, folder, data.examples(folder)["ready"]))
+        job = cluster.begin_job()
         pages = pages_of(cluster, folder, job)
         print(f"\nWhile {cluster.job(job)['coordinator']} coordinates the job")
         measurement.of(pages)

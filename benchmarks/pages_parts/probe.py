@@ -41,20 +41,22 @@ def watch(file: TextIO) -> None:
 
     def timed(kind: str, run: Callable[[Any], None], name: Callable[[Any], str]) -> Any:
         def wrapper(self: Any) -> None:
-            began = time.thread_time()
+            began, before_s = time.thread_time(), collected_s
             run(self)
             if (took_s := time.thread_time() - began) > NOTED_S:
-                note(kind, took_s, name(self))
+                is_collection = collected_s - before_s > took_s / 2
+                note(kind, took_s, "garbage collection" if is_collection else name(self))
 
         return wrapper
 
-    collecting_since = 0.0
+    collecting_since = collected_s = 0.0
 
     def on_collection(phase: str, _: object) -> None:
-        nonlocal collecting_since
+        nonlocal collecting_since, collected_s
         if phase == "start":
             collecting_since = time.thread_time()
         elif (took_s := time.thread_time() - collecting_since) > NOTED_S:
+            collected_s += took_s
             note("hold", took_s, "garbage collection")
 
     asyncio.Handle._run = timed("hold", asyncio.Handle._run, _place)
