@@ -59,6 +59,11 @@ NO_SPACE = (
 )
 """Errors after which SQLite has committed nothing, so that the write can be retried."""
 
+WITH_LARGE_VALUES = "log"
+"""The store that has Raft's snapshots. Its table has row ids, so that values lie apart from keys:
+otherwise SQLite reads all of a value whenever a search passes its key. A file that was created
+without them stays as it is; every release reads both kinds."""
+
 ROWS_PER_STATEMENT = (64, 8, 1)
 """Batch sizes for the rows of one SQLite call; the largest that fits is used."""
 
@@ -265,14 +270,14 @@ def _evict_from_cache(path: Path) -> None:
 def _connect(path: Path) -> sqlite3.Connection:
     connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
     try:
-        _prepare(connection)
+        _prepare(connection, has_row_ids=path.stem == WITH_LARGE_VALUES)
     except BaseException:
         connection.close()
         raise
     return connection
 
 
-def _prepare(connection: sqlite3.Connection) -> None:
+def _prepare(connection: sqlite3.Connection, *, has_row_ids: bool) -> None:
     [(mode,)] = connection.execute("PRAGMA journal_mode=WAL").fetchall()
     if mode != "wal":
         raise sqlite3.OperationalError(
@@ -287,7 +292,8 @@ def _prepare(connection: sqlite3.Connection) -> None:
     ):
         connection.execute(f"PRAGMA {pragma}").fetchall()
     connection.execute(
-        "CREATE TABLE IF NOT EXISTS map (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID"
+        "CREATE TABLE IF NOT EXISTS map (key BLOB PRIMARY KEY, value BLOB NOT NULL)"
+        + ("" if has_row_ids else " WITHOUT ROWID")
     )
 
 

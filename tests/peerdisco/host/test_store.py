@@ -34,6 +34,20 @@ async def test_a_committed_batch_is_read_and_survives_reopening(tmp_path):
     await again.close()
 
 
+@pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="counts the bytes that are read")
+async def test_a_large_value_is_not_read_by_commits_beside_it(tmp_path):
+    def bytes_read():
+        return int(Path("/proc/self/io").read_text().split()[1])
+
+    size, store = 8 << 20, SqliteStore(tmp_path / "log.sqlite")
+    await store.commit([(b"snapshot", bytes(size))])
+    before = bytes_read()
+    for number in range(50):
+        await store.commit([(b"log/%d" % number, b"entry")])
+    assert bytes_read() - before < 5 * size
+    await store.close()
+
+
 async def test_batches_apply_in_the_order_of_their_commits(tmp_path):
     store = SqliteStore(tmp_path / "a.sqlite")
     async with asyncio.TaskGroup() as tasks:
