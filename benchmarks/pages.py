@@ -1,6 +1,6 @@
 """What the pages cost a node among 200, with 10,000 jobs, 100,000 tags and a job of 50,000 tasks.
 
-    make bench NAME=pages                                    about four minutes
+    make bench NAME=pages                                    about eight minutes
     make bench NAME=pages ARGS="--size 0.05 --seconds 3"     a quick look
     make bench NAME=pages ARGS="--inputs /tmp/pages"         keeps the data for the next run
 
@@ -27,6 +27,7 @@ The last line is one JSON object:
     ten_tabs_cpu_pct   the most that ten tabs add to `idle_cpu_pct`, the node's cost without any
     count_cpu_s        the sizes of all tags, which a visit of `/data` counts in the background;
                        open tabs repeat that too seldom to show in their figure
+    counting_ms_max    the slowest visit during such a count
     search_cpu_s       reading all jobs, which a search by state or owner needs once after a start
 """
 
@@ -116,6 +117,14 @@ class Measurement:
             print(f"{_short(page):60}{figures}{_held(longest)}", flush=True)
         return cpu_ms
 
+    def while_counting(self, pages: Sequence[str]) -> None:
+        """Visit these pages while the sizes of all tags are counted."""
+        for page in pages:
+            self._cluster.begin_count()
+            with closing(Tab(self._cluster.node.http, page)) as tab:
+                self._note(counting_ms_max=tab.load())
+        self._cluster.finish_count()
+
     def _finish(self, figure: str, title: str, wait: Callable[[], None]) -> None:
         """Measure what a visit has begun in the background."""
         with self._cluster.spending() as spent:
@@ -171,7 +180,9 @@ def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
         cluster.start()
         measurement = Measurement(cluster, seconds)
         print("\nBefore the job")
-        measurement.visits(pages_of(cluster, folder, data.examples(folder)["ready"]))
+        pages = pages_of(cluster, folder, data.examples(folder)["ready"])
+        measurement.visits(pages)
+        measurement.while_counting(pages)
         job = cluster.begin_job()
         pages = pages_of(cluster, folder, job)
         print(f"\nWhile {cluster.job(job)['coordinator']} coordinates the job")

@@ -116,6 +116,11 @@ class Cluster:
         print(file=self._crowd.stdin, flush=True)
         self._until(lambda: is_archived(self.node, name), "the job does not end")
 
+    def begin_count(self) -> None:
+        """Count the sizes of all tags again, unless that is being done."""
+        if self._get("usage/tree?wait_s=0")["tags_read"] is None:
+            self._get("usage/tree?wait_s=0&refresh=1")
+
     def finish_count(self) -> None:
         """Wait for the sizes of all tags, which a visit of `/data` has asked for."""
         self._until(lambda: self._get("usage/tree?wait_s=0")["tags_read"] is None, "no sizes")

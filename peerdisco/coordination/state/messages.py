@@ -47,7 +47,7 @@ class Estimate(Message, frozen=True, array_like=True):
     expires_at: float
 
 
-class StageStatus(Message, frozen=True, array_like=True):
+class StageStatus(Message, frozen=True, array_like=True, gc=False):
     """A stage in Disco's five counts, and what it has processed so far.
 
     Attributes:
@@ -539,7 +539,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
     has_ended: bool = False
 
 
-class JobSummary(Message, frozen=True, array_like=True):
+class JobSummary(Message, frozen=True, array_like=True, gc=False):
     """One line in a list of jobs. That of a voterless job has only what its record says.
 
     Attributes:
