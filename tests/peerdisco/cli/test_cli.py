@@ -143,7 +143,7 @@ def test_the_events_of_a_job_are_lines(run, tmp_path):
 def test_listing_the_events_of_a_busy_job_ends(run, monkeypatch):
     asked: list[int] = []
 
-    async def events(_, _name, *, after, limit):
+    async def events(_, _name, *, after, limit, mask):
         asked.append(limit)
         assert len(asked) < 5, "each answer brings news"
         return [EventView(number=after + 1, at=1.0, node="n0", text="map:0 assigned")]

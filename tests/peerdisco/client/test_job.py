@@ -265,13 +265,13 @@ def test_waiting_survives_a_temporary_outage(cluster, tmp_path, monkeypatch):
     wait, printed = JobsApi.wait, io.StringIO()
     monkeypatch.setattr(sys, "stderr", printed)
 
-    async def asked(api, name, since, timeout_s):
+    async def asked(api, name, since, timeout_s, mask):
         if timeout_s == subject.FIRST_WAIT_S:
             return await api.status(name)
         if job.name not in printed.getvalue():
             raise TimeoutError("too few voters respond")
         path.touch()
-        return await wait(api, name, since, timeout_s)
+        return await wait(api, name, since, timeout_s, mask)
 
     monkeypatch.setattr(JobsApi, "wait", asked)
     with pytest.raises(Unavailable, match="too few voters"):
@@ -285,12 +285,12 @@ def test_waiting_outlives_an_overload_that_began_with_the_job(cluster, monkeypat
     job = Job(peer=cluster).run(input=["raw://x"], map=count_words)
     wait, asked = JobsApi.wait, []
 
-    async def busy(api, name, since, timeout_s):
+    async def busy(api, name, since, timeout_s, mask):
         if not capsys.readouterr().err:
             asked.append(name)
             raise TimeoutError("the coordinator is not responding")
         monkeypatch.setattr(JobsApi, "wait", wait)
-        return await wait(api, name, since, timeout_s)
+        return await wait(api, name, since, timeout_s, mask)
 
     monkeypatch.setattr(JobsApi, "wait", busy)
     monkeypatch.setattr(job.cluster.session, "_retry_timeout_s", 0.0)
