@@ -117,10 +117,11 @@ def test_entries_outlive_the_purge_of_their_jobs_and_a_drop_frees_their_space(
     assert blobs() <= others
 
 
-def test_what_a_failed_job_keeps_is_listed_and_dropped(run_there, name):
+def test_what_a_failed_job_keeps_is_listed_and_dropped(run_there, whole_node, name):
     job = start(name, [*INPUTS, "raw://bad"], max_cores=1)
     with pytest.raises(JobError):
         job.wait()
+    whole_node.do(whole_node.node.api.jobs.resumable_stages, job.name)  # waits until they are kept
     [stage] = listed(run_there, name)
     assert (stage["jobs"], stage["kept_for"], stage["entries"]) == ([job.name], "resume", 3)
     assert run_there("cache", "drop", job.name, "--input", "may").stdout.startswith(
