@@ -2,9 +2,11 @@
 
 import asyncio
 import html
+import re
 import time
 from itertools import product
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -158,6 +160,31 @@ async def test_credentials_of_an_input_reach_only_programs_that_may_write(cluste
             else:
                 assert "sesame" not in text, path
                 assert path == "/" or f"http://***@{place}?day=7&Signature=***" in text, path
+
+
+async def test_results_that_lack_an_input_say_so_and_lead_to_its_task(cluster, web):
+    job = Job("lacking", cluster).run(
+        input=["raw://1", "raw://two"], map=lambda line, _: [(int(line), 1)], max_failed_inputs=0.5
+    )
+    job.wait()
+    here = f"/jobs/{quote(job.name)}"
+    for tab in ("", "/results"):
+        assert "they lack the input of 1 failed task" in await get(web, here + tab)
+    assert "1 failed and left out" in await get(web, "/jobs?name=lacking")
+    assert f'href="{here}/stages/0/tasks/1"' in await get(web, f"{here}/errors")
+    [events] = re.findall('href="([^"]*/events[^"]*)"', await get(web, f"{here}/stages/0/tasks/1"))
+    page = await get(web, events)
+    assert [True, False] == ["[map:1] ValueError" in page, "[map:0]" in page]
+
+
+async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
+    path = f"/api/v1/jobs/{quote(retried)}/results/download?columns=a,b,c"
+    for accepted, kind in (("text/html", "text/html"), ("*/*", "application/problem+json")):
+        async with web.get(path, headers={"Accept": accepted}) as response:
+            assert (422, kind) == (response.status, response.content_type)
+            text = await response.text()
+        assert "there are 3 columns" in text
+        assert (kind == "text/html") == ('/results">Back to the job' in text)
 
 
 async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
