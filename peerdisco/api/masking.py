@@ -40,7 +40,7 @@ def masked(text: str) -> str:
 
 
 def mask_for(request: web.Request) -> Mask:
-    """None for a caller who may read the job's pack: programs use the URLs of failed inputs."""
+    """Texts stay whole for a caller who may read the pack: programs use failed inputs' URLs."""
     return str if may_write(request) else masked
 
 

@@ -200,6 +200,8 @@ async def test_commits_do_not_wait_for_somebody_who_reads_the_file_for_long(tmp_
                 await store.commit([(b"%d" % number, b"value") for number in range(100)])
                 await asyncio.sleep(0.05)
             await store.commit([(b"key", b"after")])
+        assert [(b"key", b"value")] == backup.execute("SELECT * FROM map").fetchall()
+    assert b"after" == store.get(b"key")
     await store.close()
 
 
