@@ -132,22 +132,23 @@ def puts(monkeypatch):
 def pytest_runtest_setup(item):
     for marker in item.iter_markers("needs_extra"):
         for program in marker.args:
-            if shutil.which(program) is not None:
-                continue
-            if REQUIRED:
-                pytest.fail(f"{program} is missing, and PEERDISCO_EXTRAS=required", pytrace=False)
-            pytest.skip(f"needs {program}")
+            if shutil.which(program) is None:
+                pytest.skip(f"needs {program}")
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport():
+    """Fail the test itself for a skip that an installation avoids: `--last-failed` must find it."""
+    report = yield
+    if REQUIRED and report.skipped and not hasattr(report, "wasxfail"):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if reason.startswith("needs"):
+            report.outcome = "failed"
+            report.longrepr = f"This test {reason}, and PEERDISCO_EXTRAS=required forbids the skip."
+    return report
 
 
 def pytest_sessionfinish(session):
-    """Free what nodes of failed tests reserve; fail for a skip that an installation avoids."""
+    """Free what nodes of failed tests reserve."""
     for reserve in session.config._tmp_path_factory.getbasetemp().rglob("metadata/reserve"):
         reserve.unlink()
-    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
-    if not REQUIRED or reporter is None:
-        return
-    for report in reporter.stats.get("skipped", []):
-        reason = str(report.longrepr[2]).removeprefix("Skipped: ")
-        if reason.startswith("needs"):
-            reporter.write_line(f"skipped, but required: {report.nodeid}: {reason}", red=True)
-            session.exitstatus = pytest.ExitCode.TESTS_FAILED
