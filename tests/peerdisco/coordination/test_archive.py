@@ -3,6 +3,8 @@
 import asyncio
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.archive import NAMES_PER_PAGE, Archive, newest_first
@@ -23,6 +25,16 @@ async def test_all_of_many_ended_jobs_are_named():
     assert whole
     tags.missing = (17,)
     assert (["by-hand"], False) == await archive.names("by")
+
+
+STAMPS = st.lists(st.integers(0, 17) | st.integers(0, 16**13), max_size=4)
+
+
+@given(st.lists(st.tuples(st.text("ab @~é", max_size=3), STAMPS)))
+def test_names_are_ordered_by_the_numbers_in_their_stamps(jobs):
+    stamps = {f"{text}@{':'.join(f'{n:x}' for n in stamp)}": stamp for text, stamp in jobs}
+    expected = sorted(stamps, key=lambda name: (not stamps[name], [-n for n in stamps[name]], name))
+    assert expected == sorted(stamps, key=newest_first)
 
 
 async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job():
