@@ -178,6 +178,9 @@ async def test_the_page_of_a_job_does_without_a_timeline_that_is_not_to_be_had(j
     html = await read(web, "/jobs/j")
     assert "time-line" not in html
     assert "Stages" in html
+    assert "The timeline cannot be read at the moment: too few nodes respond." in html
+    job.times = TIMES
+    assert "cannot be read" not in await read(web, "/jobs/j")
 
 
 @pytest.mark.parametrize(

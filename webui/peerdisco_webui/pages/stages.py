@@ -37,7 +37,8 @@ class Report:
     Attributes:
         stages: By their numbers; only those that have begun.
         spans: How many the timeline has.
-        is_missing: Whether the job's nodes have not responded yet.
+        is_missing: Whether the job's nodes have not sent it, so far.
+        problem: Why not, if asking them has failed.
     """
 
     job: str = ""
@@ -46,6 +47,7 @@ class Report:
     timeline: Encoded | None = None
     spans: int = 0
     is_missing: bool = False
+    problem: str = ""
 
     def skewed(self, only: int | None = None) -> list[tuple[int, SlowTaskView]]:
         """The tasks that stand out most, with the numbers of their stages; running ones first."""
@@ -75,7 +77,8 @@ class StageReports:
             wait_s=REPORT_WAIT_S,
             lasts_s=lambda report: math.inf if job.finished_at else report.spans / SPANS_PER_S,
         )
-        report = reading.value or Report(is_missing=True)
+        problem = reading.error.problem().detail if reading.error else ""
+        report = reading.value or Report(is_missing=True, problem=problem)
         return replace(report, job=job.name, picture=picture_of(job))
 
     async def _make(self, job: JobView) -> Report:
