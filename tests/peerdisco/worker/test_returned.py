@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import gc
 
 import pytest
 
@@ -121,6 +122,7 @@ def test_async_functions_are_refused(name, function):
 def test_a_function_that_does_not_run_to_its_end_fails_the_job(name, function):
     with pytest.raises(Exception, match=r"async|coroutine|StopIteration"):
         run(**options_with(name, function))
+    gc.collect()  # the traceback holds the coroutine, whose warning would fail a later test
 
 
 @pytest.mark.parametrize(
