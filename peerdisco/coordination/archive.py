@@ -52,8 +52,6 @@ KINDS_MAX = NAMES_MAX
 """Maximum number of ambiguous names whose kind is cached: enough for a whole list."""
 ORDERED_MAX = 16_384
 """Sort keys of job names that stay cached."""
-STAMP_MASK = (1 << 64) - 1
-"""The bits of each number in a job's name that decide its order; our own names have at most 52."""
 
 
 class Archive:
@@ -185,22 +183,18 @@ class Archive:
 
 def named_at(job: str) -> float:
     """The wall time in a job's name, by the clock of its client; 0 if it has none."""
-    parts = _stamp(job)
-    return float(parts[0] * 10**6 + parts[1]) if len(parts) == 3 and max(parts[:2]) < 10**6 else 0.0
+    _, parts, _ = newest_first(job)
+    return (
+        float(-parts[0] * 10**6 - parts[1])
+        if len(parts) == 3 and min(parts[:2]) > -(10**6)
+        else 0.0
+    )
 
 
 @functools.lru_cache(ORDERED_MAX)  # the same names are sorted for every list
-def newest_first(job: str) -> str:
-    """Sort key for names of jobs: newest first by their `@<hex>:<hex>:<hex>`, other names last.
-
-    A text, since thousands of them are sorted at once, and tuples compare several times slower.
-    """
-    ages = "".join([(~part & STAMP_MASK).to_bytes(8).hex() for part in _stamp(job)])
-    return f"{ages or '~'} {job}"
-
-
-def _stamp(job: str) -> list[int]:
+def newest_first(job: str) -> tuple[bool, tuple[int, ...], str]:
+    """Sort key for names of jobs: newest first by their `@<hex>:<hex>:<hex>`, other names last."""
     try:
-        return [int(part, 16) for part in job.rpartition("@")[2].split(":")]
+        return False, tuple(-int(part, 16) for part in job.rpartition("@")[2].split(":")), job
     except ValueError:
-        return []
+        return True, (), job

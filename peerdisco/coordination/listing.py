@@ -251,9 +251,9 @@ class Listing:
         except STORAGE_ERRORS as error:
             logger.info("event=archive_unreadable error=%s", error)
             return [], False
-        by_key = {newest_first(name): name async for name in in_steps(names)}
+        keys = [newest_first(name) async for name in in_steps(names)]
         await asyncio.sleep(0)
-        return [by_key[key] for key in sorted(by_key)], is_whole
+        return [key[-1] for key in sorted(keys)], is_whole
 
     async def _drop_purged(self, live: dict[str, JobSummary]) -> None:
         """A node may still report a purged job, until it has deleted its part of the group."""
