@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from peerdisco.functions.commands import Command
     from peerdisco.program.per_process import per_process
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "Job",
