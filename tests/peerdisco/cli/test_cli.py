@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+from peerdisco import __version__
 from peerdisco.api.jobs import JobsApi
 from peerdisco.cli.lazy import LazyGroup
 from peerdisco.cli.output import Output
@@ -479,7 +480,7 @@ def test_the_version_as_a_process(arguments):
         check=True,
         cwd=Path(__file__).parents[3],
     )
-    assert "0.1.0" in done.stdout
+    assert __version__ in done.stdout
     assert "\x1b" not in done.stdout
 
 
