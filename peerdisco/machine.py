@@ -478,6 +478,8 @@ class Machine:
         environments: Builds and keeps the environments of jobs.
         installation: The libraries of all other jobs.
         platform: Decides which wheels run here; see `host/own_platform.py`.
+        build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
+            unrelated edit must not change a run.
         meter: CPU and memory of the node and its tasks.
         log: The node's recent log.
         options: Lists the options that the node was started with, and the changed settings.
@@ -499,6 +501,7 @@ class Machine:
     environments: Environments = field(default_factory=NoEnvironments)
     installation: Installation = field(default_factory=SameInstallation)
     platform: str = ""
+    build: str = ""
     meter: Meter = field(default_factory=NoMeter)
     log: Log = field(default_factory=NoLog)
     options: Callable[[], Sequence[Setting]] = tuple

@@ -42,7 +42,7 @@ from peerdisco.overrides import C, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
-from peerdisco.status.facts import FACTS_KEY, NodeFacts, facts_of_workers, says_ephemeral
+from peerdisco.status.facts import BUILD_KEY, FACTS_KEY, NodeFacts, facts_of_workers, says_ephemeral
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.lookout import Lookout
@@ -236,6 +236,7 @@ class Node:
         self.runner.more_inputs = self.coordination.agent.more_inputs
         self.runner.reuser.add_entries = self.entries.add
         self.runner.reuser.wall_time = self._machine.wall_time
+        self.runner.reuser.build = self._machine.build
         self.runner.logged_pack = self.coordination.jobs.logged_pack
         if is_loopback(self.config.http_host):
             self.runner.client = format_address(self.http_address)
@@ -540,6 +541,8 @@ class Node:
             has_tls=not is_loopback(self.config.http_host),
         )
         self.membership.set_metadata(FACTS_KEY, encode(facts))
+        if build := self._machine.build:
+            self.membership.set_metadata(BUILD_KEY, build.encode())
 
     async def _on_slots(self) -> None:
         self.runner.resize(self.slots.count)

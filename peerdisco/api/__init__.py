@@ -119,6 +119,7 @@ class Api:
             name_of,
             layout_group.join_after_s,
             feed.since,
+            machine.build,
         )
 
         self.cluster = add(cluster)

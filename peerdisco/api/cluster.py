@@ -23,6 +23,7 @@ from peerdisco.status.facts import (
     FACTS_KEY,
     FACTS_MAX,
     NodeLoad,
+    build_of,
     facts_of,
     facts_of_workers,
     has_left,
@@ -62,6 +63,7 @@ class ClusterApi:
         name_of: The display name of a node, by its id.
         join_after_s: How long a node must be alive before it stores data.
         since: When a member got its state.
+        build: That of this node.
     """
 
     def __init__(
@@ -75,6 +77,7 @@ class ClusterApi:
         name_of: Callable[[str], str] = lambda node: node[:8],
         join_after_s: float = 0.0,
         since: Callable[[str], float] = lambda _: 0.0,
+        build: str = "",
     ) -> None:
         self._identity = identity
         self._config = config
@@ -84,6 +87,7 @@ class ClusterApi:
         self._awaited = awaited
         self._now = now
         self._since = since
+        self._build = build
         self._moved_at = -math.inf
         """When a lasting member last joined or left."""
         self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
@@ -176,6 +180,7 @@ class ClusterApi:
             ),
             joining=waiting,
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
+            build=self._build,
         )
 
     def _on_member(self, change: MemberChanged) -> None:
@@ -247,6 +252,7 @@ class ClusterApi:
             since=self._since(member.id),
             url=_url(facts.http, facts.has_tls),
             zone=facts.zone,
+            build=build_of(member),
         )
 
 

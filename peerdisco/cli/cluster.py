@@ -11,6 +11,8 @@ import peerdisco
 from peerdisco.cli.output import client_command
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
     from peerdisco_webui.rest.messages import MemberView
@@ -69,9 +71,25 @@ def list_nodes(cluster: Cluster, output: Output) -> None:
         click.echo()
         with_ids = [(*row, one.id) for row, one in zip(more_rows, members, strict=True)]
         output.table((*more_headers, "Id"), with_ids, members)  # nodes may have the same name
-    else:  # scripts count columns, so the newer ones come last
+        click.echo()
+        click.echo(_builds(members))
+    else:  # scripts count columns, from either end
         joined = [(*row, *more[1:]) for row, more in zip(rows, more_rows, strict=True)]
         output.table((*headers, *more_headers[1:]), joined, members)
+
+
+def _builds(members: Sequence[MemberView]) -> str:
+    """A line for each build: mostly all nodes run the same, so it takes no column."""
+    from peerdisco.terminal import escape_line
+    from peerdisco_webui.present import few, release
+
+    names: dict[str, list[str]] = {}
+    for member in members:
+        names.setdefault(release(member) or "unknown", []).append(member.name)
+    return "\n".join(
+        escape_line(f"Version {build}: {few(some) if len(names) > 1 else 'all nodes'}")
+        for build, some in sorted(names.items())
+    )
 
 
 def _state(member: MemberView) -> str:
@@ -111,13 +129,15 @@ def resume(node: str, cluster: Cluster, output: Output) -> None:
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def version(as_json: bool) -> None:
-    """Print the version of this program, and what its installation lacks."""
+    """Print the version and the build of this program, and what its installation lacks."""
+    from peerdisco.host.own_build import own_build
     from peerdisco.native import missing
 
     if as_json:
-        click.echo(json.dumps({"version": peerdisco.__version__, "native_missing": missing}))
+        about = {"version": peerdisco.__version__, "native_missing": missing, "build": own_build()}
+        click.echo(json.dumps(about))
         return
-    click.echo(f"peerdisco {peerdisco.__version__}")
+    click.echo(f"peerdisco {peerdisco.__version__} (build {own_build()})")
     if missing:
         click.echo(
             f"The compiled module is missing, so jobs take more CPU time: {missing}", err=True

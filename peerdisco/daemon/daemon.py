@@ -55,6 +55,7 @@ from peerdisco.host.own_address import (
     own_host,
     wait_for_route,
 )
+from peerdisco.host.own_build import own_build
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.host.service_manager import ServiceManager
 from peerdisco.host.worker_user import worker_user
@@ -155,7 +156,9 @@ def run(options: Options) -> int:
     root = data_directory(options.data)
     log = set_up_logging(options.log_level, options.log_format, expected_name(root, options.name))
     python, sqlite = platform.python_version(), sqlite3.sqlite_version
-    logger.info("starting version=%s python=%s sqlite=%s", __version__, python, sqlite)
+    logger.info(
+        "starting version=%s python=%s sqlite=%s build=%s", __version__, python, sqlite, own_build()
+    )
     keep_freed_memory()
     manager = ServiceManager()
     setting = setting_lookup(parse_settings(options.settings))

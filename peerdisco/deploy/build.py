@@ -19,20 +19,12 @@ from pathlib import Path
 
 from peerdisco import __version__
 from peerdisco.errors import PeerdiscoError
+from peerdisco.host.own_build import PACKAGES, own_build
 from peerdisco.host.own_platform import own_platform
 from peerdisco.jobpack import PYTHON
 
-PACKAGES = (
-    "peerdisco",
-    "peerdisco_common",
-    "peerdisco_gossip",
-    "peerdisco_dht",
-    "peerdisco_election",
-    "peerdisco_webui",
-    "peerdisco_sim",
-)
 IMPORTED = ("peerdisco.cli.start", "peerdisco.daemon.daemon", "peerdisco.worker.__main__")
-ID_CHARACTERS = 12
+REST_CHARACTERS = 6
 
 _LOCAL = re.compile(r"\.pyc$|\.dist-info/(direct_url\.json|INSTALLER|REQUESTED)$")
 _EXTRA = re.compile(r"""(?: and )?extra == ["']([\w.-]+)["']""")
@@ -50,7 +42,8 @@ class Build:
 
     Attributes:
         extras: Those that it includes.
-        id: Differs if a file of peerdisco does, or the version of a library.
+        id: The version and the build, as nodes show them, and a hash for the rest that is sent:
+            the compiled module and the versions of libraries.
         requirements: What peerdisco and its extras require, for a host that needs other files.
         pins: `name==version` of these and of all that they require, as installed here.
         modules: What must be importable on a host.
@@ -73,7 +66,7 @@ class Build:
         for name, file in self._own.items():
             if ".dist-info/" not in name:
                 digest.update(name.encode() + hashlib.sha256(file.read_bytes()).digest())
-        self.id = f"{__version__}-{digest.hexdigest()[:ID_CHARACTERS]}"
+        self.id = f"{__version__}-{own_build()}-{digest.hexdigest()[:REST_CHARACTERS]}"
 
     def fits(self, python: str, system: str) -> bool:
         """Whether the libraries of this machine may work there. The host's imports decide."""

@@ -52,6 +52,8 @@ logger = logging.getLogger(__name__)
 
 STAMPED_WIRE = 3
 JOBS_MAX = 1000
+BUILD = "the build of peerdisco"
+"""Stands among the names of libraries."""
 
 NO_LIBRARIES = "a node cannot find out the versions of its libraries"
 LOST = "these are lost or damaged, or cannot be reached"
@@ -89,8 +91,9 @@ class Reuser:
     """Restores, stamps and caches the outputs of this node's attempts.
 
     Attributes:
-        add_entries: Adds entries to a tag of the cache; set by `node.py`, as is the next.
+        add_entries: Adds entries to a tag of the cache; set by `node.py`, as are the next.
         wall_time: Seconds since the epoch.
+        build: That of this node. What another one has cached may have a fault that it has not.
     """
 
     def __init__(
@@ -105,6 +108,7 @@ class Reuser:
         """By job: its processes keep the libraries that they have loaded."""
         self.add_entries: Callable[[str, Sequence[Stored]], Awaitable[object]] = _no_cache
         self.wall_time: Callable[[], float] = float
+        self.build = ""
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
@@ -176,6 +180,8 @@ class Reuser:
             raise _Miss("their programs are told the number of the task, which is another now")
         if not installed:
             raise _Miss(NO_LIBRARIES)
+        if dict(stamp.installed).get(BUILD, "") != self.build:  # before 0.4.0 stamps have none
+            raise _Miss("these were made by another build of peerdisco")
         now = dict(installed)
         for name, before in stamp.installed:
             # What only one of the two jobs imports is for another stage: this one's code is equal.
@@ -244,6 +250,7 @@ class Reuser:
         if (place := assignment.cache) is not None:
             with suppress(OSError):
                 versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
+                versions |= {BUILD: self.build} if self.build else {}
                 installed = tuple(sorted(versions.items()))
                 if assignment.job not in self._first_installed:
                     self._first_installed.put(assignment.job, installed)

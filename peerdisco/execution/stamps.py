@@ -38,7 +38,8 @@ class Stamp(Message, frozen=True, array_like=True):
         told_task: Its number, if a program was told that, which may or may not have used it.
         side_results: The keys that it has got from other tasks, with hashes of what it got.
         output: As in `Observed`.
-        installed: The versions of Python and the job's libraries; only in the cache, and always.
+        installed: The versions of Python and the job's libraries, and the node's build; only in the
+            cache, and always.
         partitioned_into: As in `Observed`.
         warnings: The first ones of the task, which a job that resumes it repeats.
     """

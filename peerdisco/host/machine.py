@@ -19,6 +19,7 @@ from peerdisco.host.exporters import start_exporter
 from peerdisco.host.installation import HostInstallation
 from peerdisco.host.installers import pack_installer
 from peerdisco.host.meter import HostMeter
+from peerdisco.host.own_build import own_build
 from peerdisco.host.own_platform import own_platform
 from peerdisco.host.reserve import Reserve
 from peerdisco.host.store import SqliteStore
@@ -67,6 +68,7 @@ def host_machine(
             setting=setting,
             environments=environments if has_environments else NoEnvironments(TURNED_OFF),
             platform=own_platform(),
+            build=own_build(),
             installation=HostInstallation(root),
             meter=HostMeter(),
             start_exporter=start_exporter,

@@ -14,6 +14,8 @@ FACTS_KEY = "node"
 LOAD_KEY = "load"
 LAYOUT_KEY = "layout"
 CLOCK_KEY = "clock"
+BUILD_KEY = "build"
+"""A key of its own, since the longest names and labels leave no room in `NodeFacts`."""
 
 FACTS_MAX = 4096
 """The size of the cache of decoded facts."""
@@ -176,6 +178,11 @@ def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:
     """Those of the members that have slots."""
     facts = (facts_of(member.metadata.get(FACTS_KEY)) for member in members)
     return [one for one in facts if one.slots]
+
+
+def build_of(member: Member) -> str:
+    """The build that a member runs; empty before 0.4.0."""
+    return member.metadata.get(BUILD_KEY, b"").decode(errors="replace")
 
 
 def name_of(member: Member) -> str:

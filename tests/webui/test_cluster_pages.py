@@ -7,7 +7,9 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
+from peerdisco import __version__
 from peerdisco.api.cluster import ClusterApi
+from peerdisco.host.own_build import own_build
 from peerdisco.machine import LogLine, NoLog
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.charts import charts
@@ -83,6 +85,13 @@ async def test_versions_are_listed_once_they_differ(others, web):
     assert "Version" not in await page(web, "/")
     others.append(node("old", version="0.0.1"))
     assert ">0.0.1<" in await page(web, "/")
+
+
+async def test_builds_are_shown_also_where_the_versions_are_equal(others, web):
+    assert f"peerdisco {__version__} (build {own_build()})" in await page(web, "/jobs")
+    others.append(node("patched", version=__version__, build="0123abcd"))
+    assert ">0123abcd<" in await page(web, "/")
+    assert "Build</dt><dd>0123abcd<" in await page(web, "/nodes/patched")
 
 
 async def test_a_disagreement_is_shown(whole_node, web, monkeypatch):

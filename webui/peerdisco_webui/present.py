@@ -10,7 +10,7 @@ from itertools import accumulate
 
 from peerdisco_common.plural import plural
 from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, JobView, Outcome, StageView
-from peerdisco_webui.rest.messages import MemberState, MemberView
+from peerdisco_webui.rest.messages import ClusterFacts, MemberState, MemberView
 from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
 
 UNKNOWN = "\N{EN DASH}"
@@ -72,6 +72,11 @@ def memory(member: MemberView) -> str:
 def gpus(member: MemberView) -> str:
     """A node's taken and total GPUs: `1.25/2`."""
     return f"{round(sum(member.gpus_taken), 3):g}/{member.gpus}" if member.gpus else UNKNOWN
+
+
+def release(node: MemberView | ClusterFacts) -> str:
+    """What a node runs: `0.4.0 (build 3f9a1c0b77de)`; empty if that is unknown."""
+    return f"{node.version} (build {node.build})" if node.build else node.version
 
 
 def pause(member: MemberView) -> str:
@@ -312,5 +317,6 @@ FILTERS: dict[str, Callable[..., object]] = {
     "hue": hue,
     "many": many,
     "gpus": gpus,
+    "release": release,
     "pause": pause,
 }

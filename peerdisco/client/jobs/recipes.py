@@ -17,13 +17,13 @@ from typing import Any
 
 import msgspec
 
-from peerdisco import __version__
 from peerdisco.class_ids import is_sent, name_of
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.future import Future
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.functions.commands import ReduceCommand
+from peerdisco.host.own_build import own_build
 from peerdisco.job_options import OPTIONS, Source, is_total
 from peerdisco.messages import JobSpec, Need, Recipe, Reuse
 from peerdisco.program.distributions import local_build
@@ -131,7 +131,7 @@ class _Recipes:
             **dict(_package_files(whole, with_code=not self._word)),
             **{f"the library {name}": one for name, one in _versions(whole, values).items()},
             "Python": self._spec.python,
-            "peerdisco": __version__,
+            "peerdisco": own_build(),  # the client's; nodes compare theirs in `reusing.py`
         }
         if self._word:  # others may use the same one
             further["cache"] = self._word, self._spec.owner, self._spec.name.partition("@")[0]

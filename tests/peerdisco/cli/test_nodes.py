@@ -4,7 +4,10 @@ import json
 import math
 
 import pytest
+from click.testing import CliRunner
 
+from peerdisco import __version__
+from peerdisco.cli.cluster import version
 from peerdisco.cli.output import Output
 from peerdisco.status.facts import NodeUse
 from tests.whole_node import two_nodes
@@ -55,3 +58,11 @@ def test_both_tables_of_a_terminal_have_the_ids_since_names_may_be_alike(run_the
     monkeypatch.setattr(Output, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
     shown = run_there("nodes").output
     assert [2, 2] == [shown.count(one[:7]) for one in ids]
+
+
+def test_all_nodes_name_the_build_that_the_command_prints(run_there, monkeypatch):
+    build = json.loads(CliRunner().invoke(version, ["--json"]).output)["build"]
+    assert f"peerdisco {__version__} (build {build})" in CliRunner().invoke(version).output
+    assert 2 * [build] == [one["build"] for one in json.loads(run_there("nodes", "--json").output)]
+    monkeypatch.setattr(Output, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
+    assert f"Version {__version__} (build {build}): all nodes" in run_there("nodes").output

@@ -324,6 +324,13 @@ def test_the_parts_name_what_has_changed(run):
         assert [part] == [name for name, _ in first - second]
 
 
+@pytest.mark.parametrize("cache", [True, "v1"])
+def test_the_build_of_the_client_counts(monkeypatch, cache):
+    first = reuse_of({"map": divmod, "cache": cache})
+    monkeypatch.setattr(recipes, "own_build", lambda: "another")
+    assert first.recipes[0].key != reuse_of({"map": divmod, "cache": cache}).recipes[0].key
+
+
 def test_a_word_stands_for_the_code_and_for_nothing_else(run):
     def with_word(case):
         main, dashes, files = dedent(MAP_CHANGES[case]).partition("\n--- ")

@@ -249,6 +249,16 @@ async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jo
     assert (await jobs.run(one)).made_by
 
 
+@pytest.mark.parametrize("earlier", ["0123abcd", ""], ids=["another build", "before 0.4.0"])
+async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(jobs, one, earlier):
+    one.runner.reuser.build = earlier
+    first = await jobs.run(one)
+    one.runner.reuser.build = "4567cdef"
+    assert "another build of peerdisco" in why(await jobs.run(one))
+    assert (await jobs.run(one)).made_by
+    assert (await jobs.run(one, cached=False, stored=left_by(first))).made_by
+
+
 @pytest.mark.parametrize("name", ["jobname", "attempt", "taskid", "host"])
 async def test_what_functions_ask_about_their_task_must_be_the_same(jobs, one, world, name):
     jobs.pack = world.pack({"map": lambda line, params: [(getattr(functions.Task, name), 1)]})

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from peerdisco.host.own_build import own_build
 from peerdisco.native import build
 
 ROOT = Path(__file__).parents[3]
@@ -40,19 +41,21 @@ def install(checkout, **environment):
         check=True,
         capture_output=True,
     )
-    return wheel.name, json.loads(version.stdout)["native_missing"]
+    return wheel.name, json.loads(version.stdout)
 
 
 def test_with_a_compiler_the_wheel_is_for_one_platform_and_all_releases_of_python(checkout):
-    name, missing = install(checkout)
-    assert "" == missing
+    name, about = install(checkout)
+    assert "" == about["native_missing"]
+    assert own_build() == about["build"]
     assert "-cp311-abi3-" in name
     assert not name.endswith("-any.whl")
 
 
 def test_without_a_compiler_the_installation_succeeds_and_says_why(checkout):
-    name, missing = install(checkout, CC="false")
-    assert missing.startswith("false failed. Install a C compiler")
+    name, about = install(checkout, CC="false")
+    assert about["native_missing"].startswith("false failed. Install a C compiler")
+    assert own_build() == about["build"]
     assert name.endswith("-py3-none-any.whl")
 
 

@@ -65,6 +65,7 @@ class MemberView(View, frozen=True, kw_only=True):
         since: When the responding node learned of its state; 0 if that was before it joined.
         url: Of its pages, without a path; empty when unknown.
         zone: Its failure domain; empty if it has none.
+        build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
     """
 
     id: str
@@ -97,6 +98,7 @@ class MemberView(View, frozen=True, kw_only=True):
     since: float = 0.0
     url: str = ""
     zone: str = ""
+    build: str = ""
 
 
 class PauseRequest(View, frozen=True, kw_only=True):
@@ -152,6 +154,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         platforms: Likewise.
         joining: Names of the living nodes that will store data soon.
         joining_s: How long that takes at most, if they can be reached.
+        build: That of the responding node, as in `MemberView`.
     """
 
     cluster: str
@@ -173,6 +176,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     platforms: tuple[str, ...] = ()
     joining: tuple[str, ...] = ()
     joining_s: int = 0
+    build: str = ""
 
 
 class Level(enum.StrEnum):
