@@ -108,6 +108,8 @@ class CoordinationConfig:
         voter_missing_s: After how long a voter that is not alive is replaced.
         voters_lost_s: After how long without most of its voters a job fails its waiters, and can
             be killed without them.
+        holder_missing_s: After how long without their node temporary results are lost, if no other
+            node can recompute them, as during an upgrade.
         abandoned_s: After how long a group that never received its job ends.
         resolve_timeout_s: Timeout of reading the tags among a job's inputs.
         keep_inputs_after_s: After how long a job's inputs are protected from garbage collection.
@@ -162,6 +164,7 @@ class CoordinationConfig:
     upkeep_interval_s: float = 1.0
     voter_missing_s: float = 2.0
     voters_lost_s: float = 600.0
+    holder_missing_s: float = 600.0
     abandoned_s: float = 60.0
     resolve_timeout_s: float = 60.0
     keep_inputs_after_s: float = 60.0

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from peerdisco.coordination.state.absences import Absences
 from peerdisco.coordination.state.batches import BatchCutter, checked_batch
 from peerdisco.coordination.state.batching import CommitBatcher
 from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
@@ -165,6 +166,7 @@ class CoordinatorCore:
         self._began_at = now
         self._seen: dict[str, None] = {}
         self._present: dict[str, None] = {}
+        self._absences = Absences(draft, config)
         self._check_dead_at = now
         self._wall = 0.0
         self._able: Collection[str] = ("",)
@@ -378,7 +380,7 @@ class CoordinatorCore:
         able = dict.fromkeys(node for node in alive if node not in fitness.unfit)
         self._wall, self._able, self._placement.stages = wall, able, fitness.stages
         pulls, known_faulty = self._take_heartbeats(), len(self._faulty)
-        self._remove_dead(alive, fitness, now)
+        self._remove_dead(alive, now)
         waits = self._check_readiness(pulls, fitness, now) if fitness.candidates else ()
         for pull in pulls:
             self._reconcile(pull, fitness, now)
@@ -496,7 +498,7 @@ class CoordinatorCore:
         apply(self._draft, event)
         self._batcher.events.append(event)
 
-    def _remove_dead(self, alive: Sequence[str], fitness: Fitness, now: float) -> None:
+    def _remove_dead(self, alive: Sequence[str], now: float) -> None:
         """Record the loss of dead nodes that have attempts or segments of the job.
 
         A node that this one has not seen alive yet gets some time: gossip may not have reported it
@@ -510,9 +512,8 @@ class CoordinatorCore:
                 self._peers[node].offered_at = float("-inf")  # it may have restarted
         self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
         self._seen.update(present)
-        is_stranded = not self._able and self._draft.keeps_results and self._draft.complete
-        if is_stranded and fitness.has_absent:
-            return  # no node could recompute the same results, and their holders may return
+        if self._absences.any_awaited(present, self._able, now):
+            return
         for node in self._draft.holders():
             if self._is_dead(node) or (node not in present and self._overdue(node, now)):
                 self._record(NodeLost(node, self._wall))

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
 
 import cbor2
 import pytest
@@ -181,13 +182,31 @@ async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_
         await outputs.locate(earlier)
 
 
+async def stop_the_last_old_node(world, pack):
+    """It has temporary results, and says that it leaves; their URL and its files."""
+    world.config = replace(world.config, holder_missing_s=20 * world.config.unseen_grace_s)
+    await start(world, 2, ["n2"])
+    await world.start("n0", "n1")
+    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, temporary=True))
+    (url,), *_ = (await world.ended("n0", "job@1")).results
+    segments = world.nodes["n2"].execution.segments
+    world.are_strangers = True
+    await world.crash("n2")
+    await asyncio.sleep(world.config.holder_missing_s * 0.8)
+    return url, segments
+
+
+async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(world, pack):
+    url, segments = await stop_the_last_old_node(world, pack)
+    del world.wires["n2"]
+    await world.restart("n2", slots=1)
+    world.nodes["n2"].execution.segments = segments
+    await asyncio.sleep(world.config.holder_missing_s)
+    assert await world.nodes["n0"].room.outputs.locate(url)
+    assert {"word of 2": TASKS} == await temporary_results(world)
+
+
 async def test_temporary_results_are_made_anew_when_their_node_stays_away(world, pack):
-    await upgrade_with_temporary_results(world, pack)
-    holder = (await world.nodes["n0"].room.outputs.outputs("job@1", 1)).outputs[0].node
-    reader = next(node for node in NODES if node != holder)
-    await world.crash(holder)
-    await asyncio.sleep(10 * world.config.unseen_grace_s)
-    assert RESTARTED not in messages(await world.ended(reader, "job@1"))  # it may return with them
-    world.are_strangers = True  # it is not expected back any more
-    await asyncio.sleep(10 * world.config.unseen_grace_s)
-    assert RESTARTED in messages(await world.ended(reader, "job@1"))
+    await stop_the_last_old_node(world, pack)
+    await asyncio.sleep(world.config.holder_missing_s / 2)
+    assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
