@@ -166,7 +166,7 @@ class CoordinatorCore:
         self._began_at = now
         self._seen: dict[str, None] = {}
         self._present: dict[str, None] = {}
-        self._absences = Absences(draft, config)
+        self._absences = Absences(draft, self._batcher, config)
         self._check_dead_at = now
         self._wall = 0.0
         self._able: Collection[str] = ("",)
@@ -465,7 +465,9 @@ class CoordinatorCore:
             self._is_paused = True
             if draft.wire >= PRINTING_WIRE:
                 self._record(NodesPaused(self._wall))
-        if draft.attempts or draft.complete or draft.fatal_error is not None:
+        for event in self._absences.take_back(self._present, self._wall):
+            self._record(event)
+        if draft.attempts or draft.complete or draft.fatal_error or self._absences.may_return(now):
             self._stranded_since = None
             return None
         if self._stranded_since is None:
@@ -512,7 +514,8 @@ class CoordinatorCore:
                 self._peers[node].offered_at = float("-inf")  # it may have restarted
         self._present, self._check_dead_at = present, now + self._config.unseen_grace_s
         self._seen.update(present)
-        if self._absences.any_awaited(present, self._able, now):
+        self._absences.note(present, now)
+        if not self._able and self._draft.complete and self._absences.may_return(now):
             return
         for node in self._draft.holders():
             if self._is_dead(node) or (node not in present and self._overdue(node, now)):

@@ -86,6 +86,8 @@ class JobState:
         attempts_on: The numbers of the attempts that run on each node.
         segments_on: Nodes that may hold segments of the job.
         with_side_results: Tasks that have side results.
+        left_behind: Done tasks as they were when their node was lost, for `absences.py`. It is not
+            in snapshots: without it, a job only starts again.
         blocks: The encoded tasks.
         version: Number of events applied while the job was active.
         wire: The job's wire version.
@@ -138,6 +140,7 @@ class JobState:
         self.attempts_on: dict[str, dict[int, None]] = {}
         self.segments_on: dict[str, None] = {}
         self.with_side_results: dict[TaskKey, None] = {}
+        self.left_behind: dict[TaskKey, Task] = {}
         self.blocks = TaskBlocks()
         self.common_inputs: dict[int, bytes] = {}
         self.equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = {}
@@ -591,6 +594,7 @@ class JobState:
 
     def forget_tasks(self) -> None:
         """Discard all stages, attempts and outputs. Numbers of attempts are not used again."""
+        self.left_behind = {}
         self.ranges = self.reuse.ranges if self.reuse else None
         self.segments_on.clear()
         self.attempts.clear()
@@ -647,6 +651,7 @@ class JobState:
         draft.attempts_on = {node: dict(here) for node, here in self.attempts_on.items()}
         draft.segments_on = dict(self.segments_on)
         draft.with_side_results = dict(self.with_side_results)
+        draft.left_behind = dict(self.left_behind)
         draft.blocks = copy(self.blocks)
         return draft
 

@@ -675,6 +675,9 @@ def _node_lost(state: JobState, event: NodeLost) -> None:
     for stage, opened in enumerate(state.stages):
         for number, task in enumerate(opened.tasks):
             if task.holder == event.node and holds_segments(task):
+                # URLs with a digest outlast a new start, if the same bytes are made again.
+                if state.keeps_results and task.available and not task.digest:
+                    state.left_behind[stage, number] = task
                 state.change_task(stage, number, available=False)
     reopen_lost(state, event.at)
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 import cbor2
 import pytest
 
-from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.coordination.replica import JobReplica, command
+from peerdisco.coordination.state.log_events import JobPhase, NodeLost
 from peerdisco.coordination.state.transitions import ALL_PAUSED, RESTARTED
 from peerdisco.messages import WIRE
 
@@ -182,31 +182,53 @@ async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_
         await outputs.locate(earlier)
 
 
-async def stop_the_last_old_node(world, pack):
-    """It has temporary results, and says that it leaves; their URL and its files."""
+async def stop_the_last_old_node(world, pack, *, gives_itself_up):
+    """It has temporary results; their URL and its files."""
     world.config = replace(world.config, holder_missing_s=20 * world.config.unseen_grace_s)
     await start(world, 2, ["n2"])
     await world.start("n0", "n1")
-    await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, temporary=True))
+    await world.nodes["n2"].jobs.submit(pack(inputs=INPUTS, temporary=True))
     (url,), *_ = (await world.ended("n0", "job@1")).results
     segments = world.nodes["n2"].execution.segments
-    world.are_strangers = True
+    if gives_itself_up:  # as the last entry of a coordinator of 0.2.0
+        group = world.groups["job/job@1"]
+        await group.members["n2"].propose(command([NodeLost("n2", 0.0)]), timeout=1.0)
+    world.are_strangers = True  # as for nodes that have started since it stopped
     await world.crash("n2")
     await asyncio.sleep(world.config.holder_missing_s * 0.8)
     return url, segments
 
 
-async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(world, pack):
-    url, segments = await stop_the_last_old_node(world, pack)
+async def return_upgraded(world, segments):
     del world.wires["n2"]
     await world.restart("n2", slots=1)
     world.nodes["n2"].execution.segments = segments
     await asyncio.sleep(world.config.holder_missing_s)
+
+
+@pytest.mark.parametrize("gives_itself_up", [False, True])
+async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(
+    world, pack, gives_itself_up
+):
+    url, segments = await stop_the_last_old_node(world, pack, gives_itself_up=gives_itself_up)
+    await return_upgraded(world, segments)
     assert await world.nodes["n0"].room.outputs.locate(url)
     assert {"word of 2": TASKS} == await temporary_results(world)
 
 
-async def test_temporary_results_are_made_anew_when_their_node_stays_away(world, pack):
-    await stop_the_last_old_node(world, pack)
+async def test_temporary_results_are_made_anew_if_their_node_returns_without_them(world, pack):
+    url, _ = await stop_the_last_old_node(world, pack, gives_itself_up=True)
+    await return_upgraded(world, {})
+    outputs = world.nodes["n0"].room.outputs
+    await outputs.report(url, await outputs.locate(url), is_gone=True)
+    assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
+
+
+@pytest.mark.parametrize("gives_itself_up", [False, True])
+async def test_temporary_results_are_made_anew_when_their_node_stays_away(
+    world, pack, gives_itself_up
+):
+    await stop_the_last_old_node(world, pack, gives_itself_up=gives_itself_up)
     await asyncio.sleep(world.config.holder_missing_s / 2)
+    assert RESTARTED in messages(await world.nodes["n0"].jobs.status("job@1"))
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
