@@ -10,6 +10,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from peerdisco_common.moved import keep_importable
+
 if TYPE_CHECKING:
     from peerdisco_webui.app import make_app, serving
     from peerdisco_webui.http.security import (
@@ -35,6 +37,17 @@ __all__ = [
     "OwnUser",
     "InsecureListener",
 ]
+
+keep_importable(
+    __name__,
+    {
+        "job_messages": "rest.jobs",
+        "messages": "rest.messages",
+        "raft_messages": "rest.raft",
+        "tasks.messages": "rest.tasks",
+        "upkeep_messages": "rest.upkeep",
+    },
+)
 
 _MODULES = {"make_app": "app", "serving": "app", "Logins": "logins"}
 """The other names are in `http.security`."""

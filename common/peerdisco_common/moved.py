@@ -1,0 +1,41 @@
+"""Keeps modules importable under the names that they had in earlier releases.
+
+This is for those with a class or a type that a public call takes or returns.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any
+
+
+def keep_importable(package: str, moved: Mapping[str, str]) -> None:
+    """`moved` has the present name of each module by its earlier one, both within the package."""
+    homes = {f"{package}.{old}": f"{package}.{new}" for old, new in moved.items()}
+    finder: Any = _Finder(homes)  # the base classes in `importlib.abc` take long to import
+    sys.meta_path.append(finder)  # last, so it is asked only for what does not exist
+
+
+class _Finder:
+    """Makes a module with the public names of its successor, and the folders that it was in."""
+
+    def __init__(self, homes: Mapping[str, str]) -> None:
+        self._homes = homes
+
+    def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
+        is_folder = any(old.rpartition(".")[0] == name for old in self._homes)
+        loader: Any = self
+        is_known = is_folder or name in self._homes
+        return ModuleSpec(name, loader, is_package=is_folder) if is_known else None
+
+    def create_module(self, _: ModuleSpec) -> None:
+        """An ordinary module will do."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        if home := self._homes.get(module.__name__):
+            names = vars(import_module(home))
+            vars(module).update({name: one for name, one in names.items() if name[0] != "_"})
