@@ -52,6 +52,7 @@ from peerdisco.worker.messages import (
 from peerdisco.worker.process.children import adopt_orphans
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
+from peerdisco.worker.process.settings import process_settings
 from peerdisco.worker.process.subprocesses import given_variables, pipe
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
@@ -192,16 +193,19 @@ class _TaskProcess:
             self._enter_directory(request)
             given_variables.update(request.variables)
             _limit_memory(request.assignment.memory_bytes)
+            settings = process_settings() if self._service.lasting is None else None
             responses = self._service.run(request)
             # A process that has just done a task is known to work; a lasting one may have waited.
             if not is_fresh and self._service.lasting is None:
                 next(responses)
+                _reseed_random_states()  # the last task may have set a seed
             response = next(responses, None)
             while response is not None:
                 if isinstance(response, Completed) and not (response.lasts and response.again):
                     self._leave_directory()
                     is_short = clock.now() - began < SHORT_TASK_S
                     again = response.again and is_short and not _has_threads_or_children()
+                    again = again and settings == process_settings()
                     response = msgspec.structs.replace(response, again=again)
                 if not isinstance(response, InputsWanted):
                     self._send(response)

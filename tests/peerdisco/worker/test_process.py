@@ -119,6 +119,33 @@ async def test_a_process_with_threads_or_children_takes_no_other_task(tasks):
     assert any(quick_again)  # a busy machine makes some of them long
 
 
+async def test_a_process_whose_settings_were_changed_takes_no_other_task(tasks):
+    changes = (
+        lambda: os.environ.update(API_KEY="secret"),
+        lambda: os.umask(0o026),
+        lambda: sys.path.append("plugins"),
+        lambda: signal.alarm(60),
+    )
+    for one in changes:
+        pack = tasks.pack(lambda line, change: [(line, change())], params=one)
+        completed = await tasks.complete(pack)
+        assert tasks.read(completed)
+        assert not completed.again
+
+
+async def test_a_seed_does_not_reach_the_next_task_of_a_process(tasks):
+    def draw_and_seed(line, params):
+        import random
+
+        yield line, random.random()
+        random.seed(1)
+
+    pack = tasks.pack(draw_and_seed)
+    process = await tasks.start(pack)
+    drawn = [tasks.read(await tasks.answer(process, tasks.request(pack)))[0] for _ in range(3)]
+    assert len(set(drawn)) == 3
+
+
 async def test_a_long_task_has_its_process_for_itself(tasks):
     def slow(line, params):
         time.sleep(0.1)
