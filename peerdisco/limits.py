@@ -23,6 +23,7 @@ SPEC_BYTES_MAX = 31 << 20
 """The size of a job's spec, which is one entry of its log."""
 
 _LABEL_END = 10**LABEL_DIGITS_MAX
+_SINCE = " (a limit since 0.3.0)"
 
 
 class OverLimit(ValueError):
@@ -34,13 +35,13 @@ def check_stages(names: Sequence[str]) -> None:
     if len(names) > STAGES_MAX:
         raise OverLimit(
             f"a job can have at most {STAGES_MAX} stages, not {len(names)}: split it into "
-            "several jobs"
+            f"several jobs{_SINCE}"
         )
     for name in names:
         if len(name) > STAGE_NAME_CHARACTERS_MAX:
             raise OverLimit(
                 f"the name of the stage {name[:40]!r}... has {len(name)} characters: use at most "
-                f"{STAGE_NAME_CHARACTERS_MAX}"
+                f"{STAGE_NAME_CHARACTERS_MAX}{_SINCE}"
             )
 
 
@@ -48,19 +49,23 @@ def check_partitions(count: int) -> None:
     """Raises OverLimit."""
     if not 0 <= count <= PARTITIONS_MAX:
         raise OverLimit(
-            f"partitions must be from 0 to {PARTITIONS_MAX}: use a few for each slot of the cluster"
+            f"partitions must be from 0 to {PARTITIONS_MAX}: use a few for each slot of the "
+            f"cluster{_SINCE}"
         )
 
 
 def check_label(label: int) -> None:
     """Raises OverLimit."""
     if abs(label) >= _LABEL_END:
-        raise OverLimit(f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers")
+        raise OverLimit(
+            f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers{_SINCE}"
+        )
 
 
 def check_outputs(count: int) -> None:
     """Raises OverLimit."""
     if count > OUTPUTS_MAX:
         raise OverLimit(
-            f"a task can write at most {OUTPUTS_MAX} outputs: use fewer partitions, labels or files"
+            f"a task can write at most {OUTPUTS_MAX} outputs: use fewer partitions, labels or "
+            f"files{_SINCE}"
         )

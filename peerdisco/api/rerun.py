@@ -135,7 +135,9 @@ class RerunApi:
             except errors.NotFound as error:
                 raise _gone(name, error.detail) from error
             except errors.TagTokenNeeded as error:
-                raise errors.TagTokenNeeded(f"cannot run {name} again: {error.detail}") from error
+                raise errors.TagTokenNeeded(
+                    f"cannot run {name} again: {error.detail} (needed for that since 0.3.0)"
+                ) from error
 
     async def _check_inputs(self, name: str, spec: JobSpec) -> None:
         """Raise NotFound if a tag or a job that is read is gone; blobs are checked by tagging."""

@@ -289,7 +289,9 @@ class StorageApi:
             case LayoutAction.ADD:
                 node = self._node(change.node)
                 if node not in self._alive():  # it would become a replica of tags, and hold none
-                    raise Conflict(f"{self._name_of(node)} is not responding: start it first")
+                    raise Conflict(
+                        f"{self._name_of(node)} is not responding: start it first (since 0.2.0)"
+                    )
                 return SetState(node, NodeState.UP)
             case LayoutAction.REPLICAS:
                 return SetReplicas(change.replicas)

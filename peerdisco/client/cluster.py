@@ -233,7 +233,7 @@ class Cluster:
                 if (pause := next(pauses, None)) is None:
                     raise Unavailable(
                         "cannot list all jobs, since not all nodes respond: try again, or get "
-                        "those that are known from job_pages()"
+                        "those that are known from job_pages(), as all_jobs() did before 0.3.0"
                     )
                 time.sleep(pause)  # noqa: TID251 - a client, not a node
                 continue

@@ -46,7 +46,7 @@ class KeyKinds:
                 remedy = REMEDY if len(kinds) == len(its_kinds) else "give both as many keys"
                 message = f"{KEYS_APART}: {', but '.join(sorted([its_words, described]))}; {remedy}"
                 if self._is_strict:
-                    raise BadRecord(message)
+                    raise BadRecord(f"{message} (an error since 0.3.0)")
                 self._warn(message)
         self._tables[name, kinds] = described
 

@@ -222,7 +222,9 @@ def _promoted(name: str, parts: list[Any]) -> list[Any]:
             found.setdefault(path, set()).add(_family(kind))
     for families in _LOSSY:
         if any(families <= some for some in found.values()):
-            raise pa.ArrowTypeError(f"it has both {' and '.join(sorted(families))}")
+            raise pa.ArrowTypeError(
+                f"it has both {' and '.join(sorted(families))} (refused since 0.3.0)"
+            )
     ordered = [one for one in parts if is_ordered(one.type)]
     if ordered and any(len(one) > one.null_count for one in parts if not is_ordered(one.type)):
         if any(map(have_own_order, ordered)):

@@ -40,8 +40,8 @@ LOG_IN = (
     "`peerdisco token create`; in a browser, open the link from `peerdisco token create --web`"
 )
 LOCAL_USERS = (
-    "only root and the user that runs this node have access without a token; to allow all "
-    "local users, start the node with --trust-local-users"
+    "only root and the user that runs this node have access without a token (since 0.2.0); to "
+    "allow all local users, start the node with --trust-local-users"
 )
 ISOLATING_HEADERS = {
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -252,7 +252,7 @@ class Guard:
         if site is None and is_discos(request.path) and _is_browser(request):
             raise Forbidden(
                 "Disco's routes do not serve browsers: open the node's web pages instead, or, in "
-                "a program, send a User-Agent that is not a browser's"
+                "a program, send a User-Agent that is not a browser's (refused since 0.3.0)"
             )
         if site in (None, "none", "same-origin"):
             return
