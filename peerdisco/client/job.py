@@ -468,18 +468,20 @@ class Job(Future):
             page = self.cluster.done_batches(self.name, after=page.next)
 
     def _show_messages(self) -> None:
-        """Pass on warnings about what readers and commands got, and standard error of commands.
+        """Pass on warnings about what readers, combiners and commands got, and errors of commands.
 
         A pipeline succeeds even if a program of it is missing.
         """
         if self._run_arguments is None or self._has_shown_messages:
             return
         from peerdisco.functions.commands import Command  # `run` has loaded it
+        from peerdisco.functions.ready import sum_combiner
 
         self._has_shown_messages = True
         given = self._run_arguments
         has_command = any(isinstance(given.get(stage), Command) for stage in ("map", "reduce"))
-        if has_command or given.get("map_reader") is not None:
+        has_own_combiner = given.get("combiner") not in (None, sum_combiner)
+        if has_command or has_own_combiner or given.get("map_reader") is not None:
             with suppress(PeerdiscoError):  # the job is ready all the same
                 events = self._job_host.events(self.name)
                 show_warnings(events)

@@ -27,6 +27,7 @@ from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.runs import expand, new_counts, sorted_columns
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import snapshot
+from peerdisco.dataflow.sums import add_up
 
 Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, Any]] | None]
 
@@ -35,6 +36,7 @@ class CombiningCollector:
     """The collector of jobs with a combiner.
 
     With `relabels`, what it returns goes to the label of its own key, which may be a new one.
+    `check` gets the last record of each chunk, and its buffer.
     """
 
     def __init__(
@@ -46,7 +48,9 @@ class CombiningCollector:
         params: Any,
         *,
         relabels: bool = False,
+        check: Callable[[Any, Any, dict[Any, Any]], None] = lambda *_: None,
     ) -> None:
+        self._check = check
         self._relabels = relabels
         self._labels = labels
         self._combiner = combiner
@@ -59,6 +63,7 @@ class CombiningCollector:
         combine = _combine if native.loops is None else native.loops.combine
         labels = self._labels(keys)
         combine(self._combiner, self._buffers, labels, keys, values, self._params, self._store)
+        self._check(keys[-1], values[-1], self._buffers[labels[-1]])
         size = entry_bytes(keys, values)
         self._combined.account(size)
         return size
@@ -119,7 +124,7 @@ class SummingCollector:
         # Sums of other numbers depend on the order, so these end the use of `_integers`.
         if self._sums or not self._integers.add(keys, [None] * len(keys), values):
             self._move_integers()
-            _add_up(self._sums, keys, values)
+            add_up(self._sums, zip(keys, values, strict=True))
         size = entry_bytes(keys, values)
         if (len(self._integers) + len(self._sums)) * size > self._memory_bytes_max:
             self._store()
@@ -133,7 +138,7 @@ class SummingCollector:
 
     def _move_integers(self) -> None:
         for keys, _, sums in self._integers.drain():
-            _add_up(self._sums, keys, sums)
+            add_up(self._sums, zip(keys, sums, strict=True))
 
     def _store(self) -> None:
         """Hand over all sums, as sorted runs where the keys have an order."""
@@ -155,16 +160,5 @@ class SummingCollector:
             return keys, integers
         sums, self._sums = self._sums, {}
         for keys, _, integers in kinds:
-            _add_up(sums, keys, integers)
+            add_up(sums, zip(keys, integers, strict=True))
         return list(sums), list(sums.values())
-
-
-def _add_up(sums: dict[Any, Any], keys: list[Any], values: list[Any]) -> None:
-    """Add as `sum_reduce` does: from 0, unless the first value cannot be added to that."""
-    for key, value in zip(keys, values, strict=True):
-        try:
-            sums[key] = sums.get(key, 0) + value
-        except Exception:
-            if key in sums:
-                raise
-            sums[key] = value

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from operator import is_
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
@@ -17,6 +17,7 @@ from typing import Any
 from peerdisco.dataflow.snapshot_records import (
     EARLIER,
     Memo,
+    class_without_equality,
     copy_object,
     copy_part,
     is_immutable,
@@ -29,6 +30,9 @@ REUSED_OBJECTS_MIN = 50
 LINKED_OBJECTS_MAX = 1000
 HEAVY_RECORDS_MAX = 100
 """A task warns when this many records have each had more than LINKED_OBJECTS_MAX objects."""
+
+BUFFER_SAMPLE = 8
+"""So many entries of a combiner's buffer are looked at, and as many members of each."""
 
 
 class RecordCopier:
@@ -72,6 +76,23 @@ class RecordCopier:
             if count > LINKED_OBJECTS_MAX:
                 self._count_heavy(memo)
         return copy
+
+    def check_buffer(self, key: Any, value: Any, buffer: dict[Any, Any]) -> None:
+        """Warn if the combiner that has got this record tells such values apart by identity."""
+        if (kind := class_without_equality(value)) is None or id(value) in self._constants:
+            return
+        holders = [buffer.get(key), *islice(buffer.values(), BUFFER_SAMPLE)]
+        if class_without_equality(key) is not kind:  # keys are not copied
+            holders.append(buffer)
+        for holder in holders:
+            members = islice(holder, BUFFER_SAMPLE) if isinstance(holder, set | dict) else ()
+            if sum(class_without_equality(one) is kind for one in members) > 1:
+                self._warn(
+                    f"the combiner keeps values of the class {kind.__qualname__}, which has no "
+                    "__eq__, in a set or as keys, but since 0.3.0 values are copied, so one that "
+                    "is yielded twice counts as two: make the class a dataclass(frozen=True), or "
+                    "yield a field that identifies the object"
+                )
 
     def _keep(self, part: Any, memo: Memo) -> None:
         if self._earlier is not None and self._earlier.was_reused:

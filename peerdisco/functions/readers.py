@@ -19,6 +19,7 @@ from peerdisco.dataflow.reader_kinds import ReaderKind, reads
 from peerdisco.dataflow.texts.decoding import origin_of
 from peerdisco.dataflow.texts.streams import peek
 from peerdisco.functions.streams import utf8_lines
+from peerdisco.functions.task import Task
 from peerdisco.table_folders import is_marker, partition_values
 
 if TYPE_CHECKING:
@@ -83,8 +84,8 @@ def parquet_reader(
 ) -> Generator[pa.RecordBatch, None, Any]:
     """Parquet files: each entry is a `pyarrow.RecordBatch` of at most `batch_rows` rows.
 
-    A file without rows gives one empty batch. `columns` names those to read; an unknown one raises
-    BadRow. pyarrow must be installed on the nodes.
+    A file without rows gives one empty batch. `columns` names those to read. One that a file lacks
+    is left out with a warning; outside a job it raises BadRow. The nodes need pyarrow.
 
     A job makes several tasks of a large file, and sets `split`: which part of its row groups to
     read, from 0, and of how many parts. If you set it yourself, files are not split further.
@@ -97,7 +98,8 @@ def parquet_reader(
     if not is_marker(url):
         constants = partition_values(url, _names(text_partitions))
         wanted = None if columns is None else _names(columns)
-        return (yield from read_parquet(fd, url or "a file", wanted, constants, batch_rows, split))
+        name, warn = url or "a file", Task.unasked.warn if Task.unasked else None
+        return (yield from read_parquet(fd, name, wanted, constants, batch_rows, split, warn))
     return None
 
 

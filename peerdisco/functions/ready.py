@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from peerdisco.dataflow.sums import add_one, add_up
+
 
 def noop(*_: Any) -> None:
     """Do nothing."""
@@ -30,12 +32,10 @@ def sum_combiner(
     del params
     if done:
         return buffer.items()
-    try:  # like `sum_reduce`; a shared function would cost a call for each record
+    if type(value) is int or type(value) is float:  # as in `add_up`
         buffer[key] = buffer.get(key, 0) + value
-    except Exception:
-        if key in buffer:
-            raise
-        buffer[key] = value
+    else:
+        add_one(buffer, key, value)
     return None
 
 
@@ -43,13 +43,7 @@ def sum_reduce(records: Iterable[tuple[Any, Any]], params: Any) -> Iterable[tupl
     """A reduce that adds up the values of each key."""
     del params
     sums: dict[Any, Any] = {}
-    for key, value in records:
-        try:  # from 0, as `sum` does: between booleans of numpy, + means "or"
-            sums[key] = sums.get(key, 0) + value
-        except Exception:
-            if key in sums:
-                raise
-            sums[key] = value  # what cannot be added to 0, such as a list, begins its own sum
+    add_up(sums, records)
     return sums.items()
 
 

@@ -49,6 +49,7 @@ class TaskFacts:
     input_name: Callable[[], str] = str
     asked: dict[str, None] = field(default_factory=dict)
     programs: dict[str, None] = field(default_factory=dict)
+    warn: Callable[[str], None] = print  # for peerdisco's own readers
 
 
 Pipe = Callable[[str, Iterator[bytes], Sequence[int], Mapping[str, str]], Iterator[bytes]]

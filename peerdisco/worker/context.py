@@ -19,6 +19,7 @@ from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
+from peerdisco.worker.failure import note_missing_integer
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, Observed, RunTask
@@ -80,7 +81,11 @@ class TaskContext:
     def steps(self, task: Task) -> Generator[None, None, list[Segment]]:
         """Run the task's steps; returns its segments."""
         self._write_required_files()
-        self._facts = replace(self._facts, input_name=lambda: task.named.current)
+        self._facts = replace(
+            self._facts,
+            input_name=lambda: task.named.current,
+            warn=lambda text: task.entries.warn(text),  # `entries` may be replaced
+        )
         steps = task.steps()
         reported = 0
         try:
@@ -100,6 +105,9 @@ class TaskContext:
                     reported = task.records_in // self._interval
                     print(f"{plural(task.records_in, 'entry')} read")
                 yield
+        except TypeError as error:
+            note_missing_integer(error)
+            raise
         finally:
             steps.close()
 

@@ -323,7 +323,7 @@ class Entries:
             raw=self._is_raw,
             terminated=True,
             encoding=self._encoding,
-            warn=self._warn,
+            warn=self.warn,
             random_access=True,
             order=self._order,
         )
@@ -364,7 +364,7 @@ class Entries:
             content.seek(0)
             if not converts:
                 return content
-            return utf8(content, self._encoding, name=name, warn=self._warn, stored=is_chunk)
+            return utf8(content, self._encoding, name=name, warn=self.warn, stored=is_chunk)
 
         size = _measured(text()) if needs_size(reader) else 0
         if is_chunk or content is file:
@@ -376,26 +376,27 @@ class Entries:
         header, is_sure = header_of(beginning)
         file = origin_of(name)[0]
         if header and not is_sure:
-            self._warn(
+            self.warn(
                 f"{file}: each part of this table begins with what is taken for a header "
                 f"({plural(len(header.splitlines()), 'line')} from its top); if that is data, "
                 "store the file with `ddfs chunk --reader lines`"
             )
         elif header and feeds_command(reader):
-            self._warn(
+            self.warn(
                 f"{file}: each part of this table begins with its header, so the command reads "
                 "that once for each task; drop it with `tail -n +2`, or store the file with `ddfs "
                 "chunk --reader lines`"
             )
         elif not is_sure:
-            self._warn(
+            self.warn(
                 f"{file}: only the first part of this table has its first row, which is taken for "
                 "data; if it is a header, use `csv_reader`, or store the file whole with `ddfs "
                 "push`. If it is data, `ddfs chunk --reader lines` avoids this warning"
             )
         return header
 
-    def _warn(self, message: str) -> None:
+    def warn(self, message: str) -> None:
+        """Add a warning, unless there are too many."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings[message] = None
 

@@ -113,6 +113,16 @@ def note_missing_module(error: BaseException, functions: Functions | None, node:
         add_note(error, import_note(cause.name, spec.libraries, node, spec.environment))
 
 
+def note_missing_integer(error: TypeError) -> None:
+    """Add advice to the error of `if value > 1` for pandas.NA, where there used to be NaN."""
+    if last_line(error).endswith("value of NA is ambiguous"):
+        add_note(
+            error,
+            "Since 0.3.0 to_pandas() gives pandas.NA, not NaN, for missing integers: test with "
+            "pandas.isna(value) first, or convert the column with astype(float).",
+        )
+
+
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
     """The end of a traceback, with these `source_lines`; empty if no frame is the user's."""
     with sources_shown(*sources):

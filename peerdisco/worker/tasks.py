@@ -355,7 +355,13 @@ class Task:
             pairs = SummingCollector(self._segments(), labels, memory)
         elif combiner is not None:
             pairs = CombiningCollector(
-                self._segments(), labels, memory, built(combiner), params, relabels=self._is_total
+                self._segments(),
+                labels,
+                memory,
+                built(combiner),
+                params,
+                relabels=self._is_total,
+                check=self.copier.check_buffer,
             )
         else:
             pairs = RunCollector(

@@ -6,10 +6,12 @@ would lose records or columns without an error, so such a job must not run on th
 
 from __future__ import annotations
 
+import dis
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from types import FunctionType
 from typing import Any
 
 from peerdisco.client.warnings import warn
@@ -51,6 +53,32 @@ def bind_options(functions: dict[str, Any], params: Any) -> None:
     for holder, name in _places(functions):
         given = holder[name]
         holder[name] = bound(given) if callable(given) else tuple(map(bound, given))
+
+
+def warn_of_none_params(functions: Mapping[str, Any]) -> None:
+    """For a job without params: its functions got None from 0.1.0, and may still look for that."""
+    for name, function in functions.items():
+        if isinstance(function, FunctionType) and _compares_params_with_none(function):
+            warn(
+                f"{name} compares params with None, but since 0.2.0 the functions of a job without "
+                "params get an empty Params(): write `if not params`"
+            )
+
+
+def _compares_params_with_none(function: FunctionType) -> bool:
+    code = function.__code__
+    if "params" not in code.co_varnames[: code.co_argcount]:
+        return False
+    steps = list(dis.get_instructions(code))
+    return any(
+        load.opname.startswith("LOAD_FAST")
+        and load.argrepr.rpartition(" ")[2] == "params"  # one step may load two variables
+        and (
+            second.opname.endswith("_NONE")  # a jump
+            or (second.argrepr == "None" and third.opname in ("IS_OP", "COMPARE_OP"))
+        )
+        for load, second, third in zip(steps, steps[1:], steps[2:], strict=False)
+    )
 
 
 def wire_of_calls(functions: Mapping[str, Any]) -> int:

@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, TypeVar
 
 from peerdisco.client.errors import BadJob
-from peerdisco.client.jobs.calls import bind_options
+from peerdisco.client.jobs.calls import bind_options, warn_of_none_params
 from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
@@ -224,6 +224,8 @@ def _plan(arguments: Mapping[str, Any]) -> Plan:
         warn("cache_for has no effect: the job has no cache=True")
     if "cache" in plan.values and plan.values.get("cache_for") == 0:
         raise BadJob("cache_for must be above 0: to keep nothing, leave cache out")
+    if plan.values.get("params") is None:
+        warn_of_none_params(plan.functions)
     bind_options(plan.functions, plan.values.get("params"))
     return plan
 

@@ -48,6 +48,8 @@ def array_of(values: Sequence[Any]) -> Any:
         if pa.types.is_duration(array.type) and any(map(_has_nanoseconds, values)):
             return pa.array(values, pa.duration("ns"))
     except (pa.ArrowException, OverflowError, TypeError) as error:
+        if set(map(type, values)) - {type(None)} == {bool, int}:  # the sum of one True is True
+            return array_of([None if value is None else int(value) for value in values])
         raise ValueError(str(error)) from error
     return array
 
@@ -60,7 +62,7 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
     present = [value for value in values if not _is_missing(value)]
     kinds = sorted(set(map(_kind, present)))
     if len(kinds) > 1:
-        raise ValueError(f"it has both {kinds[0]} and {kinds[1]}")
+        raise ValueError(f"it has both {kinds[0]} and {kinds[1]} (refused since 0.3.0)")
     if kinds == ["times of day with a zone"]:
         raise ValueError("a time of day would lose its zone")
     if not nanoseconds and any(map(_has_nanoseconds, present)):

@@ -5,7 +5,7 @@ Of its file it reads the footer, and the wanted columns of the row groups in its
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import accumulate
 from typing import Any, BinaryIO
@@ -28,9 +28,11 @@ def read_parquet(
     constants: Mapping[str, object],
     batch_rows: int,
     split: tuple[int, int] = (0, 1),
+    warn: Callable[[str], None] | None = None,
 ) -> Generator[Any, None, Any]:
-    """The batches of a split, with these columns or all. Raises BadRow for an unknown column.
+    """The batches of a split, with these columns or all. Raises BadRow.
 
+    With `warn`, columns that the file lacks are left out: other files of the job may have them.
     The first split has at least one batch; a later one without rows returns its empty batch.
     `constants` are further columns with one value each; those that the file has too are ignored.
     """
@@ -48,7 +50,12 @@ def read_parquet(
         known = {*own, *_nested_names(file)}
         if unknown := [column for column in stored if column not in known]:
             every = ", ".join(dict.fromkeys([*own, *constants]))
-            raise BadRow(f"{name} has no column {unknown[0]!r}: it has {every}")
+            problem = f"{name} has no column {' or '.join(map(repr, unknown))}: it has {every}"
+            if warn is None:
+                raise BadRow(f"{problem} (an error since 0.3.0)")
+            warn(f"{problem}. Its batches have only the other columns; check the names")
+            columns = [column for column in columns if column not in unknown]
+            stored = [column for column in stored if column not in unknown]
     first, groups = _row_groups(file.metadata, *split)
     if index and (stored is None or index.name in stored):
         stored = stored and [column for column in stored if column != index.name]

@@ -44,21 +44,19 @@ def _table(table: Any, kinds: dict[str, list[Any]]) -> Any:
     return table
 
 
-def _type(kind: Any, others: list[Any], values: list[Any], *, is_inner: bool = False) -> Any:
+def _type(kind: Any, others: list[Any], values: list[Any]) -> Any:
     """A type for values of this one that Arrow can join with the others."""
     types, present = pa.types, [value for value in values if value is not None]
     if types.is_boolean(kind) and any(map(types.is_floating, others)):
         return pa.float64()
-    if is_inner and types.is_boolean(kind) and any(map(types.is_integer, others)):
-        return pa.int64()  # within lists and dictionaries, Arrow lets the float come last
+    if types.is_boolean(kind) and any(map(types.is_integer, others)):
+        return pa.int64()
     if types.is_integer(kind) and any(map(types.is_decimal, others)):
         return pa.decimal128(len(str(max(map(abs, present)))) if present else INTEGER_DIGITS)
     if types.is_list(kind):
         inner = [one.value_type for one in others if types.is_list(one)]
         items = [item for value in present for item in value]
-        return pa.list_(
-            kind.value_field.with_type(_type(kind.value_type, inner, items, is_inner=True))
-        )
+        return pa.list_(kind.value_field.with_type(_type(kind.value_type, inner, items)))
     if not types.is_struct(kind):
         return kind
     fields = [field for one in others if types.is_struct(one) for field in one]
@@ -71,7 +69,6 @@ def _type(kind: Any, others: list[Any], values: list[Any], *, is_inner: bool = F
                 own.type,
                 [field.type for field in fields if field.name == own.name],
                 [value[own.name] for value in present],
-                is_inner=True,
             )
         )
         for own in kind

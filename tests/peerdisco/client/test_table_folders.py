@@ -103,12 +103,13 @@ def test_a_folder_of_texts_that_spark_wrote_is_an_input(tmp_path):
     assert [("no table\n", 1)] == list(job.result())
 
 
-def test_an_unknown_column_is_an_error(tmp_path):
+def test_an_unknown_column_is_an_error_outside_a_job(tmp_path, monkeypatch):
     parquet.write_table(pa.table({"n": [1], "at": [{"x": 1, "y": 2}]}), tmp_path / "a")
     found = read(tmp_path / "a", reader=partial(parquet_reader, columns=["at.y", "n"]))
     assert [{"at": {"y": 2}, "n": 1}] == found.to_pylist()
-    with pytest.raises(BadRow, match="a has no column 'm': it has n, at"):
-        read(tmp_path / "a", reader=partial(parquet_reader, columns=["n", "m"]))
+    monkeypatch.setattr("peerdisco.functions.task.Task._facts", None)  # of other tests' tasks
+    with (tmp_path / "a").open("rb") as file, pytest.raises(BadRow, match="a has no column 'm'"):
+        list(parquet_reader(file, url="a", columns=["n", "m"]))
 
 
 @pytest.mark.parametrize("ids", [range(10, 15), range(9, 0, -2), range(0)], ids=str)

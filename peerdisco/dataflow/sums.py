@@ -1,0 +1,30 @@
+"""How `sum_reduce`, `sum_combiner` and the collector that stands in for it add values up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from decimal import Decimal
+from typing import Any
+
+
+def add_up(sums: dict[Any, Any], records: Iterable[tuple[Any, Any]]) -> None:
+    """Add each value to the sum of its key."""
+    for key, value in records:
+        if type(value) is int or type(value) is float:  # the commonest are spared a call
+            sums[key] = sums.get(key, 0) + value
+        else:
+            add_one(sums, key, value)
+
+
+def add_one(sums: dict[Any, Any], key: Any, value: Any) -> None:
+    """Sums begin at 0, as with `sum`, because + means "or" between booleans of numpy."""
+    if key in sums:
+        total = sums[key]
+        sums[key] = (int(total) if type(total) is bool else total) + value
+    elif isinstance(value, (bool, Decimal)):  # adding 0 would make 1 of True, and round a Decimal
+        sums[key] = value
+    else:
+        try:
+            sums[key] = 0 + value
+        except Exception:  # what cannot be added to 0, such as a list, begins its own sum
+            sums[key] = value
