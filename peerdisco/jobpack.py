@@ -225,8 +225,9 @@ def is_named(module: str, pickles: tuple[bytes, ...]) -> bool:
     """Whether a module is named in pickles, other than as a part of a longer word."""
     name = module.encode()
     # A pickled string follows its length, whose last byte may look like a letter.
-    whole = re.compile(rb"(?:\x8c.|X.{4}|[^\w.])" + re.escape(name) + rb"(?!\w)", re.DOTALL)
-    return any(name in one and whole.search(one) for one in pickles)
+    whole = rb"(?:\x8c.|X.{4}|[^\w.])" + re.escape(name) + rb"(?!\w)"
+    # A program may have hundreds of modules, and compiling a pattern takes long.
+    return any(name in one and re.search(whole, one, re.DOTALL) for one in pickles)
 
 
 def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
