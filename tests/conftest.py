@@ -7,6 +7,7 @@ never do (the reason says so) may be left out.
 """
 
 import asyncio
+import gc
 import os
 import shutil
 from contextlib import ExitStack
@@ -33,6 +34,14 @@ _nodes = []
 """Two nodes that the tests of one folder share."""
 
 REQUIRED = os.environ.get("PEERDISCO_EXTRAS") == "required"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _own_garbage():
+    """Collect only what this module makes: a pass over all that is loaded takes a second."""
+    gc.freeze()
+    yield
+    gc.collect()
 
 
 @pytest.fixture(scope="module")

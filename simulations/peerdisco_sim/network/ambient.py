@@ -192,6 +192,7 @@ def _scan() -> type[_Scan]:
         for attribute, value in list(vars(module).items())
         if id(value) in names
     ]
+    gc.unfreeze()  # frozen objects are not listed
     _Scan.generators = [weakref.ref(o) for o in gc.get_objects() if type(o) is random.Random]
     _Scan.modules = len(sys.modules)
     return _Scan
