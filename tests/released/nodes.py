@@ -8,17 +8,27 @@ import shutil
 import subprocess
 import tarfile
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 
+
+class Release(NamedTuple):
+    commit: str
+    wire: int
+    """Its highest wire version."""
+
+
 ROOT = Path(__file__).parents[2]
-RELEASE = "ecfe15c"
+RELEASES = {
+    "0.1.0": Release("ecfe15c", 1),
+    "0.2.0": Release("e6549858", 2),
+    "0.3.0": Release("af11ff38", 3),
+}
+RELEASE = RELEASES["0.1.0"].commit
 """The first one: whose clusters, data and programs every later commit must go on with."""
-RELEASES = {RELEASE: 1, "e6549858": 2}
-"""All of them, each with its highest wire version."""
 
 SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui", "simulations")
 

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from tests.released.nodes import ROOT, NoHistory, environment, take_out
+from tests.released.nodes import RELEASES, ROOT, NoHistory, environment, take_out
 
 PLACES = {
     "peerdisco.client.async_ddfs": ["AsyncDDFS"],
@@ -81,9 +81,9 @@ print(json.dumps(missing))
 
 
 @pytest.mark.slow
-def test_the_last_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path):
+def test_an_earlier_release_and_this_code_load_each_others_pickles_of_public_names(tmp_path):
     try:
-        release = take_out("e6549858", tmp_path)
+        release = take_out(RELEASES["0.2.0"].commit, tmp_path)
     except NoHistory as reason:
         pytest.skip(str(reason))
 

@@ -23,7 +23,6 @@ from tests.released.nodes import unpack
 
 HERE = Path(__file__).parent
 ARCHIVES = sorted(HERE.glob("format-*.tar.xz"))
-pytestmark = pytest.mark.slow
 RECORDED_WITH = "3.11"
 """The Python whose functions the job has that was running."""
 

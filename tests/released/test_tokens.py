@@ -1,4 +1,4 @@
-"""Tokens in a cluster of a node of the latest release and one of today."""
+"""Tokens in a cluster of a node of 0.2.0 and one of today."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 def test_an_older_node_joins_and_what_it_cannot_do_is_said(tmp_path: Path) -> None:
     try:
-        source = take_out([*RELEASES][-1], tmp_path / "released")
+        source = take_out(RELEASES["0.2.0"].commit, tmp_path / "released")
     except NoHistory as reason:
         pytest.skip(str(reason))
     old, new = Node(tmp_path, "old", ("--slots", "1")), DaemonProcess(tmp_path, "new")

@@ -17,23 +17,28 @@ from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.errors import Refused
 from peerdisco.coordination.state.transitions import RESTARTED
 from peerdisco.messages import WIRE
-from tests.released.nodes import RELEASE, RELEASES, ROOT, Node, NoHistory, run_three, take_out
+from tests.released.nodes import RELEASES, ROOT, Node, NoHistory, run_three, take_out
 
-TEXT = [f"w{number % 7} w{number % 11}" for number in range(40)]
+TEXT = [f"w{number % 7} w{number % 11}" for number in range(16)]
 TRUTH = Counter(word for line in TEXT for word in line.split())
 TASKS = 12
+REST_S = 0.5
+"""Between two works of the load, which would else take all processors."""
+*OLDER, LATEST = RELEASES
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(
+    scope="module", params=[*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), LATEST]
+)
 def release(request: pytest.FixtureRequest) -> str:
     return request.param
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def released(release: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The source of the release."""
     try:
-        return take_out(release, tmp_path_factory.mktemp("released"))
+        return take_out(RELEASES[release].commit, tmp_path_factory.mktemp("released"))
     except NoHistory as reason:
         pytest.skip(str(reason))
 
@@ -135,7 +140,7 @@ class Load:
             thread.join()
 
     def _repeat(self, what: str, work: Callable[[int], None]) -> None:
-        while not self._over.is_set():
+        while not self._over.wait(REST_S):
             try:
                 work(self.done[what])
             except Exception as error:
@@ -162,7 +167,6 @@ class Load:
         assert sorted(b"%d " % n * 1000 for n in range(self.done["file"])) == found
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_cluster_is_upgraded_node_by_node_under_load(
     cluster: list[Node], release: str, released: Path
@@ -170,11 +174,11 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
     """The first one is put back once: whoever has doubts after one node can return."""
     first, *others = cluster
     with Load(cluster) as load:
-        long = count_words(load.peers, "long", pause_s=0.5)
+        long = count_words(load.peers, "long", pause_s=1.5)
         for source in (ROOT, released, ROOT):
             first.run(source)
             first.wait_ready(3)
-        if release == RELEASE:
+        if RELEASES[release].wire == 1:
             with pytest.raises(Refused, match="version 2"):
                 count_words(others[0].http, "choosy", isolated=True)
         assert TRUTH == counts_of(count_words(first.http, "choosy", isolated=True))
@@ -182,7 +186,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
             node.run(ROOT)
             node.wait_ready(3)
         assert TRUTH == counts_of(long)
-        newer = count_words(load.peers, "newer", pause_s=0.5, isolated=True)
+        newer = count_words(load.peers, "newer", pause_s=1, isolated=True)
         others[0].run(released)
         others[0].wait_ready(3)
         assert TRUTH == counts_of(newer)
@@ -190,8 +194,11 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
     assert not any("Traceback" in node.log.read_text() for node in cluster)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.parametrize(
+    "release", [one for one in RELEASES if RELEASES[one].wire < WIRE], indirect=True, scope="module"
+)
+@pytest.mark.slow
 def test_a_job_has_the_result_of_one_release(
     cluster: list[Node], release: str, released: Path, tmp_path: Path
 ) -> None:
@@ -204,7 +211,7 @@ def test_a_job_has_the_result_of_one_release(
     first.wait_ready(3)
     for coordinator in (first, others[0]):
         amid = count_releases(coordinator.http, "amid", gate)
-        assert {RELEASES[release]: TASKS} == releases_of(amid)
+        assert {RELEASES[release].wire: TASKS} == releases_of(amid)
     for node in others:
         node.run(ROOT)
         node.wait_ready(3)

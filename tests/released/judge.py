@@ -1,0 +1,96 @@
+"""Earlier releases judge this build: `python -m tests.released.judge [--sample] [PYTEST OPTIONS]`.
+
+The end-to-end tests, examples and recipes of each release are taken from git, and those that use
+only public names run against the code here. Fixtures are today's, since they are not what is
+judged. A test that fails is a broken promise, unless `exceptions.toml` says why it is none.
+"""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+import zlib
+from pathlib import Path
+
+import pytest
+
+from tests.released.nodes import RELEASES, ROOT, take_out
+from tests.released.public_tests import public_part
+
+JUDGES = (
+    "tests/peerdisco/end_to_end/test_*.py",
+    "tests/peerdisco/disco/test_programs.py",
+    "tests/examples/test_*.py",
+)
+PROGRAMS = ("README.md", "docs", "examples", "tests/peerdisco/disco/programs")
+"""What these run and read, as the release had it."""
+SAMPLE = 12
+"""The sample has one test in so many, always the same ones."""
+EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("--release", action="append", choices=RELEASES, help="only this one")
+    parser.add_argument("--sample", action="store_true", help=f"only one test in {SAMPLE}")
+    chosen, options = parser.parse_known_args()
+    failed = False
+    for version in chosen.release or RELEASES:
+        with tempfile.TemporaryDirectory(prefix="peerdisco-release-") as folder:
+            released = take_out(RELEASES[version].commit, Path(folder, "released"))
+            stage = Path(folder, "stage")
+            left_out = set_up(released, stage)
+            print(f"\nRelease {version}: {len(left_out)} tests use internal names", flush=True)
+            command = [sys.executable, "-m", "pytest", "-p", __spec__.name, f"--release={version}"]
+            command += ["--sample"] * chosen.sample + options
+            status = subprocess.run(command, cwd=stage, check=False).returncode
+            failed |= status not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
+    return int(failed)
+
+
+def set_up(released, stage):
+    """Put a release's tests among today's fixtures, without any source; returns those left out."""
+    unwanted = shutil.ignore_patterns("test_*.py", "__pycache__", "programs")
+    shutil.copytree(ROOT / "tests", stage / "tests", ignore=unwanted)
+    shutil.copy(ROOT / "pyproject.toml", stage)
+    for name in ("deploy", ".git"):
+        os.symlink(ROOT / name, stage / name)
+    for name in PROGRAMS:
+        if (released / name).exists():
+            shutil.move(released / name, stage / name)
+    left_out = []
+    for file in (file for pattern in JUDGES for file in released.glob(pattern)):
+        source, names = public_part(file.read_text(encoding="utf-8"))
+        (stage / file.relative_to(released)).write_text(source, encoding="utf-8")
+        left_out += names
+    return left_out
+
+
+def exceptions(version):
+    """Why tests of a release fail, by `FILE::TEST`, with or without parameters."""
+    listed = tomllib.loads(EXCEPTIONS.read_text(encoding="utf-8"))
+    reasons = [(one, f"corrected: {one['wrong']}") for one in listed.get("corrected", ())]
+    reasons += [(one, f"changed by {one['by']}: {one['what']}") for one in listed["changed"]]
+    return {test: reason for one, reason in reasons for test in one["tests"].get(version, ())}
+
+
+def pytest_addoption(parser):
+    parser.addoption("--release")
+    parser.addoption("--sample", action="store_true")
+
+
+def pytest_collection_modifyitems(config, items):
+    reasons = exceptions(config.option.release)
+    for item in items:
+        names = (f"{item.path.name}::{name}" for name in (item.name, item.originalname))
+        if reason := next(filter(None, map(reasons.get, names)), None):
+            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+    if config.option.sample:
+        items[:] = [item for item in items if zlib.crc32(item.nodeid.encode()) % SAMPLE == 0]
+
+
+if __name__ == "__main__":
+    sys.exit(main())
