@@ -1,11 +1,14 @@
 # One command for each habit. Every target makes its own virtual environment when there is none,
 # and adds what it needs to one that is there.
 #   make demo             the main job on three real daemons, one of which is killed
-#   make test             all tests          make test-fast    without the slow ones
+#   make test             enough to trust a change: all but the slow tests, and the kept schedules
+#   make test-all         also what is slow by nature: browser, sshd, storms, every crash point
+#   make test-fast        only the tests that start no daemon
+#   make test-releases    the tests of earlier releases, against this code; ARGS=--sample for a few
+# ARGS="-x tests/gossip" goes to pytest, and then only pytest runs.
 #   make check            format, lint and types
 #   make simulate SEED=17 one seeded cluster make bench NAME=walking
 #   make storms SEEDS=100 100 clusters under seeded disasters, and every schedule ever kept
-# STORMS=no keeps them out of make test.
 #   make fuzz             our parsers on mutated input, then the differential tests, 10 minutes each
 # MINUTES=1 is for each target, TARGETS="native unpickler" chooses among tests/fuzz/targets/ and
 # "differential".
@@ -22,29 +25,37 @@ AXE_STAMP = $(VENV)/.axe
 FUZZ_STAMP = $(VENV)/.fuzzer
 SEED ?= 17
 # These seeds have been seen clean, on CPython 3.11; a change of the code makes other plays of them.
-SEEDS ?= 200
-STORMS ?= yes
+SEEDS ?= 100
 # No storm begins later than this.
 MINUTES ?= 25
 # Processors. Tests wait for processes and timers of theirs, so one more runs at a time.
 JOBS ?= 2
-PYTEST = $(BIN)/python -m pytest -q -n $$(($(JOBS) + 1)) --dist worksteal
+PYTEST_OPTIONS = -q -n $$(($(JOBS) + 1)) --dist worksteal --durations 15
+PYTEST = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
+WITH_DAEMONS = peerdisco/end_to_end examples released simulations
 
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-fast check format reference screenshot simulate swarm storms fuzz bench wheel lock clean
+.PHONY: demo test test-all test-fast test-releases check format reference screenshot simulate \
+  corpus swarm storms fuzz bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
-test: $(DATA_STAMP) $(AXE_STAMP)
+test: $(DATA_STAMP)
+	$(PYTEST) -m "not slow" $(ARGS)
+	$(if $(ARGS),,@$(MAKE) --no-print-directory corpus)
+
+test-all: $(DATA_STAMP) $(AXE_STAMP)
 	$(PYTEST) $(ARGS)
-	@test -n "$(ARGS)" || test "$(STORMS)" = no || \
-	  $(MAKE) --no-print-directory storms MINUTES=1
+	$(if $(ARGS),,@$(MAKE) --no-print-directory storms)
 
 test-fast: $(STAMP)
-	$(PYTEST) -m "not slow" $(ARGS)
+	$(PYTEST) -m "not slow" $(WITH_DAEMONS:%=--ignore tests/%) $(ARGS)
+
+test-releases: $(DATA_STAMP)
+	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)
 
 check: $(STAMP)
 	$(BIN)/ruff format --check .
@@ -64,13 +75,14 @@ screenshot: $(STAMP)
 simulate: $(STAMP)
 	$(BIN)/peerdisco simulate run --seed $(SEED) $(ARGS)
 
+corpus: $(STAMP)
+	$(BIN)/peerdisco simulate corpus --jobs $(JOBS)
+
 swarm: $(STAMP)
 	$(BIN)/peerdisco simulate run --swarm --seeds $(SEEDS) --minutes $(MINUTES) \
 	  --jobs $(JOBS) --repeat 0.02 --json
 
-storms: $(STAMP)
-	$(BIN)/peerdisco simulate corpus --jobs $(JOBS)
-	@$(MAKE) --no-print-directory swarm
+storms: corpus swarm
 
 fuzz: MINUTES = 10
 fuzz: $(DATA_STAMP) $(FUZZ_STAMP)
