@@ -44,13 +44,14 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from common_parts.reference import print_machine, reference_s
+from common_parts.trial import usually
 from jobs_parts.data import make_once
 from pages_parts import data
 from pages_parts.browser import Tab, addresses, keep_fresh, opened
 from pages_parts.cluster import Cluster, Spent
 
 TABS = 10
-VISITS = 2
+VISITS = usually(2, trial=1)
 PAUSE_SHARE = 0.25
 """Of `--seconds`, between two rounds of visits."""
 NAMED_MS = 20.0
@@ -73,7 +74,7 @@ class Measurement:
         cpu_ms = self.visits(pages)
         self._idle_pct = self._idle()
         groups = -(-len(pages) // TABS)
-        for first in range(groups):
+        for first in range(usually(groups, trial=1)):
             different = list(dict.fromkeys([*pages[first::groups], *pages]))[:TABS]
             self._tabs(f"different ones, {first + 1} of {groups}", different)
         costliest = max((page for page in pages if page in self._live), key=cpu_ms.__getitem__)

@@ -1,6 +1,7 @@
 """Benchmarks run and end with one JSON object; nobody else notices when what they use changes."""
 
 import json
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -22,30 +23,30 @@ PATIENCE_S = 280
     [
         (
             "ddfs",
-            "--only get,tls,append,tags --megabytes 4 --repeat 1 --seconds 0.5 --tags 100",
+            "--only get,tls,append,tags --megabytes 1 --repeat 1 --seconds 0.2 --tags 10",
             ("put_mb_s", "get_mb_s", "get_tls_mb_s", "append_hot_per_s", "append_many_per_s"),
         ),
         (
             "functions",
-            "--only tiny,submit,sweep --peers= --size 0.02 --rounds 1",
+            "--only tiny,submit,sweep --peers= --size 0.004 --rounds 1",
             ("sweep_x_local",),
         ),
-        ("reuse", "--size 0.002 --rounds 1", ("first_x_plain", "resumed_x_first")),
+        ("reuse", "--size 0.0002 --rounds 1", ("first_x_plain", "resumed_x_first")),
         (
             "pages",
-            "--size 0.01 --seconds 0.8",
+            "--size 0.002 --seconds 0.8",
             ("page_ms_max", "loop_ms_max", "cold_ms_max"),
         ),
         ("record_loop", "--megabytes 1 --rounds 1", ()),
         (
             "jobs",
             # With less, the loop may take under one tick of the CPU clock.
-            "--only wordcount,sort,pagerank --peers= --size 0.05 --rounds 1",
+            "--only wordcount,sort,pagerank --peers= --size 0.025 --rounds 1",
             ("wordcount_x_loop", "sort_x_loop", "pagerank_x_loop"),
         ),
         pytest.param(
             "volume",
-            "--only wide,sort,save,words,table,sim --peers= --size 0.0001",
+            "--only wide,sort,save,words,table,sim --peers= --size 0.00002",
             ("wide_daemon_mb", "sort_growth", "save_client_mb", "sim_10tb_coordinator_mb"),
             marks=pytest.mark.skipif(
                 not all(map(find_spec, ("fsspec", "numpy", "pyarrow"))),
@@ -57,8 +58,9 @@ PATIENCE_S = 280
 def test_a_benchmark_measures(name, options, measured):
     script = BENCHMARKS / f"{name}.py"
     command = [sys.executable, str(script), *options.split()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
-    assert done.returncode == 0, done.stderr
+    trial = {**os.environ, "BENCH_TRIAL": "1"}
+    done = subprocess.run(command, capture_output=True, text=True, env=trial, timeout=PATIENCE_S)
+    assert done.returncode == 0, done.stdout + done.stderr
     figures = json.loads(done.stdout.splitlines()[-1])
     assert all(figures[key] > 0 for key in measured)
     assert figures

@@ -12,6 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
+from common_parts.trial import usually
+
 if TYPE_CHECKING:
     from distributed import Client
     from pyspark import SparkContext
@@ -29,7 +31,7 @@ def peerdisco_cluster(*options: str) -> Iterator[list[DaemonProcess]]:
 
     with (
         TemporaryDirectory(prefix="peerdisco-bench-") as directory,
-        daemons(Path(directory), 3, options) as nodes,
+        daemons(Path(directory), usually(3, trial=1), options) as nodes,
     ):
         yield nodes
 

@@ -13,8 +13,9 @@ import statistics
 import time
 
 import cbor2
+from common_parts.trial import usually
 
-EVENTS = 200_000
+EVENTS = usually(200_000, trial=1000)
 ROUNDS = 5
 
 

@@ -24,6 +24,7 @@ from typing import Any
 from zlib import crc32
 
 from common_parts.process_tree import tree_cpu_s
+from common_parts.trial import usually
 
 Result = Mapping[Any, Any] | Iterable[bytes] | list[Any] | None
 Work = Callable[..., Result]
@@ -31,7 +32,7 @@ Work = Callable[..., Result]
 is its own summary, and None means that the result is elsewhere."""
 
 QUIET_S, QUIET_CPU_S = 0.3, 0.06
-SETTLE_S_MAX = 10.0
+SETTLE_S_MAX = usually(10, trial=0)
 
 
 def main(module: str, data: str) -> None:

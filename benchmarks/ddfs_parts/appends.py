@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from common_parts.trial import usually
 from ddfs_parts.common import Figures, connect, listed, say
 from ddfs_parts.processes import cpu_s
 
@@ -15,7 +16,7 @@ from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.errors import PeerdiscoError
 
-HOT_THREADS, MANY_THREADS = 32, 128
+HOT_THREADS, MANY_THREADS = usually(32, trial=3), usually(128, trial=3)
 
 Append = Callable[[Cluster, int, int], None]
 """Appends once, given a client, the number of a thread and a number within it."""
@@ -74,7 +75,7 @@ def measure_appends(nodes: list[DaemonProcess], seconds: float, repeat: int) -> 
     """One at a time, then all on one tag, and again while a node is killed and comes back."""
     cluster = connect(nodes[0].http)
     times = []
-    for number in range(200):
+    for number in range(usually(200, trial=4)):
         began = time.perf_counter()
         cluster.append(f"bench:calm:{number % 4}", [[f"raw://{number}"]], brief=True)
         times.append(1000 * (time.perf_counter() - began))
@@ -156,7 +157,7 @@ def measure_tags(nodes: list[DaemonProcess], count: int, repeat: int) -> Figures
     seconds = time.perf_counter() - began
     say(f"listing {names} tags: {seconds:.2f} s")
     scaled = seconds * 100_000 / max(1, names)
-    blobs = [[f"raw://{number:064x}"] for number in range(10_000)]
+    blobs = [[f"raw://{number:064x}"] for number in range(usually(10_000, trial=10))]
     cluster.replace("bench:large", blobs)
     times = []
     for _ in range(7):

@@ -10,11 +10,12 @@ from typing import Any
 
 from common_parts.clusters import peerdisco_cluster
 from common_parts.process_tree import tree_cpu_s
+from common_parts.trial import usually
 
 import peerdisco
 from peerdisco.client.errors import BadJob
 
-JOBS = 100
+JOBS, JOBS_MIN = 100, usually(5, trial=1)
 QUIET_S = 1.0
 """Nodes archive a job after its client has the results."""
 KINDS: dict[str, dict[str, Any]] = {
@@ -27,13 +28,13 @@ KINDS: dict[str, dict[str, Any]] = {
 def measure(size: float, rounds: int) -> dict[str, float]:
     """CPU time of all processes over that of plain jobs, by kind; empty without uv or an index."""
     used: dict[str, list[float]] = {kind: [] for kind in KINDS}
-    jobs = max(5, round(JOBS * size))
+    jobs = max(JOBS_MIN, round(JOBS * size))
     with peerdisco_cluster("--slots", "1") as nodes:
         cluster = peerdisco.connect(nodes[0].http)
         try:
             for options in KINDS.values():  # until every node has started workers of each kind
-                list(peerdisco.map(time.sleep, [0.3] * 9, peer=cluster, **options))
-                _run(cluster, options, 5)
+                list(peerdisco.map(time.sleep, [0.3] * 3 * len(nodes), peer=cluster, **options))
+                _run(cluster, options, JOBS_MIN)
         except BadJob as error:
             print(f"{'environment':20}left out: {error}", flush=True)
             return {}

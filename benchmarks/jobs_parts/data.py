@@ -9,12 +9,14 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 from pathlib import Path
 
+from common_parts.trial import usually
+
 PARTS = 4
 """The number of files of each input."""
 
-WORDS, VOCABULARY = 8_700_000, 200_000
+WORDS, VOCABULARY = 8_700_000, usually(200_000, trial=2000)
 """50 MB."""
-HITS, ADDRESSES, URLS = 500_000, 50_000, 20_000
+HITS, ADDRESSES, URLS = 500_000, usually(50_000, trial=500), usually(20_000, trial=200)
 """52 MB."""
 LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
 LINKS, PAGES = 1_000_000, 200_000

@@ -7,12 +7,14 @@ from pathlib import Path
 
 import numpy as np
 from common_parts.system import System
+from common_parts.trial import usually
 from volume_parts.checks import ODD, Digest, batches, digest, matrix
 from volume_parts.run import Figures, Run, listed, ratio
 
 LINES, LINE_BYTES, KEY_BYTES = 1_000_000, 100, 10
 """Of one file."""
-SMALL_FILES, LARGE_FILES, SAVED_FILES = 5, 50, 30
+SMALL_FILES, LARGE_FILES = usually(5, trial=1), usually(50, trial=2)
+SAVED_FILES = usually(30, trial=2)
 WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
 
 

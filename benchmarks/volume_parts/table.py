@@ -7,11 +7,12 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+from common_parts.trial import usually
 from pyarrow import parquet
 from volume_parts.checks import Digest, batches, digest
 from volume_parts.run import Figures, Run, ratio
 
-FILES, FILE_ROWS, USERS = 30, 6_000_000, 60_000_000
+FILES, FILE_ROWS, USERS = usually(30, trial=2), 6_000_000, 60_000_000
 
 
 def measure(run: Run) -> Figures:

@@ -7,10 +7,11 @@ from pathlib import Path
 from string import ascii_lowercase
 
 import numpy as np
+from common_parts.trial import usually
 from volume_parts.checks import Digest, batches, digest, matrix
 from volume_parts.run import Figures, Run
 
-FILES, LINES, LINE_WORDS, LETTERS = 50, 1_100_000, 10, 8
+FILES, LINES, LINE_WORDS, LETTERS = usually(50, trial=2), 1_100_000, 10, 8
 EXPONENT = 1.2
 SCATTER = 2654435761
 """Spreads the frequent words over the alphabet."""

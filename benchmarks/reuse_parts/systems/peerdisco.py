@@ -9,6 +9,7 @@ from typing import Any
 
 from common_parts.clusters import peerdisco_cluster
 from common_parts.session import Work
+from common_parts.trial import usually
 from reuse_parts.log import LOG, MORE
 from reuse_parts.program import careless, page
 
@@ -26,7 +27,8 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
     with peerdisco_cluster() as nodes:
         peers = ",".join(node.http for node in nodes)
         storage = DDFS(peers)
-        chunk_bytes = min(CHUNK_BYTES, round(CHUNK_BYTES * (data / LOG).stat().st_size / 1e9))
+        share = (data / LOG).stat().st_size / usually(10**9, trial=10**8)
+        chunk_bytes = min(CHUNK_BYTES, round(CHUNK_BYTES * share))
         storage.chunk(TAG, [data / LOG], chunk_size=chunk_bytes)
         chunks = storage.urls(TAG)
         failed: list[Job] = []
