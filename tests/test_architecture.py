@@ -7,10 +7,11 @@ holds or is changed here, for all. To declare a module pure, let its path match 
 from __future__ import annotations
 
 import ast
+import gc
 import graphlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path, PurePosixPath
 
 import pytest
@@ -202,10 +203,18 @@ class Module:
         return ast.parse(self.text, str(self.path))
 
     @cached_property
+    def _nodes(self):
+        return list(ast.walk(self.tree))
+
+    def find(self, *kinds):
+        """The nodes of these types."""
+        return [node for node in self._nodes if type(node) in kinds]
+
+    @cached_property
     def imports(self):
         """What each imported name stands for, dotted."""
         names: dict[str, str] = {}
-        for node in ast.walk(self.tree):
+        for node in self.find(ast.Import, ast.ImportFrom):
             if isinstance(node, ast.Import):
                 for alias in node.names:
                     first = alias.name.split(".")[0]
@@ -228,6 +237,7 @@ class Module:
         return ""
 
 
+@cache
 def _matches(path, glob):
     if "**/" in glob:
         head, tail = glob.split("**/", 1)
@@ -250,7 +260,7 @@ def _in_simulator(module):
 
 
 def _imported(module):
-    for node in ast.walk(module.tree):
+    for node in module.find(ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield node.lineno, alias.name
@@ -272,7 +282,7 @@ def reaching_outside(module):
     """What runs in the simulator does not import what never does."""
     if not _in_simulator(module):
         return
-    for node in ast.walk(module.tree):
+    for node in module.find(ast.Import, ast.ImportFrom):
         if isinstance(node, ast.Import):
             names = [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom) and node.module:
@@ -280,13 +290,15 @@ def reaching_outside(module):
         else:
             continue
         for name in names:
-            path = name.replace(".", "/")
-            if name != "peerdisco" and any(
-                _matches(PurePosixPath(file), glob)
-                for file in (f"{path}.py", f"{path}/__init__.py")
-                for glob in OUTSIDE_THE_SIMULATOR
-            ):
+            if name != "peerdisco" and _is_outside(name):
                 yield node.lineno, f"{name} never runs in the simulator"
+
+
+@cache
+def _is_outside(name):
+    path = name.replace(".", "/")
+    files = PurePosixPath(f"{path}.py"), PurePosixPath(f"{path}/__init__.py")
+    return any(_matches(file, glob) for file in files for glob in OUTSIDE_THE_SIMULATOR)
 
 
 def records_decoded_in_the_daemon(module):
@@ -306,9 +318,8 @@ def impurities(module):
     for line, name in _imported(module):
         if name.split(".")[0] in IMPURE_IMPORTS:
             yield line, f"a pure module may not import {name}"
-    for node in ast.walk(module.tree):
-        if isinstance(node, ast.AsyncFunctionDef | ast.Await):
-            yield node.lineno, "a pure module does not await"
+    for node in module.find(ast.AsyncFunctionDef, ast.Await):
+        yield node.lineno, "a pure module does not await"
 
 
 def banned_names(module):
@@ -318,14 +329,14 @@ def banned_names(module):
     for line, name in _imported(module):
         if name in BANNED:
             yield line, f"{name}: {BANNED[name]}"
-    for node in ast.walk(module.tree):
-        if isinstance(node, ast.Attribute | ast.Name):
+    for node in module.find(ast.Attribute, ast.Name, ast.Call):
+        if not isinstance(node, ast.Call):
             name = module.dotted(node)
             if name in BANNED and "." in name:
                 yield node.lineno, f"{name}: {BANNED[name]}"
             elif name.startswith("random.") and not name.startswith(RANDOM_CLASSES):
                 yield node.lineno, f"{name}: take a named random stream"
-        elif isinstance(node, ast.Call):
+        else:
             name = module.dotted(node.func)
             if name == "open" or (name in RANDOM_CLASSES and not node.args):
                 yield node.lineno, f"{name}(): {BANNED.get(name, 'give it a seed')}"
@@ -335,9 +346,8 @@ def shared_state(module):
     """All simulated nodes share a module, so it holds nothing that changes."""
     if not _in_simulator(module):
         return
-    for node in ast.walk(module.tree):
-        if isinstance(node, ast.Global):
-            yield node.lineno, f"global {', '.join(node.names)}"
+    for node in module.find(ast.Global):
+        yield node.lineno, f"global {', '.join(node.names)}"
     for node in module.tree.body:
         value = node.value if isinstance(node, ast.Assign | ast.AnnAssign) else None
         empty = (isinstance(value, ast.List | ast.Set) and not value.elts) or (
@@ -456,7 +466,7 @@ def _says_set(annotation):
 def _set_attributes(module):
     """Attributes of self that are annotated as, or begin as, sets, and fields likewise."""
     names = []
-    for node in ast.walk(module.tree):
+    for node in module.find(ast.AnnAssign, ast.Assign, ast.ClassDef):
         match node:
             case ast.AnnAssign(target=ast.Attribute(value=ast.Name(id="self"), attr=name)) if (
                 _says_set(node.annotation)
@@ -497,14 +507,13 @@ def sizes(module):
     lines = len(module.text.splitlines())
     if lines > FILE_LINES_MAX:
         yield 1, f"{lines} lines; at most {FILE_LINES_MAX}"
-    for node in ast.walk(module.tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            length = (node.end_lineno or node.lineno) - node.lineno + 1
-            documentation = node.body[0] if ast.get_docstring(node) else None
-            if documentation is not None:
-                length -= (documentation.end_lineno or 0) - documentation.lineno + 1
-            if length > FUNCTION_LINES_MAX:
-                yield node.lineno, f"{node.name}: {length} lines; at most {FUNCTION_LINES_MAX}"
+    for node in module.find(ast.FunctionDef, ast.AsyncFunctionDef):
+        length = (node.end_lineno or node.lineno) - node.lineno + 1
+        documentation = node.body[0] if ast.get_docstring(node) else None
+        if documentation is not None:
+            length -= (documentation.end_lineno or 0) - documentation.lineno + 1
+        if length > FUNCTION_LINES_MAX:
+            yield node.lineno, f"{node.name}: {length} lines; at most {FUNCTION_LINES_MAX}"
 
 
 RULES: tuple[Callable[[Module], Offences], ...] = (
@@ -522,7 +531,21 @@ RULES: tuple[Callable[[Module], Offences], ...] = (
 
 @pytest.fixture(scope="module")
 def modules():
-    return _modules()
+    """Parsed at once: the collector would walk the growing trees again and again."""
+    found = _modules()
+    gc.disable()
+    try:
+        for module in found:
+            module.find()
+        gc.freeze()
+    finally:
+        gc.enable()
+    return found
+
+
+@pytest.fixture(scope="module")
+def graph(modules):
+    return _import_graph(modules)
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.__name__)
@@ -533,22 +556,23 @@ def test_the_source_keeps_the_rule(rule, modules):
     assert [] == offences, "\n".join(offences)
 
 
-def test_no_file_is_in_an_import_cycle(modules):
+def test_no_file_is_in_an_import_cycle(graph):
     """Imports inside functions count too: they defer a cycle, and do not remove it."""
-    assert [] == _cycle(_import_graph(modules))
+    assert [] == _cycle(graph)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_the_folders_of_a_package_are_layers(package, modules):
+def test_the_folders_of_a_package_are_layers(package, graph):
     """They have an order in which each imports only those before it."""
     folders: dict[str, list[str]] = {}
-    for name, imported in _import_graph(modules).items():
+    for name, imported in graph.items():
         if folder := _folder(package, name):
             others = (_folder(package, other) for other in imported)
             folders.setdefault(folder, []).extend(one for one in others if one not in ("", folder))
     assert [] == _cycle(folders)
 
 
+@cache
 def _folder(package, name):
     """The folder of a package in which a module is; empty for one that lies loose or elsewhere."""
     top, folder, *_ = *name.split("."), ""
@@ -572,11 +596,12 @@ def _import_graph(modules):
 
 
 def _executed(node):
-    """Like `ast.walk`, without what only type checkers read."""
+    """Like `ast.walk`, without expressions and what only type checkers read."""
     yield node
     only_typing = isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"
     for child in node.orelse if only_typing else ast.iter_child_nodes(node):
-        yield from _executed(child)
+        if not isinstance(child, ast.expr):
+            yield from _executed(child)
 
 
 def _cycle(graph):

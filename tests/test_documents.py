@@ -2,6 +2,7 @@
 
 import ast
 import re
+from functools import cache
 from importlib import import_module
 
 import pytest
@@ -113,6 +114,7 @@ def resolves(document, link):
     return target.exists() and (not anchor or anchor in anchors(target))
 
 
+@cache
 def anchors(document):
     """As GitHub derives them from headings."""
     headings = re.findall(r"^#+ (.*)", FENCED.sub("", text_of(document)), re.MULTILINE)
