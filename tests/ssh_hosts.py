@@ -7,6 +7,7 @@ On hosts with `systemd=True`, `tests/fake_systemd.py` stands in for systemctl an
 
 import os
 import shutil
+import stat
 import subprocess
 import sys
 import time
@@ -36,14 +37,26 @@ UNSHARE = [
 
 _SET_UP = """
 set -e
+name=$2 closed=$3
 mount --bind "$1" /srv
+shift 3
+if [ -n "$closed" ]; then
+    # An empty folder covers it, in these mounts only. The shell stays in the covered one.
+    cd "$closed"
+    mount -t tmpfs -o mode=755 tmpfs "$closed"
+    for kept; do
+        (umask 022; mkdir -p "$closed/$kept")
+        mount --no-canonicalize --bind "./$kept" "$closed/$kept"
+    done
+    cd /
+fi
 cp -a /etc/alternatives /etc/ld.so.cache /srv/etc || true
 mount --bind /srv/etc /etc
 for folder in opt var/lib usr/local/bin run; do
     mkdir -p /srv/$folder
     mount --bind /srv/$folder /$folder
 done
-hostname "$2"
+hostname "$name"
 ip link set lo up
 mkdir -p /run/sshd
 touch /srv/ready
@@ -54,9 +67,11 @@ HostKey /srv/host_key
 AuthorizedKeysFile /srv/authorized_keys
 StrictModes no
 UsePAM no
+KexAlgorithms curve25519-sha256
 PidFile none
 SetEnv PATH={path}
 """
+"""The default key exchange is far slower."""
 _SUDO = f"""#!/srv/bin/python{PYTHON} -IS
 import os, shlex, sys
 login = ["-i", "/srv/sudo_key", "-o", "UserKnownHostsFile=/srv/sudo_hosts", "root@localhost"]
@@ -66,9 +81,12 @@ os.execvp("ssh", ["ssh", *login, shlex.join(sys.argv[2:])])
 
 
 class Machine:
-    """Namespaces that last until `close`. Its `/srv` is `folder` here, with the homes in it."""
+    """Namespaces that last until `close`. Its `/srv` is `folder` here, with the homes in it.
 
-    def __init__(self, folder, name, address):
+    `covered` is a folder that is empty there, and then what remains of it, by relative paths.
+    """
+
+    def __init__(self, folder, name, address, covered=("",)):
         self.folder, self.name, self.address = folder, name, address
         for inner in ("bin", "etc/systemd/system", "root/.ssh", USER):
             (folder / inner).mkdir(parents=True)
@@ -85,7 +103,7 @@ class Machine:
         (folder / f"bin/python{PYTHON}").symlink_to(os.path.realpath(sys.executable))
         self._started = []
         self._holder = subprocess.Popen(
-            [*UNSHARE, "sh", "-c", _SET_UP, "sh", folder, name], stdin=subprocess.PIPE
+            [*UNSHARE, "sh", "-c", _SET_UP, "sh", folder, name, *covered], stdin=subprocess.PIPE
         )
         until(lambda: (folder / "ready").exists() or self._holder.poll() is not None)
         assert self._holder.poll() is None
@@ -145,7 +163,8 @@ class Network:
     def add_host(self, *, known=True, systemd=False, sudo=False):
         """Another host. It has `fingerprint`; the operator's ssh has its key if `known`."""
         name = f"node{len(self.hosts) + 1}"
-        host = Machine(self._folder / name, name, f"10.77.0.{len(self.hosts) + 2}")
+        address = f"10.77.0.{len(self.hosts) + 2}"
+        host = Machine(self._folder / name, name, address, _way_to_python())
         self.hosts.append(host)
         key = _make_key(host.folder / "host_key")
         listed = subprocess.check_output(["ssh-keygen", "-lf", host.folder / "host_key"], text=True)
@@ -214,6 +233,16 @@ def until(condition, timeout_s=START_TIMEOUT_S, pause_s=0.05):
         assert time.monotonic() < deadline
         time.sleep(pause_s)
     return value
+
+
+def _way_to_python():
+    """What to cover so that all users can run a Python that is in a closed home, as pyenv's."""
+    program = Path(sys.executable).resolve()
+    closed = [one for one in program.parents if not one.stat().st_mode & stat.S_IXOTH]
+    if not closed:
+        return ("",)
+    top, prefixes = closed[-1], {Path(one).resolve() for one in (sys.base_prefix, sys.prefix)}
+    return top, *(one.relative_to(top) for one in sorted(prefixes) if one.is_relative_to(top))
 
 
 def _make_key(path):
