@@ -18,6 +18,17 @@ AXE = Path(sys.prefix, "node_modules/axe-core/axe.min.js")
 """`make test` installs it."""
 WCAG = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"]
 TIMEOUT_S = 60.0
+FRUGAL = (
+    "--kiosk",
+    "--disable-extensions",
+    "--disable-breakpad",
+    (
+        "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,"
+        "WebUIReloadButton,SpareRendererForSitePerProcess,RenderDocument,BackForwardCache,"
+        "OptimizationHints,MediaRouter,Translate,PaintHolding"
+    ),
+)
+"""Its own toolbars, and a new process for each page, would take half of its CPU time."""
 
 
 class Browser:
@@ -38,7 +49,7 @@ class Browser:
                 "chromium", "--headless=new", "--remote-debugging-pipe", "--no-sandbox",
                 "--disable-gpu", "--disable-quic", "--no-first-run",
                 "--disable-background-networking", "--disable-component-update",
-                "--disable-sync", f"--user-data-dir={profile}", "about:blank",
+                "--disable-sync", *FRUGAL, f"--user-data-dir={profile}", "about:blank",
             ],
             pass_fds=(command_read, answer_write), stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,

@@ -1,22 +1,34 @@
-"""One browser for the tests of a module."""
+"""One browser for the tests of this folder."""
+
+from pathlib import Path
 
 import pytest
 
 from tests.browser import Browser
 
-
-@pytest.fixture(scope="module")
-def chromium(tmp_path_factory):
-    running = Browser(tmp_path_factory.mktemp("profile"))
-    yield running
-    running.close()
+_running = []
 
 
 @pytest.fixture
-def browser(chromium):
+def browser(tmp_path_factory):
     """With an empty page and no cookies. Its tests are marked `needs_extra("chromium")`."""
+    if not _running:
+        _running.append(Browser(tmp_path_factory.mktemp("profile")))
+    (chromium,) = _running
     chromium.emulate()
     yield chromium
     chromium.visit("about:blank")
     chromium.call("Network.clearBrowserCookies")
     chromium.errors.clear()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown(nextitem):
+    if _running and (nextitem is None or nextitem.path.parent != Path(__file__).parent):
+        _running.pop().close()
+
+
+def pytest_sessionfinish():
+    """A run may end early."""
+    if _running:
+        _running.pop().close()

@@ -148,7 +148,6 @@ async def test_an_open_tab_does_not_count_copies_at_each_refresh(web, monkeypatc
     await page(web, "/data/counted", "not known now")
 
 
-@pytest.mark.slow
 async def test_a_tag_shows_the_copies_that_exist(nodes):
     async with nodes[0].client(nodes[0].app(), headers={"X-Peerdisco": "1"}) as web:
         urls = []

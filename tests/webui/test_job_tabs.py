@@ -23,8 +23,6 @@ from peerdisco_webui.pages import frame
 from peerdisco_webui.rest.errors import Unavailable
 from tests.webui.test_pages import HOSTILE, Page
 
-pytestmark = pytest.mark.slow
-
 REFRESH = {frame.REFRESH_HEADER: "1"}
 
 

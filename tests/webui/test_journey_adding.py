@@ -1,6 +1,10 @@
 """People add machines from the page, in a real browser: over real sshd, and by hand."""
 
+import re
+import shutil
 import sys
+import sysconfig
+from pathlib import Path
 
 import pytest
 
@@ -9,24 +13,29 @@ from peerdisco.host.own_client import CLIENT_PATH
 from tests.browser import Browser
 from tests.ssh_hosts import QUICK, network, until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(600),
-    pytest.mark.needs_extra("chromium", "curl"),
-]
+pytestmark = [pytest.mark.timeout(600), pytest.mark.needs_extra("chromium", "curl")]
 
 URL = "https://10.77.0.1:8989"
 LINES = "document.querySelector('#by-lines .lines code').textContent"
+
+
+def keep_one_extra(folder):
+    """Put metadata there by which only a small extra is sent: all have hundreds of megabytes."""
+    (installed,) = Path(sysconfig.get_path("purelib")).glob("peerdisco-*.dist-info")
+    file = shutil.copytree(installed, folder / installed.name) / "METADATA"
+    others = r"(?m)^Requires-Dist: .*extra == (?!.fsspec).*\n"
+    file.write_text(re.sub(others, "", file.read_text(encoding="utf-8")), encoding="utf-8")
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory):
     """A node on the operator's machine, with an open port and a key for other machines."""
     with network(tmp_path_factory.mktemp("net")) as made:
+        keep_one_extra(made.operator.folder / "site")
         made.operator.start(
             sys.executable, "-m", "peerdisco", "--data", "/srv/data", "--http", "0.0.0.0:8989",
             "--advertise", "10.77.0.1", "--deploy-key", made.key, "--deploy-hosts", "ada@node?",
-            *QUICK,
+            *QUICK, PYTHONPATH="/srv/site",
         )  # fmt: skip
         until((made.operator.folder / "data" / CLIENT_PATH).exists)
         yield made
@@ -54,6 +63,7 @@ def add(browser, name):
 
 
 def test_a_machine_is_added_by_its_name(net, remote):
+    """Not marked as slow: it stands for all tests of the browser and of deployments."""
     host = net.add_host(known=False)
     remote.visit(f"{URL}/")
     remote.click("Add a machine")
@@ -75,6 +85,7 @@ def test_a_machine_is_added_by_its_name(net, remote):
     assert remote.script("document.querySelectorAll('.steps [data-state=done]').length") == 4
 
 
+@pytest.mark.slow
 def test_a_machine_without_an_index_is_added_by_the_lines(net, remote):
     host = net.add_host()
     remote.visit(f"{URL}/nodes/add")
@@ -93,6 +104,7 @@ def test_a_machine_without_an_index_is_added_by_the_lines(net, remote):
     assert "peerdisco" in host.run("/srv/root/.local/bin/peerdisco", "version").stdout
 
 
+@pytest.mark.slow
 def test_the_browser_saves_the_installer_of_a_node_on_loopback(
     whole_node, browser, tmp_path, monkeypatch
 ):

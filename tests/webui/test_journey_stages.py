@@ -1,28 +1,17 @@
-"""From a job's stages to the task that matters, in a browser and on real daemons."""
+"""From a job's stages to the task that matters, in a browser."""
 
 import time
-from contextlib import closing
 
 import pytest
 
-from peerdisco import Job, JobError
-from peerdisco.demo.nodes import daemons
-from tests.peerdisco.end_to_end.conftest import client
+from peerdisco import Job, JobError, connect
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with daemons(tmp_path_factory.mktemp("stages"), 1, ("--slots", "2")) as nodes:
-        yield nodes[0]
-
-
 @pytest.fixture
-def cluster(node):
-    connected = client(node)
-    with closing(connected.session):
-        yield connected
+def cluster(whole_node):
+    return connect(whole_node.address)
 
 
 def count(line, params):
@@ -43,10 +32,10 @@ def run(cluster, *words, **options):
     return Job("words", cluster).run(input=inputs, map=count, reduce=total, **options)
 
 
-def test_people_find_the_task_that_holds_a_job_up(node, cluster, browser):
+def test_people_find_the_task_that_holds_a_job_up(whole_node, cluster, browser):
     job = run(cluster, "a", "b", "c", "d", "slow", backups=False)
     try:
-        browser.visit(f"http://{node.http}/jobs/{job.name}")
+        browser.visit(f"http://{whole_node.address}/jobs/{job.name}")
         browser.wait_for("4 of 5 tasks done, 1 running")
         browser.wait_for("map 4 has been running for")
         assert "4 records" in browser.script("document.querySelector('.picture').innerText")
@@ -58,11 +47,11 @@ def test_people_find_the_task_that_holds_a_job_up(node, cluster, browser):
         job.kill()
 
 
-def test_a_failure_is_red_and_leads_to_the_attempts_of_its_task(node, cluster, browser):
+def test_a_failure_is_red_and_leads_to_the_attempts_of_its_task(whole_node, cluster, browser):
     job = run(cluster, "a", "bad", max_cores=1, retries=0)
     with pytest.raises(JobError):
         job.wait()
-    browser.visit(f"http://{node.http}/jobs/{job.name}")
+    browser.visit(f"http://{whole_node.address}/jobs/{job.name}")
     browser.wait_for("1 of 2 tasks done, 1 failed")
     assert browser.script("document.querySelector('.picture .bar .failed').getBBox().width") == 500
     assert "pending" not in browser.text.lower()
@@ -74,12 +63,12 @@ def test_a_failure_is_red_and_leads_to_the_attempts_of_its_task(node, cluster, b
     assert "ValueError: no such word" in browser.text
 
 
-def test_reused_tasks_name_the_job_that_made_them(node, cluster, browser):
+def test_reused_tasks_name_the_job_that_made_them(whole_node, cluster, browser):
     first = run(cluster, "x", "y", cache=True)
     first.wait()
     second = run(cluster, "x", "y", "z", cache=True)
     second.wait()
-    browser.visit(f"http://{node.http}/jobs/{second.name}")
+    browser.visit(f"http://{whole_node.address}/jobs/{second.name}")
     browser.wait_for("3 of 3 tasks done (2 reused)")
     drawn = "document.querySelector('time-line').shadowRoot"
     browser.until(f"{drawn}?.querySelector('.bar rect')")
