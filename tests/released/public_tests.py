@@ -25,6 +25,7 @@ _PATCHED = re.compile(r"peerdisco(_[a-z]+)?(\.\w+){2,}")
 
 def public_part(source):
     """The source without what needs internal names, on the same lines; and the tests left out."""
+    source = source.replace("patience_s=", "retry_timeout_s=")  # of Session, before 0.3.0
     lines, statements = source.split("\n"), []
     internal = set()
     for node in ast.parse(source).body:

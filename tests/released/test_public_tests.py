@@ -30,7 +30,7 @@ def test_with_a_patch(monkeypatch):
 def test_only_tests_without_internal_names_stay_and_keep_their_lines():
     source, left_out = public_part(SOURCE)
     names = {}
-    exec(source, names)  # noqa: S102
+    exec(source, names)
     assert [name for name in names if name.startswith("test_")] == ["test_public"]
     assert names["test_public"]()
     assert names["test_public"].__code__.co_firstlineno == 9
