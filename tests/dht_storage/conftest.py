@@ -449,11 +449,11 @@ class Cluster:
                 if await leader.storage.handed_over(self.layout.since):
                     self.change(FinishHandover(self.layout.since))
 
-    async def eventually(self, holds, seconds=60.0):
-        for _ in range(int(10 * seconds)):
+    async def eventually(self, holds, seconds=60.0, per_s=10):
+        for _ in range(int(per_s * seconds)):
             if holds():
                 return
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(1 / per_s)
         raise AssertionError(f"not within {seconds} s")
 
     def replicas(self, blob):

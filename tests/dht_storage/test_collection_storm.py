@@ -196,8 +196,7 @@ def storm(world, seed, known=None):
     return lost
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [3, pytest.param(0, marks=pytest.mark.slow)])
 def test_no_storm_loses_a_named_blob(world, monkeypatch, seed):
     monkeypatch.setattr(collector, "REGISTERS_OF_ONE", seed % 2 * 1000)
     known = Story()
@@ -284,24 +283,24 @@ def forgets_what_appends_named(patch):
     patch.setattr(Tags, "named", named)
 
 
-@pytest.mark.parametrize(
-    "plant",
-    [
-        names_without_pinning,
-        says_yes_without_renewing_the_lease,
-        removes_at_once_although_a_partition_is_missing,
-        takes_the_word_of_one_home,
-        ignores_leases_and_touches,
-        leaves_the_named_in_the_trash,
-        forgets_what_appends_named,
-    ],
-    ids=lambda plant: plant.__name__,
-)
+FOUND_BY = {
+    names_without_pinning: 0,
+    says_yes_without_renewing_the_lease: 1,
+    removes_at_once_although_a_partition_is_missing: 9,
+    takes_the_word_of_one_home: 1,
+    ignores_leases_and_touches: 1,
+    leaves_the_named_in_the_trash: 0,
+    forgets_what_appends_named: 0,
+}
+"""The seed to try first. The others follow, since a change of the product changes the storms."""
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.parametrize("plant", FOUND_BY, ids=lambda plant: plant.__name__)
 def test_a_planted_bug_is_found(world, monkeypatch, plant):
     plant(monkeypatch)
-    for seed in range(SEEDS):
-        if storm(world, seed):
+    for number in range(SEEDS):
+        if storm(world, (FOUND_BY[plant] + number) % SEEDS):
             return
     pytest.fail(f"{plant.__name__} was not noticed in {SEEDS} storms")

@@ -39,6 +39,7 @@ COLLECTED = replace(
     trash_s=TRASH_S,
     quarantine_s=QUARANTINE_S,
     collection_interval_s=1e9,
+    repair_interval_s=QUARANTINE_S / 2,
 )
 
 

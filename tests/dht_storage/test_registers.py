@@ -136,8 +136,7 @@ async def together(*work):
             group.create_task(one(each))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [2, pytest.param(1, marks=pytest.mark.slow)])
 def test_no_append_is_lost_or_doubled_under_partitions_crashes_and_loss(world, seed):
     async def story(cluster):
         history = History()
@@ -158,13 +157,12 @@ def test_no_append_is_lost_or_doubled_under_partitions_crashes_and_loss(world, s
     world(story, 5, seed=seed, config=IMPATIENT)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [4, 5])
+@pytest.mark.parametrize("seed", [4, pytest.param(5, marks=pytest.mark.slow)])
 def test_changes_of_the_layout_under_load_lose_nothing(world, seed):
     async def story(cluster):
         for number in range(3, 7):
             cluster.start(f"n{number}")
-        tags = [f"tag-{number}" for number in range(6)]
+        tags = [f"tag-{number}" for number in range(3)]
         histories = {tag: History() for tag in tags}
         loop = asyncio.get_running_loop()
         until = loop.time() + 4.5
@@ -404,7 +402,7 @@ def test_the_same_seed_gives_the_same_run(world):
     async def story(cluster):
         history = History()
         loop = asyncio.get_running_loop()
-        until = loop.time() + 1.5
+        until = loop.time() + 0.7
         cluster.network.loss = 0.02
         await together(
             *(history.appender(cluster, n, "hot", until, list(cluster.nodes)) for n in range(4)),

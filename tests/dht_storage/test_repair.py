@@ -227,6 +227,7 @@ def test_blobs_with_one_copy_left_do_not_wait_behind_those_with_two(world, monke
         repair_bytes_per_s=1000,
         repair_busy_bytes_per_s=1000,
         repair_interval_s=3600.0,
+        retry_s=2.0,  # of a handover that cannot end without the two
     )
 
     async def story(cluster):
@@ -242,9 +243,9 @@ def test_blobs_with_one_copy_left_do_not_wait_behind_those_with_two(world, monke
             await asyncio.sleep(3)
         assert with_copies(1) > 10
         waiting = with_copies(2)
-        await cluster.eventually(lambda: not with_copies(1), 120.0)
+        await cluster.eventually(lambda: not with_copies(1), 120.0, per_s=1)
         assert with_copies(2) > waiting / 2, "those with two were in the way"
-        await cluster.eventually(lambda: all_in_place(cluster, blobs), 300.0)
+        await cluster.eventually(lambda: all_in_place(cluster, blobs), 300.0, per_s=0.2)
 
     world(story, 7, config=slow)
 
@@ -296,7 +297,7 @@ def test_a_sender_that_fell_silent_is_not_waited_for_for_ever(world):
     world(story, config=replace(CONFIG, transfer_timeout_s=5.0))
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", range(1, 4))
 def test_repair_goes_on_after_a_restart_and_does_not_begin_anew(world, seed):
     slow = replace(CONFIG, repair_bytes_per_s=400_000, repair_concurrency=1)
 

@@ -257,8 +257,9 @@ async def test_additional_copies_are_moved_by_a_drain_and_deleted_with_their_tag
     assert not cluster.replicas(info.id)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize(
+    "seed", [1, pytest.param(0, marks=pytest.mark.slow), pytest.param(2, marks=pytest.mark.slow)]
+)
 def test_requests_crashes_and_collections_leave_the_requested_number_of_copies(world, seed):
     async def story(cluster):
         loop = asyncio.get_running_loop()

@@ -36,7 +36,7 @@ def fill_up(node, free):
     """Let a disk have so much space left, of a hundred MiB."""
     node.disk.total_bytes = 100 * MIB
     used = sum(map(len, node.disk.files.values()))
-    node.disk.files["ballast"] = bytearray(100 * MIB - used - free)
+    node.disk.files["ballast"] = range(100 * MIB - used - free)  # only its length counts
 
 
 def make_room(node):
@@ -313,8 +313,9 @@ async def test_a_disk_that_fills_up_in_the_middle_of_a_put_keeps_nothing_of_it(c
     assert (await cluster[0].storage.blobs.put_bytes(data)).copies == 2
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize(
+    "seed", [0, pytest.param(1, marks=pytest.mark.slow), pytest.param(2, marks=pytest.mark.slow)]
+)
 def test_disks_that_fill_up_and_nodes_that_crash_lose_nothing_together(world, seed):
     stormy = replace(CONFIG, repair_interval_s=5.0)
 

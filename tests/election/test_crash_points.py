@@ -44,9 +44,14 @@ def work(cluster, step):
         pass
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("synced", [0, 1])
-@pytest.mark.parametrize("victim", ["a", "b", "d"])
+@pytest.mark.parametrize(
+    ("victim", "synced"),
+    [
+        ("a", 0),
+        *(pytest.param(victim, 1, marks=pytest.mark.slow) for victim in "ad"),
+        pytest.param("b", 0, marks=pytest.mark.slow),
+    ],
+)
 def test_a_crash_at_any_write_loses_nothing(victim, synced):
     """It comes back as it is on the disk; the oracle judges all the while."""
     number = 0

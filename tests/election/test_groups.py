@@ -127,7 +127,6 @@ async def test_a_false_failure_hint_at_one_voter_does_not_depose_the_leader(make
         assert (1, True) == (groups["c"].term, groups["c"].is_leader)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [True, False])
 async def test_no_election_happens_while_all_is_well(make_net, lost):
     """Heartbeats suffice, over the links too when datagrams are blocked."""

@@ -235,6 +235,12 @@ BUGS: list[Plant] = [
     who_joins_forgets_what_is_committed,
     stands_without_its_own_vote,
 ]
+FOUND_BY = {
+    answers_reads_without_a_quorum: 83,
+    commits_by_one_half_of_a_joint_configuration: 57,
+    commits_past_the_last_new_entry: 42,
+}
+"""The seed to try first, for bugs that few seeds find."""
 
 
 @pytest.mark.slow
@@ -242,8 +248,9 @@ BUGS: list[Plant] = [
 def test_a_planted_bug_is_found(plant, storm, monkeypatch):
     """A play or a seed breaks a rule of the oracle, or an assertion of the core itself."""
     plant(monkeypatch)
+    seeds = sorted(range(SEEDS), key=lambda seed: seed != FOUND_BY.get(plant))
     trials: list[Callable[[], object]] = [*PLAYS]
-    trials += [functools.partial(storm, seed) for seed in range(SEEDS)]
+    trials += [functools.partial(storm, seed) for seed in seeds]
     for trial in trials:
         try:
             trial()

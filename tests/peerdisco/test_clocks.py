@@ -8,6 +8,7 @@ from peerdisco.joining.clocks import INTERVAL_S, median_difference
 from peerdisco_sim.run.daemon import PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.world import World
+from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 H = 3600.0
 

@@ -22,8 +22,7 @@ from peerdisco_sim.world.processes import computing
 from peerdisco_sim.world.world import World
 from peerdisco_webui.rest.messages import Level
 from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
-
-pytestmark = pytest.mark.slow
+from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 EPHEMERAL = Place(stores=False, ephemeral=True)
 FORGETFUL = {"gossip.remember_ephemeral_s": 10.0}
@@ -157,7 +156,7 @@ def test_ephemeral_nodes_never_change_the_verdict_and_are_forgotten(scene):
 
     def look():
         levels.add(scene.verdict().level)
-        scene.world.after(0.02, look)
+        scene.world.after(0.05, look)
 
     look()
     scene.start("x", "y", place=EPHEMERAL)

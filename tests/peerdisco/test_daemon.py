@@ -61,7 +61,6 @@ async def test_a_node_with_remote_peers_waits_for_the_network(
         await starting
 
 
-@pytest.mark.slow
 async def test_a_client_port_taken_during_the_start_is_a_one_line_error(machine):
     """A node may wait long for its cluster between checking its ports and serving clients."""
     peer_port, http_port = free_ports(LOOPBACK, 2)

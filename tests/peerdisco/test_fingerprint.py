@@ -143,7 +143,6 @@ def test_a_graph_of_sets_is_independent_of_addresses():
     assert graph(1) == graph(2) != graph(1, missing=(3, 4))
 
 
-@pytest.mark.slow
 def test_arrays_and_tables_count_by_their_content():
     np, pd, pa = map(pytest.importorskip, ["numpy", "pandas", "pyarrow"])
 

@@ -77,8 +77,11 @@ def _packed(header):
     return MAGIC + len(header).to_bytes(4, "big") + header + b"\x00"
 
 
-async def test_a_header_that_would_decode_to_a_gigabyte_is_refused_early():
-    lists = 10 * ITEMS_MAX
+async def test_a_header_that_would_decode_to_a_gigabyte_is_refused_early(monkeypatch):
+    """At a twentieth of the size, since tracing is slow."""
+    monkeypatch.setattr("peerdisco.jobpack.ITEMS_MAX", ITEMS_MAX // 20)
+    assert 100 * ITEMS_MAX < 1 << 28, "an empty list takes less than 100 bytes"
+    lists = 11 * ITEMS_MAX // 20
     header = b"\x9a" + lists.to_bytes(4, "big") + b"\x80" * lists
     tracemalloc.start()
     try:

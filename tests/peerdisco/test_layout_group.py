@@ -17,6 +17,7 @@ from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.store import StoreFile
 from peerdisco_sim.world.world import World
 from peerdisco_webui.rest.errors import NotFound
+from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 Call = Callable[..., Coroutine[None, None, bytes]]
 

@@ -75,9 +75,11 @@ def libraries(**functions):
     return jobpack.parse(jobpack.build(jobpack.new_spec("a", STAGES, {}), functions)).spec.libraries
 
 
-@pytest.mark.slow
 def test_every_installed_module_has_the_distribution_that_python_names():
-    for module, names in importlib.metadata.packages_distributions().items():
+    installed = importlib.metadata.packages_distributions()
+    # An editable installation has only data there, which newer Pythons take for the package.
+    installed.pop("peerdisco_sim", None)
+    for module, names in installed.items():
         if module.isidentifier() and (found := find(module)) and found.file:
             known = {(normalised(name), importlib.metadata.version(name)) for name in names}
             assert found.distribution[:2] in known, module
@@ -171,7 +173,6 @@ def test_requirements_are_followed_but_not_extras(site):
     assert {"debian": "6.0", "old": "0.5", "pillow-like": "9.0"} == versions
 
 
-@pytest.mark.slow
 async def test_a_node_sees_what_new_workers_would(tmp_path, monkeypatch):
     folder = tmp_path / "not-yet-there"
     monkeypatch.setenv("PYTHONPATH", str(folder))
@@ -195,7 +196,6 @@ async def test_another_python_is_refused_unless_the_job_has_an_environment():
     assert 3 == (await jobpack.read_spec(jobpack.build(spec, {}))).wire
 
 
-@pytest.mark.slow
 def test_running_workers_find_what_is_installed_into_new_folders(tmp_path):
     """The user's first library, an editable one, and one in a new folder of PYTHONPATH."""
     program = """if True:

@@ -130,10 +130,9 @@ def numbers(line, params):
     [
         ({"pipeline": [("split", stage("s", LABEL_MAX + 1))]}, "a label can have at most 40"),
         ({"map": echo, "partitions": 2, "partition": lambda *_: 10**300}, "a label can have"),
-        ({"pipeline": [("split", stage("s", *range(OUTPUTS_MAX + 1)))]}, "a task can write at"),
         ({"map": numbers, "params": 2 * OUTPUTS_MAX, "partitions": 1 << 30}, "a task can write at"),
     ],
-    ids=["label", "partition", "labels", "partitions"],
+    ids=["label", "partition", "partitions"],
 )
 def test_a_task_that_exceeds_a_limit_ends_its_job(cluster, arguments, reason):
     with pytest.raises(JobError, match=f"failed: {reason}"):

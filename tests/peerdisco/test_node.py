@@ -17,6 +17,7 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
+from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 from tests.whole_node import WholeNode
 
 
@@ -62,7 +63,6 @@ def test_a_disk_filled_by_others_first_refuses_data_and_then_stops_the_node() ->
         assert "stopped because its disk failed a write" in ended["n1"]
 
 
-@pytest.mark.slow
 def test_a_node_that_stops_while_it_archives_a_job_warns_of_nothing(monkeypatch, caplog) -> None:
     async def nothing() -> None:
         pass

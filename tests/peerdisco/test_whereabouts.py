@@ -10,6 +10,7 @@ from peerdisco_sim.run.daemon import HTTP_PORT, PEER_PORT, ReadyNodes, daemon
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.world import World
+from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 ELSEWHERE = "10.0.9.9"
 

@@ -2,33 +2,24 @@
 
 import asyncio
 import gc
-import warnings
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
 import pytest
-from aiohttp import web_app
 
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.world import World
+from tests.simulated import bury, frozen_heap  # noqa: F401 - a fixture
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 def pytest_collection_modifyitems(items):
-    """Whole clusters are run here: `make test-fast` does without."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
-            item.add_marker(pytest.mark.slow)
             # Killed processes close nothing, and their world may be collected within its test.
             item.add_marker(pytest.mark.filterwarnings("ignore:Unclosed:ResourceWarning"))
-
-
-@pytest.fixture(autouse=True, scope="module")
-def _no_rest_of_the_module():
-    yield
-    _bury()
 
 
 @pytest.fixture(autouse=True)
@@ -36,23 +27,11 @@ def _no_rest():
     before = _collections()
     yield
     if _collections() > before:  # every world ends with one
-        _bury()
+        bury()
 
 
 def _collections():
     return gc.get_stats()[-1]["collections"]
-
-
-def _bury():
-    """Free what killed processes left open while the test held their world.
-
-    Later, the complaints of their sessions and coroutines would fail another test.
-    """
-    # It keeps a thousand handlers, each with its whole node: every collection would take seconds.
-    web_app._cached_build_middleware.cache_clear()
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        gc.collect()
 
 
 @pytest.fixture

@@ -8,7 +8,9 @@ import zipfile
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from peerdisco_sim import cli
 from peerdisco_sim.campaign import runner
 from peerdisco_sim.campaign.campaign import corpus_runs
 from peerdisco_sim.campaign.result import Result
@@ -19,24 +21,21 @@ ROOT = Path(__file__).parents[2]
 
 
 def simulate(*arguments):
-    """The command in a process of its own: it forks, which a test process must not."""
-    return subprocess.run(
-        [sys.executable, "-m", "peerdisco_sim", *arguments],
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
-        capture_output=True,
-        text=True,
-    )
+    return CliRunner().invoke(cli.simulate, arguments, catch_exceptions=False)
 
 
 @pytest.mark.slow
 def test_forked_plays_and_fresh_interpreters_give_the_same_digests():
     """Under different hash seeds; what a fork inherits must not show."""
-    done = simulate(
-        "run", "--swarm", "--seeds", "2", "--duration", "6", "--nodes", "3", "--repeat", "1",
-        "--jobs", "2", "--json",
-    )  # fmt: skip
+    options = "--swarm --seeds 1 --duration 4 --nodes 3 --repeat 1 --jobs 2 --json"
+    done = subprocess.run(
+        [sys.executable, "-m", "peerdisco_sim", "run", *options.split()],
+        env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+        capture_output=True,
+        text=True,
+    )
     summary = json.loads(done.stdout.splitlines()[-1])
-    assert 2 == summary["seeds"] == summary["repeated"]
+    assert 1 == summary["seeds"] == summary["repeated"]
     assert not [line for line in summary["complaints"] if "digest" in line], done.stdout
     assert 0 == summary["violations"], done.stdout
 
@@ -47,7 +46,7 @@ def test_a_file_is_replayed_and_summed_up(tmp_path):
     file.write_bytes(mine.encode())
     done = simulate("replay", str(file), "--json")
     summary = json.loads(done.stdout.splitlines()[-1])
-    assert 0 == done.returncode, done.stdout
+    assert 0 == done.exit_code, done.stdout
     assert {"clock_jump": 1} == summary["fault_kinds"]
     assert mine.faults == read_schedule(file).faults
 
@@ -56,7 +55,7 @@ def test_what_is_no_schedule_is_refused_in_words(tmp_path):
     file = tmp_path / "odd.json"
     file.write_text('{"nodes": 0}')
     done = simulate("replay", str(file))
-    assert 1 == done.returncode
+    assert 1 == done.exit_code
     assert "nodes must be" in done.stderr
     assert "Traceback" not in done.stderr
 
@@ -69,14 +68,14 @@ def test_a_typo_in_a_schedule_is_named_in_one_line(command, tmp_path):
     done = simulate(*command, str(file))
     (line,) = done.stderr.splitlines()
     assert line.startswith(f"Error: {file}: unknown kind of fault 'kil'")
-    assert (1, "") == (done.returncode, done.stdout)
+    assert (1, "") == (done.exit_code, done.stdout)
 
 
 def test_what_does_not_fail_cannot_be_shrunk(tmp_path):
     file = tmp_path / "fine.json"
     file.write_bytes(Schedule(nodes=1, duration_s=1.0, checkers=("hygiene",)).encode())
     done = simulate("shrink", str(file), "--jobs", "1")
-    assert 1 == done.returncode
+    assert 1 == done.exit_code
     assert "no violation" in done.stderr
 
 
@@ -87,7 +86,7 @@ def test_what_is_left_of_a_failing_schedule_is_written_down_and_summed_up(tmp_pa
     file, small = tmp_path / "mine.json", tmp_path / "small.json"
     file.write_bytes(mine.encode())
     done = simulate("shrink", str(file), "--jobs", "1", "-o", str(small), "--json")
-    assert 0 == done.returncode, done.stderr
+    assert 0 == done.exit_code, done.stderr
     assert (gone,) == read_schedule(small).faults
     summary = json.loads(done.stdout.splitlines()[-1])
     assert "recovery takes too long" == summary["rule"]
@@ -106,6 +105,7 @@ def test_a_digest_that_differs_elsewhere_is_named_with_the_line_that_replays_it(
     assert "replay: PYTHONHASHSEED=1729 peerdisco simulate run --swarm --seed 2  #" in line
 
 
+@pytest.mark.slow
 def test_an_installed_package_has_every_schedule_that_is_kept(tmp_path):
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True)

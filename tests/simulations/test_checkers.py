@@ -41,6 +41,7 @@ from peerdisco_election.core import Core
 from peerdisco_gossip.ledger import Ledger
 from peerdisco_gossip.messages import Alive
 from peerdisco_sim.campaign import execute as executing
+from peerdisco_sim.campaign.campaign import corpus_runs
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.checkers import CHECKERS, membership, progress
 from peerdisco_sim.checkers.blobs import BlobChecker
@@ -101,10 +102,13 @@ def damage(patch, owner, method, wrong):
     patch.setattr(owner, method, damaged)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", list(WORKLOADS))
+KEPT = {work.kind for run in corpus_runs() for work in run.schedule.workloads}
+"""The workloads that `simulate corpus` runs, with faults."""
+
+
+@pytest.mark.parametrize("kind", sorted(WORKLOADS.keys() - KEPT | {"tags"}))
 def test_no_checker_complains_about_a_healthy_cluster(kind):
-    duration_s = 12.0 if kind == "churn" else 4.0
+    duration_s = {"churn": 12.0, "tags": 4.0, "upgrade": 4.0}.get(kind, 2.0)
     schedule = Schedule(seed=3, nodes=3, duration_s=duration_s, workloads=(WorkloadSpec(kind),))
     outcome = execute(schedule)
     assert [failure.line() for failure in outcome.failures] == []
@@ -113,7 +117,6 @@ def test_no_checker_complains_about_a_healthy_cluster(kind):
     assert outcome.operations > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("blind", "rule"),
     [
@@ -126,7 +129,7 @@ def test_a_node_that_overrates_its_machine_is_noticed(monkeypatch, blind, rule):
     monkeypatch.setattr(daemon, "NodeConfig", lambda **given: NodeConfig(**given | blind))
     places = (Place(memory_bytes=1 << 30), Place(memory_bytes=1 << 30, labels=("ssd",))) * 2
     work = (WorkloadSpec("resources"),)
-    schedule = Schedule(seed=7, nodes=4, places=places, duration_s=3.0, workloads=work, heal=False)
+    schedule = Schedule(seed=7, nodes=4, places=places, duration_s=1.5, workloads=work, heal=False)
     assert {rule} == {failure.name for failure in execute(schedule).failures}
 
 
@@ -452,7 +455,7 @@ def test_all_checkers_take_part_unless_told_otherwise():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "schedule", list(sweep(5, first=4, last=160, every=39)), ids=lambda each: each.why
+    "schedule", list(sweep(5, first=43, last=82, every=39)), ids=lambda each: each.why
 )
 def test_a_crash_at_any_step_of_the_disk_leaves_what_boots_again(schedule):
     assert [failure.line() for failure in execute(schedule).failures] == []

@@ -124,10 +124,10 @@ class Wires:
 
 def test_once_a_cluster_is_upgraded_new_jobs_have_the_newest_wire():
     """Those that were accepted before end as they began, under any coordinator."""
-    work = (WorkloadSpec("upgrade", {"pause_s": 0.5}), WorkloadSpec("small_jobs"))
+    work = (WorkloadSpec("upgrade", {"pause_s": 0.5}), WorkloadSpec("small_jobs", {"users": 2}))
     knobs: dict[str, Value] = {"coordination.wire": 1}
     wires = Wires()
-    schedule = Schedule(seed=5, nodes=4, duration_s=25.0, workloads=work, knobs=knobs)
+    schedule = Schedule(seed=5, nodes=4, duration_s=16.0, workloads=work, knobs=knobs)
     outcome = execute(schedule, watchers=[wires])
     assert [] == [failure.line() for failure in outcome.failures]
     assert sorted(wires.seen) == wires.seen

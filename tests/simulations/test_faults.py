@@ -15,6 +15,8 @@ from peerdisco_sim.run.schedule import Fault, Schedule, Value, WorkloadSpec
 from peerdisco_sim.run.targets import SELECTORS
 
 NEEDS_WORK = (*(kind for kind in FAULTS if kind.startswith("worker_")), "bit_rot", "reclaim")
+ELSEWHERE = ("kill", "power_cut", "partition", "pause", "disk_loss", "clock_jump")
+"""Other tests see these happen."""
 PARAMS: dict[str, dict[str, Value]] = {
     "crash_at_step": {"steps": 2},
     "disk_error": {"what": "sync", "for_s": 1.0},
@@ -38,8 +40,7 @@ def run(*faults, work=(), nodes=3):
     return outcome
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in NEEDS_WORK])
+@pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in NEEDS_WORK + ELSEWHERE])
 def test_each_kind_happens_and_the_cluster_comes_to_rest(kind):
     target = "n2" if FAULTS[kind].needs_target else ""
     outcome = run(Fault(1.0, kind, target, PARAMS.get(kind, {})))
@@ -141,18 +142,16 @@ def test_what_happened_is_written_down_with_names():
     assert "leader:layout" == events[0].data["target"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("selector", sorted(SELECTORS))
-def test_each_selector_finds_a_node_at_work(selector):
-    target = {"leader": "leader:new", "joined": "joined:new"}.get(selector, selector)
-    faults = [
-        Fault(0.5, "join"),
-        Fault(1.0, "pause", target, {"for_s": 0.2, "wait_s": 5.0}),
-        Fault(1.5, "kill", "leader:layout"),
+def test_each_selector_finds_a_node_at_work():
+    targets = [{"leader": "leader:new", "joined": "joined:new"}.get(one, one) for one in SELECTORS]
+    pauses = [
+        Fault(1.0 + number / 10, "pause", target, {"for_s": 0.02, "wait_s": 5.0})
+        for number, target in enumerate(targets)
     ]
+    faults = [Fault(0.5, "join"), *pauses, Fault(2.5, "kill", "leader:layout")]
     work = (WorkloadSpec("ingest", {"jobs_max": 3}), WorkloadSpec("tags"))
     outcome = run(*faults, work=work)
-    assert 1 == outcome.fired.get("pause", 0), outcome.missed
+    assert len(SELECTORS) == outcome.fired.get("pause", 0), outcome.missed
 
 
 def test_outside_the_core_damage_stays_and_the_rest_finishes():

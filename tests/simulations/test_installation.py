@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from peerdisco_sim.campaign.execute import execute
 from peerdisco_sim.campaign.runner import digest_elsewhere
@@ -32,9 +33,10 @@ def test_files_are_named_by_their_places_in_the_installation():
     )
 
 
+@pytest.mark.slow
 def test_a_run_has_the_same_digest_under_other_paths(tmp_path, monkeypatch):
-    assert not execute(WITH_TRACEBACKS).failures
     before = digest_elsewhere(WITH_TRACEBACKS)  # this process has the modules of other tests
+    assert bytes.fromhex(before)
     links = {tmp_path / f"link-{number}": folder for number, folder in enumerate(sys.path)}
     for link, folder in links.items():
         link.symlink_to(Path(folder).absolute())

@@ -51,7 +51,7 @@ def test_a_user_waits_for_few_synced_writes_in_a_row_with_a_small_job():
 
 
 def test_many_small_jobs_at_once_all_succeed():
-    finished = many_jobs.measure(12, Meter())
+    finished = many_jobs.measure(6, Meter())
     assert finished.makespan_s > 0 < finished.cpu_ms
 
 

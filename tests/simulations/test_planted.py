@@ -1,11 +1,10 @@
-"""The simulator finds what is planted: a few bugs here, all of them in `.ci/run`."""
+"""The simulator finds what is planted: one bug here, all of them in `.ci/run`."""
 
 import json
 import os
 import subprocess
 import sys
 
-import pytest
 from click.testing import CliRunner
 
 from peerdisco_sim.campaign.execute import check
@@ -32,13 +31,6 @@ ASKED_FOR = (
     "early-kill",
     "greedy-purge",
     "summed-gpus",
-)
-QUICK = (
-    "missing-sync",
-    "missing-directory-sync",
-    "no-fencing",
-    "early-acknowledgement",
-    "lonely-candidate",
 )
 
 
@@ -68,23 +60,22 @@ def test_only_expected_rules_count_as_found():
     assert not bug.is_found_by([])
 
 
-@pytest.mark.slow
-def test_the_canary_dies_of_every_seed():
+def test_the_canary_dies(monkeypatch):
+    monkeypatch.setattr("peerdisco_sim.planted.command.CANARY_SEEDS", 1)
     result = CliRunner().invoke(canary, ["--json"])
     assert 0 == result.exit_code, result.output
-    assert result.output.count("fails, as it must") == 3
+    assert result.output.count("fails, as it must") == 1
     found = json.loads(result.output.splitlines()[-1])
-    assert (3, []) == (found["seeds"], found["lived"])
+    assert (1, []) == (found["seeds"], found["lived"])
     assert all(CANARY.is_found_by([rule]) for rule in found["rules"].values())
 
 
-@pytest.mark.slow
-def test_bugs_of_some_kinds_are_found_within_a_few_seeds():
-    names = [word for name in QUICK for word in ("--only", name)]
-    result = CliRunner().invoke(planted, [*names, "--seeds", "12", "--jobs", "1", "--json"])
+def test_a_bug_is_found_within_a_few_seeds():
+    options = ["--only", "early-acknowledgement", "--seeds", "12", "--jobs", "1", "--json"]
+    result = CliRunner().invoke(planted, options)
     assert 0 == result.exit_code, result.output
     found = json.loads(result.output.splitlines()[-1])
-    assert len(QUICK) == found["planted"] == found["planted_found"]
+    assert 1 == found["planted"] == found["planted_found"]
     assert found["max_seeds_to_find"] <= 12
-    assert set(QUICK) == set(found["rules"])
+    assert ["early-acknowledgement"] == list(found["rules"])
     assert [] == found["missed"]

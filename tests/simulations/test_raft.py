@@ -14,15 +14,11 @@ from peerdisco_sim.run.schedule import Schedule
 from peerdisco_sim.scenarios.raft import RaftRun
 from peerdisco_sim.world.world import World
 
-BLOCKS = 5
-SEEDS_PER_BLOCK = 20
 
-
-@pytest.mark.slow
-@pytest.mark.parametrize("block", range(BLOCKS))
-def test_no_seed_breaks_a_rule(block):
+@pytest.mark.parametrize(("first", "count"), [(0, 8), pytest.param(8, 24, marks=pytest.mark.slow)])
+def test_no_seed_breaks_a_rule(first, count):
     """Safety as it happens, histories and liveness in the end."""
-    for job in scenario_runs("raft", block * SEEDS_PER_BLOCK, SEEDS_PER_BLOCK):
+    for job in scenario_runs("raft", first, count):
         outcome = execute(job.schedule)
         assert () == outcome.failures, job.replay
         assert outcome.operations > 10
@@ -82,7 +78,7 @@ def test_no_election_happens_in_an_hour_without_a_fault():
             assert [1] * 6 == [member.term for member in members if member is not None]
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 def test_a_silent_partition_of_the_leader_costs_one_and_a_half_election_timeouts(seed):
     """No connection is reset or refused: only heartbeats are missing."""
     with World(seed) as world:

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,8 @@ def tree(tmp_path):
         eventually(lambda: len(descendants(process.pid)) == 3)
         yield process
     finally:
-        os.killpg(process.pid, signal.SIGKILL)
+        with suppress(ProcessLookupError):  # the test has ended them all
+            os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
 

@@ -15,18 +15,9 @@ def schedule(name, seed, nodes=None):
     return job.schedule
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
-def test_a_job_is_exact_although_its_coordinator_is_killed(seed):
-    outcome = execute(schedule("mapreduce", seed))
-    assert () == outcome.failures
-    assert {"kill": 1} == outcome.fired
-    assert outcome.operations
-
-
-@pytest.mark.parametrize("after_s", [0.1, 0.3, 0.6])
-def test_an_output_is_written_once_although_its_coordinator_is_killed(after_s):
+def test_an_output_is_written_once_although_its_coordinator_is_killed():
     plain = schedule("mapreduce", 1, 3)
-    kill = replace(plain.faults[0], params={"after_s": after_s, "back_s": 3.0})
+    kill = replace(plain.faults[0], params={"after_s": 0.3, "back_s": 3.0})
     work = WorkloadSpec("written", {"jobs_max": 3, "pause_s": 0.1})
     outcome = execute(replace(plain, workloads=(work,), faults=(kill,)))
     assert () == outcome.failures
@@ -40,10 +31,11 @@ def test_tags_survive_a_kill_a_power_cut_a_partition_and_a_pause():
     assert {"kill": 1, "power_cut": 1, "partition": 1, "pause": 1} == outcome.fired
 
 
+@pytest.mark.slow
 def test_all_peers_take_part_in_a_rebuild_and_use_most_of_their_links():
-    outcome = execute(schedule("rebuild", 1))
+    outcome = execute(schedule("rebuild", 1, 6))
     assert () == outcome.failures
-    assert 1000 == outcome.operations
+    assert 600 == outcome.operations
 
 
 def test_all_members_notice_a_crash_and_suspect_no_other():
@@ -58,14 +50,24 @@ def test_a_wrong_view_of_the_members_is_noticed(monkeypatch):
     assert ["wrong view"] == [failure.name for failure in outcome.failures]
 
 
+def test_a_seed_is_the_same_run_again_and_another_seed_is_not():
+    first, again, other = (execute(schedule("raft", seed)).digest for seed in (3, 3, 4))
+    assert first == again != other
+
+
 @pytest.mark.parametrize(
-    ("name", "nodes"), [("mapreduce", None), ("echo", 3), ("raft", None), ("swim", 60)]
+    ("name", "nodes"),
+    [
+        ("mapreduce", None),
+        pytest.param("swim", 20, marks=pytest.mark.slow),
+    ],
 )
-def test_a_seed_is_the_same_run_again_and_in_another_process(name, nodes, monkeypatch):
+def test_a_seed_is_the_same_run_in_another_process(name, nodes, monkeypatch):
     """Under another hash seed, and with Python's development mode."""
     mine = schedule(name, 3, nodes)
-    digest = execute(mine).digest
-    assert digest == execute(mine).digest
-    assert digest != execute(schedule(name, 4, nodes)).digest
+    outcome = execute(mine)
+    assert () == outcome.failures
+    assert outcome.operations
+    assert {"kill": 1} == outcome.fired or name != "mapreduce"
     monkeypatch.setenv("PYTHONDEVMODE", "1")
-    assert digest == digest_elsewhere(mine)
+    assert outcome.digest == digest_elsewhere(mine)

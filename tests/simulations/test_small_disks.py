@@ -99,11 +99,8 @@ def said(text):
     return lambda status: any(text in event.message for event in status.events)
 
 
-def test_a_pipeline_writes_more_than_the_disks_hold(world):
-    assert Disks(world, 8 * MB, stages=7).numbers() == NUMBERS
-
-
 def test_deleted_outputs_are_made_again_when_a_node_dies(world):
+    """The pipeline writes more than the disks hold."""
     disks = Disks(world, 10 * MB, stages=7)
     disks.until(said("the outputs of s1 are deleted"))
     disks.cluster.kill("n3")

@@ -161,11 +161,22 @@ def check(storages, told):
     assert set(told.entries) <= set(entries) <= set(told.tried)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("power", [True, False], ids=["power", "kill"])
-@pytest.mark.parametrize("actor", ["n0", "n1"], ids=["at a home", "at the actor"])
-@pytest.mark.parametrize("name", ACTIVITIES)
+@pytest.mark.parametrize(
+    ("name", "actor", "power"),
+    [
+        ("putting", "n0", True),
+        ("appending", "n1", True),
+        pytest.param("putting", "n1", True, marks=pytest.mark.slow),
+        pytest.param("putting", "n1", False, marks=pytest.mark.slow),
+        pytest.param("appending", "n0", False, marks=pytest.mark.slow),
+        pytest.param("repairing", "n0", True, marks=pytest.mark.slow),
+        pytest.param("repairing", "n1", False, marks=pytest.mark.slow),
+        pytest.param("collecting", "n0", True, marks=pytest.mark.slow),
+        pytest.param("collecting", "n1", False, marks=pytest.mark.slow),
+    ],
+)
 def test_a_crash_at_any_step_of_the_disk_loses_nothing(name, actor, power):
+    """The victim is n1: the actor itself, or a home of what n0 does."""
     steps = 0
     while execute(ACTIVITIES[name], actor, "n1", steps + 1, power=power):
         steps += 1

@@ -140,6 +140,7 @@ def test_the_command_writes_one_file(tmp_path):
     assert 2 == wrong.exit_code
 
 
+@pytest.mark.slow
 @pytest.mark.needs_extra("chromium")
 def test_the_page_can_be_used_by_keyboard(page, tmp_path):
     path = tmp_path / "x.html"

@@ -1,5 +1,7 @@
 """Losing a machine when the cluster says that one may be lost."""
 
+import pytest
+
 from peerdisco.api import cluster
 from peerdisco_sim.campaign.execute import RunOutcome, execute
 from peerdisco_sim.campaign.result import result_of, untrusting
@@ -24,12 +26,14 @@ def lines(outcome):
     return [failure.line() for failure in outcome.failures]
 
 
+@pytest.mark.slow
 def test_a_machine_is_lost_when_all_nodes_allow_it_and_nothing_goes_with_it():
     outcome = execute(GROWING)
     assert lines(outcome) == []
     assert outcome.marks["machine.lost"] >= 1
 
 
+@pytest.mark.slow
 def test_a_verdict_that_only_counts_nodes_is_found_out(monkeypatch):
     """It allowed the loss of a second machine while registers moved, and tags went with it."""
     monkeypatch.setattr(cluster, "lacking", lambda *_: ())

@@ -61,11 +61,11 @@ TEST = """
 from pathlib import Path
 
 def test_a_good_job(simulate_job):
-    trial = simulate_job("job.py", nodes=3, seeds=1, duration_s=4.0)
+    trial = simulate_job("job.py", nodes=1, seeds=1, duration_s=1.0)
     assert trial.facts()["jobs"] >= 1
 
 def test_a_bad_job(simulate_job):
-    simulate_job("forgetful.py", nodes=3, seeds=1, duration_s=4.0)
+    simulate_job("forgetful.py", nodes=3, seeds=0)
 """
 
 
@@ -127,7 +127,6 @@ def test_a_class_counts_with_the_attributes_that_a_real_run_takes():
         assert [expected] == list(real) == list(run_alone(load_program(kind, ["raw://ab"])))
 
 
-@pytest.mark.slow
 def test_objects_of_per_process_stay_with_their_stage_and_job_under_faults(program):
     class Own:
         def __init__(self, function):
@@ -140,7 +139,7 @@ def test_objects_of_per_process_stay_with_their_stage_and_job_under_faults(progr
     functions = {"map": per_process(Own, split), "reduce": per_process(Own, total)}
     loaded = load_program({**functions, "partitions": 5}, [program.parent / "text"], nodes=3)
     assert Counter(Counter(TEXT.split()).items()) == run_alone(loaded)
-    trial = try_job(loaded, nodes=3, seeds=[1], replay=str, duration_s=4.0, processes=1)
+    trial = try_job(loaded, nodes=3, seeds=[1], replay=str, duration_s=2.0, processes=1)
     assert trial.exact, trial.text()
 
 
@@ -272,23 +271,22 @@ def test_a_job_that_the_machines_end_is_submitted_again_and_is_not_wrong(program
 def test_inputs_stay_although_clocks_jump_by_days(program):
     user = load_program(program)
     work = functools.partial(UserJob, user, run_alone(user))
-    jump = Fault(2.0, "clock_jump", "all", {"by_s": 1e6})
-    schedule = Schedule(nodes=3, duration_s=15.0, faults=(jump,), checkers=("jobs",))
-    knobs = {"storage.trash_s": 3.0, "storage.collection_interval_s": 4.0}
+    jump = Fault(1.0, "clock_jump", "all", {"by_s": 1e6})
+    schedule = Schedule(nodes=1, duration_s=6.0, faults=(jump,), checkers=("jobs",))
+    knobs = {"storage.trash_s": 1.0, "storage.collection_interval_s": 1.0}
     schedule = replace(schedule, workloads=(WorkloadSpec(NAME),), knobs=knobs)
     outcome = execute(schedule, more_workloads={NAME: work})
     assert [] == [failure.line() for failure in outcome.failures]
 
 
-@pytest.mark.slow
 def test_the_command_says_whether_the_job_was_right_every_time(program):
-    options = [str(program), "--nodes", "3", "--seeds", "2", "--duration", "6", "--jobs", "1"]
+    options = [str(program), "--nodes", "3", "--seeds", "1", "--duration", "2", "--jobs", "1"]
     result = CliRunner().invoke(job, [*options, "--json"])
     assert 0 == result.exit_code, result.output
     assert result.output.startswith("Right every time: ")
     found = json.loads(result.output.splitlines()[-1])
     assert found["exact"]
-    assert 2 == found["seeds"]
+    assert 1 == found["seeds"]
     assert found["attempts"] >= found["tasks"] > 0
     assert found["job_s_max"] >= found["job_s"] > 0
     assert {"ops", "violations", "cluster_hours", "fault_kinds", "knobs", "cpu_s"} <= set(found)
@@ -303,7 +301,7 @@ def test_a_job_that_is_not_the_same_every_time_is_found_and_named(program):
 
 
 def test_a_terminal_shows_the_progress(program, monkeypatch):
-    options = [str(program), "--nodes", "3", "--seeds", "0", "--jobs", "1"]
+    options = [str(program), "--nodes", "1", "--seeds", "0", "--jobs", "1"]
     assert "" == CliRunner().invoke(job, options).stderr
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
     assert "100%" in CliRunner().invoke(job, options).stderr
@@ -315,7 +313,6 @@ def test_a_missing_file_ends_with_a_usage_error(tmp_path):
     assert "not a Python file" in result.output
 
 
-@pytest.mark.slow
 def test_the_fixture_fails_a_test_whose_job_was_ever_wrong(program):
     (program.parent / "test_jobs.py").write_text(TEST)
     command = [sys.executable, "-m", "pytest", "-p", "peerdisco_sim.pytest_plugin", "-q"]

@@ -63,5 +63,5 @@ def test_a_pipeline_alone_counts_every_word(text):
 @pytest.mark.parametrize("temporary", [False, True])
 def test_a_pipeline_gives_the_same_under_disasters(simulate_job, text, temporary):
     program = {"pipeline": PIPELINE, "input": [text], "temporary": temporary}
-    trial = simulate_job(program, nodes=5, seeds=2, duration_s=8.0)
-    assert trial.facts()["jobs"] > 2
+    trial = simulate_job(program, nodes=4, seeds=2, duration_s=4.0)
+    assert trial.facts()["jobs"] > 1

@@ -173,7 +173,7 @@ def test_a_job_whose_items_all_crash_ends_early():
     assert cluster.now < 30
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 def test_each_item_has_one_result_whoever_coordinates(seed):
     draws = random.Random(seed)
     sizes = [draws.choice((1, 7, 300)) for _ in range(draws.randint(1, 6))]

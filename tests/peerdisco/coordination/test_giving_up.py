@@ -37,8 +37,16 @@ async def status_after(world, seconds):
     return await world.nodes["n0"].jobs.status("job@1")
 
 
-@pytest.mark.parametrize("error", REASONS, ids=lambda error: error.message)
-@pytest.mark.parametrize(("nodes", "tasks"), [(1, 1), (1, MANY), (3, 1), (3, MANY), (20, MANY)])
+@pytest.mark.parametrize(
+    ("error", "nodes", "tasks"),
+    [
+        *((error, *size) for error in REASONS for size in ((1, 1), (3, 1), (3, MANY))),
+        (FULL, 1, MANY),
+        (FULL, 20, MANY),
+        (REASONS[3], 20, MANY),
+    ],
+    ids=lambda value: getattr(value, "message", None),
+)
 async def test_a_job_that_no_node_can_run_ends_within_a_minute(world, pack, error, nodes, tasks):
     await world.start(*(f"n{number}" for number in range(nodes)))
     await submit(world, pack, error, tasks)

@@ -115,8 +115,7 @@ async def test_a_node_runs_as_many_tasks_as_fit(site, options, most):
     assert most == site.most("a")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 async def test_drawn_jobs_all_finish_and_no_node_runs_more_than_it_has(site, seed):
     rng = random.Random(seed)
     has = {
@@ -317,7 +316,6 @@ async def test_a_failing_task_does_not_wait_for_nodes_that_do_not_fit(site, worl
     assert text in (await world.ended("n0", "a")).error.message
 
 
-@pytest.mark.slow
 async def test_without_backups_attempts_behind_a_long_one_go_to_idle_nodes(site):
     for name in ("n0", "n1"):
         await site.start(name, 1)

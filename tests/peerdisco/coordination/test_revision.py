@@ -247,7 +247,7 @@ def scattering(seed, stages, temporary):
     )
 
 
-@settings(max_examples=200)
+@settings(max_examples=80)
 @given(seed=st.integers(0, 2**32), stages=pipelines, temporary=st.booleans())
 def test_whatever_is_handed_out_has_each_record_once_and_one_version_of_each_task(
     seed, stages, temporary

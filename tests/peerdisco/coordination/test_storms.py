@@ -19,8 +19,9 @@ TROUBLES = 100
 """Then the storm is over: on a busy machine tasks take longer than its pauses, and never end."""
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize(
+    "seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 7))]
+)
 async def test_a_job_comes_out_exactly_right_of_any_storm(world, pack, faults, seed):
     """And what tasks print is told once, in order."""
     rng = random.Random(seed)
