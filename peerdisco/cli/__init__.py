@@ -10,7 +10,7 @@ from __future__ import annotations
 
 def main() -> None:
     """Run the command line and exit."""
-    from peerdisco.host.streams import open_standard_streams
+    from peerdisco.host.streams import drop_unwritten_errors, open_standard_streams
 
     open_standard_streams()  # before anything else is opened
     from peerdisco.host.command_line import hide_secrets
@@ -21,4 +21,7 @@ def main() -> None:
     guard_terminal()
     from peerdisco.cli.start import peerdisco
 
-    peerdisco(prog_name="peerdisco")
+    try:
+        peerdisco(prog_name="peerdisco")
+    finally:
+        drop_unwritten_errors()

@@ -1,4 +1,4 @@
-"""Opens standard streams that were closed when this process started.
+"""Standard streams that were closed when this process started, or cannot be written.
 
 Some service managers and launchers close them. The next file or socket would then get descriptor 1
 or 2, and with it everything that, for instance, a C library writes there.
@@ -26,6 +26,14 @@ def open_standard_streams() -> None:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
         if getattr(sys, name) is None:
             setattr(sys, name, _failing_input() if name == "stdin" else _discarding_output(number))
+
+
+def drop_unwritten_errors() -> None:
+    """Discard what standard error cannot take, as on a full disk: Python would exit with 120."""
+    try:
+        sys.stderr.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
 
 
 def _discarding_output(number: int) -> io.TextIOWrapper:
