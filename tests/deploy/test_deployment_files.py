@@ -115,7 +115,6 @@ def test_shellcheck_accepts_the_slurm_script():
     judge("shellcheck", SBATCH)
 
 
-@pytest.mark.slow
 def test_the_manifest_fits_the_schemas_of_kubernetes():
     pytest.importorskip("kubernetes_validate")
     judge(Path(sys.executable).with_name("kubernetes-validate"), "--strict", MANIFEST)
@@ -165,7 +164,6 @@ def test_services_report_when_they_are_ready_and_slurm_lends_them_a_machine(netw
     assert [] == list(lent.path("/scratch").iterdir())
 
 
-@pytest.mark.slow
 @on_a_network
 def test_the_services_of_compose_become_one_healthy_cluster(network):
     secret, machines = secrets.token_hex(32), []

@@ -10,8 +10,6 @@ import pytest
 from tests.examples.conftest import TIMEOUT_S
 from tests.examples.test_guide import blocks
 
-pytestmark = pytest.mark.slow
-
 GUIDE = Path(__file__).parents[2] / "docs/ddfs.md"
 BEGINNING, *SECTIONS = GUIDE.read_text(encoding="utf-8").split("\n## ")
 EXAMPLES = {section.partition("\n")[0]: section for section in SECTIONS}
@@ -32,6 +30,8 @@ def test_an_example_prints_what_the_guide_shows(run, environment, tmp_path, name
         check=False,
     )
     assert 0 == shell.returncode, shell.stderr
-    printed = shell.stdout + run("-", stdin=blocks(section, "python"))
+    printed = shell.stdout
+    if program := blocks(section, "python"):
+        printed += run("-", stdin=program)
     assert printed
     assert blocks(section, "text") == printed

@@ -13,8 +13,6 @@ import pytest
 
 from peerdisco.host.free_ports import free_ports
 
-pytestmark = pytest.mark.slow
-
 GUIDE = Path(__file__).parents[2] / "docs/jobs.md"
 LIBRARIES = {
     "numpy and pandas": ["pandas"],

@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
-
 WORKERS = Path(__file__).parents[2] / "examples/workers"
 
 

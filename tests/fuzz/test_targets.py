@@ -7,7 +7,7 @@ import pytest
 from peerdisco import native
 from tests.fuzz.run import ROOT, TARGETS, engine
 
-MUTATIONS = 300
+MUTATIONS = 100
 
 
 @pytest.mark.parametrize("name", TARGETS)

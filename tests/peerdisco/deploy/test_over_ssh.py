@@ -238,8 +238,8 @@ def test_libraries_that_do_not_work_on_a_host_come_from_its_index(net):
     for line in requires("peerdisco"):
         if ";" not in line:
             index.add_installed(re.split(r"[^\w-]", line)[0])
-    # What is sent lacks a library, as if that were linked to something of this machine.
-    lacking = "_all = _files\n_files = lambda one: () if one.name == 'msgspec' else _all(one)\n"
+    # What is sent lacks the libraries, as if they were linked to something of this machine.
+    lacking = "_all = _files\n_files = lambda one: _all(one) if one.name == 'peerdisco' else ()\n"
     build = other_build(net, "lacking", "deploy/build.py", lacking)
 
     with (host.folder / "etc/pip.conf").open("a") as settings:
