@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from peerdisco.client.transport.connection import Connection
 from peerdisco.errors import PeerdiscoError, TimedOut
@@ -56,20 +56,25 @@ class DaemonProcess:
     def start(self, join: str | None = None) -> None:
         """Start the process; `wait_ready` waits until it can be used."""
         self.root.mkdir(parents=True, exist_ok=True)
-        command = [
-            sys.executable, "-m", "peerdisco",
+        arguments = [
             "--data", str(self.root), "--name", self.name,
             "--listen", f"{HOST}:{self.peer_port}", "--http", self.http,
             *self._options,
             *(("--join", "-") if join else ()),
         ]  # fmt: skip
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(  # noqa: S603 - our own command
-                command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=_environment()
-            )
+            self.process = self._launch(arguments, _environment(), log)
         assert self.process.stdin is not None
         with contextlib.suppress(BrokenPipeError), self.process.stdin as stdin:
             stdin.write(((join or "") + "\n").encode())
+
+    def _launch(
+        self, arguments: Sequence[str], environment: dict[str, str], log: IO[bytes]
+    ) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "peerdisco", *arguments]
+        return subprocess.Popen(  # noqa: S603 - our own command
+            command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment
+        )
 
     def is_ready(self, members: int = 1) -> bool:
         """Whether it sees `members` living nodes with data. PeerdiscoError if it has exited."""
@@ -128,9 +133,11 @@ class DaemonProcess:
 
 
 @contextlib.contextmanager
-def daemons(root: Path, count: int, options: Sequence[str] = ()) -> Iterator[list[DaemonProcess]]:
+def daemons(
+    root: Path, count: int, options: Sequence[str] = (), kind: type[DaemonProcess] = DaemonProcess
+) -> Iterator[list[DaemonProcess]]:
     """A cluster of `count` daemons, joined by token; stopped at the end."""
-    nodes = [DaemonProcess(root, f"node-{number + 1}", options) for number in range(count)]
+    nodes = [kind(root, f"node-{number + 1}", options) for number in range(count)]
     try:
         nodes[0].start()
         nodes[0].wait_ready()

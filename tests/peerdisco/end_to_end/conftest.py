@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 import time
+from contextlib import suppress
+from tempfile import TemporaryFile
 
 import pytest
 
@@ -14,6 +15,7 @@ from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess, daemons
+from tests.peerdisco.end_to_end import forks
 
 WAIT_S = 60.0
 
@@ -24,21 +26,37 @@ class CommandLine:
     def __call__(self, *arguments, peer="", code=0, stdin=""):
         """Run a command to its end and check its exit code."""
         environment = {k: v for k, v in os.environ.items() if not k.startswith("PEERDISCO")}
-        done = subprocess.run(
-            [sys.executable, "-m", "peerdisco", *arguments],
-            capture_output=True,
-            input=stdin if isinstance(stdin, bytes) else stdin.encode(),
-            env={**environment, **({"PEERDISCO": peer} if peer else {})},
-            timeout=60,
-            check=False,
-        )
-        out, err = done.stdout.decode("latin-1"), done.stderr.decode()
-        assert code is None or done.returncode == code, f"exit code {done.returncode}: {err}"
-        return subprocess.CompletedProcess(done.args, done.returncode, out, err)
+        environment |= {"PEERDISCO": peer} if peer else {}
+        with TemporaryFile() as stdout, TemporaryFile() as stderr:
+            process = forks.start(arguments, environment, stdout, stderr)
+            try:
+                with suppress(BrokenPipeError), process.stdin as pipe:
+                    pipe.write(stdin if isinstance(stdin, bytes) else stdin.encode())
+                status = process.wait(WAIT_S)
+            finally:
+                process.kill()
+                process.wait()
+            stdout.seek(0)
+            stderr.seek(0)
+            out, err = stdout.read().decode("latin-1"), stderr.read().decode()
+        assert code is None or status == code, f"exit code {status}: {err}"
+        return subprocess.CompletedProcess(process.args, status, out, err)
 
     def json(self, *arguments, peer):
         """The JSON output of a command."""
         return json.loads(self(*arguments, "--json", peer=peer).stdout)
+
+
+class ForkedDaemon(DaemonProcess):
+    """A daemon that starts without importing; see `forks.py`."""
+
+    def _launch(self, arguments, environment, log):
+        return forks.start(arguments, environment, log, log)
+
+
+def forked_daemons(root, count, options=()):
+    """A cluster of a test's own, stopped at the end of the block."""
+    return daemons(root, count, options, ForkedDaemon)
 
 
 class Nodes:
@@ -48,9 +66,9 @@ class Nodes:
         self.root = root
         self._started: list[DaemonProcess] = []
 
-    def __call__(self, name, *options, join=None, wait=True):
-        """Start a node; with `wait`, until it is ready."""
-        node = DaemonProcess(self.root, name, options)
+    def __call__(self, name, *options, join=None, wait=True, fork=True):
+        """Start a node; with `wait`, until it is ready; without `fork`, in a new interpreter."""
+        node = (ForkedDaemon if fork else DaemonProcess)(self.root, name, options)
         self._started.append(node)
         node.start(join)
         if wait:
@@ -71,14 +89,18 @@ def client(node):
 def wait_until(condition, what, timeout_s=WAIT_S):
     """Wait until a condition holds in other processes."""
     deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {timeout_s:.0f} s: {what}"
-        time.sleep(0.05)
+    while True:
+        asked = time.monotonic()
+        if condition():
+            return
+        now = time.monotonic()
+        assert now < deadline, f"not within {timeout_s:.0f} s: {what}"
+        time.sleep(min(0.05 + 3 * (now - asked), 0.5))  # some conditions run a command
 
 
 @pytest.fixture(scope="package")
 def three(tmp_path_factory):
-    """A cluster of three nodes, which tests must not damage."""
+    """A cluster of three nodes, which tests must not damage. Each has its own interpreter."""
     with daemons(tmp_path_factory.mktemp("three"), 3, ("--slots", "2")) as nodes:
         yield nodes
 

@@ -18,8 +18,6 @@ from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.host.free_ports import free_ports
 
-pytestmark = pytest.mark.slow
-
 HOST = "127.0.0.1"
 Until = Callable[..., None]
 

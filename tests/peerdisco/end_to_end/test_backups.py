@@ -23,8 +23,6 @@ from peerdisco.dataflow import read_records
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_webui.rest.messages import TagPage
 
-pytestmark = pytest.mark.slow
-
 TABLE = b"user,note\n" + b"".join(b'u%d,"two\nlines"\n' % n for n in range(2000))
 LARGE = random.Random(1).randbytes(5 << 20)
 

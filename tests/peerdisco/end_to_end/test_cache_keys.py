@@ -9,8 +9,6 @@ import pytest
 
 from peerdisco import Job
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = """
 import collections, dataclasses, enum, sys
 from peerdisco import Job, JobError

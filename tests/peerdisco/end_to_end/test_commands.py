@@ -1,10 +1,6 @@
 """`peerdisco job stream` on three real nodes."""
 
-import pytest
-
 from peerdisco import DDFS, Command, Job
-
-pytestmark = pytest.mark.slow
 
 
 def test_unix_programs_count_the_words_of_a_file(three, peerdisco, tmp_path):

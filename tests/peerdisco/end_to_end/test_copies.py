@@ -3,12 +3,8 @@
 import shutil
 import time
 
-import pytest
-
 from peerdisco.demo.nodes import join_token_of
 from peerdisco_gossip.duplicates import KNOWN_S
-
-pytestmark = pytest.mark.slow
 
 
 def test_the_copy_stops_and_the_cluster_keeps_the_original(nodes, peerdisco, until):

@@ -21,8 +21,6 @@ from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 RANGE_BYTES = 10 << 20
 """Disco reads blobs in ranges of so many bytes."""

@@ -18,8 +18,6 @@ from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.demo.nodes import DaemonProcess
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 SIZE_MB = 24
 
@@ -65,6 +63,8 @@ def test_a_full_disk_loses_no_acknowledged_data(
     small_disk, nodes, connect_to, until, peerdisco, tmp_path
 ):
     """First a file is too big, then the disk is full, then even the reserve is gone."""
+    # Elsewhere: if Python cannot flush a log at its exit, it changes the exit code to 120.
+    (small_disk / "full.log").symlink_to(tmp_path / "full.log")
     node = nodes("full")
     rng = random.Random(3)
     kept = rng.randbytes(1 << 20)

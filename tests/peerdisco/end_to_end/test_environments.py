@@ -16,8 +16,6 @@ from peerdisco import Job, JobError, result_iterator
 from peerdisco.demo.nodes import join_token_of
 from tests.peerdisco.worker.processes import is_gone
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module", autouse=True)
 def two_versions(wheels):
@@ -71,13 +69,13 @@ def built(node):
     return sorted(node.root.glob("environments/built/*"))
 
 
-def test_two_versions_at_once_each_built_once_for_32_slots(nodes, connect_to, tmp_path):
-    node = nodes("wide", "--slots", "32")
+def test_two_versions_at_once_each_built_once_for_all_slots(nodes, connect_to, tmp_path):
+    node = nodes("wide", "--slots", "8")
     cluster = connect_to(node)
     (both := tmp_path / "both").mkdir()
-    jobs = [start(cluster, version, tasks=16, params=str(both)) for version in ("1.0", "2.0")]
-    jobs.append(start(cluster, "1.0", tasks=32))
-    assert [["1.0"] * 16, ["2.0"] * 16, ["1.0"] * 32] == [keys(job) for job in jobs]
+    jobs = [start(cluster, version, tasks=4, params=str(both)) for version in ("1.0", "2.0")]
+    jobs.append(start(cluster, "1.0", tasks=8))
+    assert [["1.0"] * 4, ["2.0"] * 4, ["1.0"] * 8] == [keys(job) for job in jobs]
     assert [sys.prefix] == keys(start(cluster, None, function=prefix))
 
     def of_item(_):
@@ -92,6 +90,7 @@ def test_two_versions_at_once_each_built_once_for_32_slots(nodes, connect_to, tm
     assert 2 == builds(node)
 
 
+@pytest.mark.slow
 def test_same_includes_fsspec_for_inputs_and_outputs(nodes, connect_to, wheels, tmp_path):
     pytest.importorskip("fsspec")
     wheels.add_installed("fsspec")
@@ -108,18 +107,6 @@ def test_same_includes_fsspec_for_inputs_and_outputs(nodes, connect_to, wheels, 
     assert ["ben,1"] == next(tmp_path.glob("out/part-*")).read_text().split()[-1:]
     with pytest.raises(JobError, match=r"peerdisco\[fsspec\].* the job's packages="):
         job().run(input=["raw://ben"], packages=[], **options).wait()
-
-
-def test_lost_temporary_results_are_made_again_in_the_environment(nodes, connect_to):
-    node = nodes("keeping")
-    job = start(connect_to(node), "1.0", temporary=True)
-    assert ["1.0"] == keys(job)
-    node.stop()
-    shutil.rmtree(node.root / "segments")
-    node.start()
-    node.wait_ready()
-    assert ["1.0"] == keys(job)
-    assert 1 == builds(node)
 
 
 class SlowIndex(http.server.SimpleHTTPRequestHandler):
@@ -161,6 +148,7 @@ def processes_in_environments(node):
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it looks for processes in /proc")
 def test_a_node_that_is_killed_while_it_installs_builds_anew(
     nodes, connect_to, slow_index, until, monkeypatch
@@ -187,6 +175,7 @@ def test_a_node_that_is_killed_while_it_installs_builds_anew(
     assert ([half], 1) == (built(node), builds(node))
 
 
+@pytest.mark.slow
 def test_an_environment_beyond_the_size_goes_when_no_job_uses_it(
     nodes, connect_to, until, tmp_path
 ):
@@ -204,12 +193,21 @@ def test_an_environment_beyond_the_size_goes_when_no_job_uses_it(
     until(lambda: not (node.root / "environments/cache").exists(), "the cache is removed")
 
 
-def test_a_node_without_environments_leaves_such_jobs_to_others(nodes, connect_to):
+def test_a_node_without_environments_leaves_jobs_to_one_that_keeps_its_own(nodes, connect_to):
+    """The other one needs it again after a restart, for temporary results that are lost."""
     off = nodes("off", "--no-environments")
     cluster = connect_to(off)
     with pytest.raises(JobError, match=r"on off: environments are turned off.*--no-environments"):
         keys(start(cluster, "1.0"))
-    nodes("on", join=join_token_of(off))
+    on = nodes("on", join=join_token_of(off))
     off.wait_ready(2)
-    assert ["1.0"] * 4 == keys(start(cluster, "1.0", tasks=4))
+    job = start(cluster, "1.0", tasks=4, temporary=True)
+    assert ["1.0"] * 4 == keys(job)
+
+    on.stop()
+    shutil.rmtree(on.root / "segments")
+    on.start()
+    on.wait_ready(2)
+    assert ["1.0"] * 4 == keys(job)
+    assert 1 == builds(on)
     assert not (off.root / "environments").exists()

@@ -4,8 +4,6 @@ import pytest
 
 from peerdisco.demo.nodes import join_token_of
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_node_is_listed_as_ephemeral_and_one_that_is_idle_ends(nodes, peerdisco, until):
     lasting = nodes("lasting")

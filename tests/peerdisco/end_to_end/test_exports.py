@@ -24,8 +24,6 @@ from peerdisco import DDFS, Job, result_iterator
 from peerdisco.client.target import parse_target
 from tests.peerdisco.end_to_end.conftest import client, wait_until
 
-pytestmark = pytest.mark.slow
-
 PNG = b"\x89PNG\r\n\x1a\n" + bytes(40)
 
 

@@ -2,14 +2,11 @@
 
 import os
 import signal
-import time
 
 import pytest
 
 from peerdisco import Job, JobError, NotFound, Refused, jobpack
 from peerdisco.messages import Grouping, JobSpec, Stage
-
-pytestmark = pytest.mark.slow
 
 WAIT_S = 60
 
@@ -109,12 +106,10 @@ def test_other_failures_are_reported(cluster, arguments, told):
     assert told in str(failure(cluster, **{"input": ["raw://x"], **arguments}))
 
 
-def test_a_job_that_waits_for_a_web_server_says_so(cluster):
+def test_a_job_that_waits_for_a_web_server_says_so(cluster, until):
     """The server may return within a few minutes."""
     job = Job("waiting", cluster).run(input=["http://127.0.0.1:1/x"], map=words)
-    deadline = time.monotonic() + WAIT_S
-    while not any("http://127.0.0.1:1/x" in text for _, (_, _, text) in job.events()):
-        assert time.monotonic() < deadline
+    until(lambda: any("http://127.0.0.1:1/x" in text for _, (_, _, text) in job.events()), "told")
     job.kill()
 
 

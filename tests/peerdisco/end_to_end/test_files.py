@@ -9,13 +9,9 @@ import subprocess
 import sys
 from collections.abc import Callable
 
-import pytest
-
 from peerdisco import DDFS, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
-
-pytestmark = pytest.mark.slow
 
 Connect = Callable[[DaemonProcess], Cluster]
 

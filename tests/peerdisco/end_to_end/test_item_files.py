@@ -11,8 +11,6 @@ from peerdisco.client.errors import NotFound
 from peerdisco.messages import FILES_LEFT
 from peerdisco.worker.process.shell import Shell
 
-pytestmark = pytest.mark.slow
-
 
 def write(name):
     os.makedirs("out", exist_ok=True)

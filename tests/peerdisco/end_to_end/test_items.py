@@ -20,8 +20,6 @@ from peerdisco.client.items.item_job import Closed, Failure, ItemJob
 from peerdisco.client.names import input_tag
 from peerdisco.items import blocks
 
-pytestmark = pytest.mark.slow
-
 SCALE = 1
 MODEL = None
 STATE: dict[str, int] = {}

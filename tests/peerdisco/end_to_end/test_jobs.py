@@ -16,8 +16,6 @@ from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.messages import Grouping, JobSpec, Stage
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 TEXT = "the cat and the dog\nand the bird\n" * 50
 COUNTS = {"the": 150, "cat": 50, "and": 100, "dog": 50, "bird": 50}

@@ -15,8 +15,6 @@ from peerdisco import DDFS, Job, JobError
 from peerdisco.demo.nodes import join_token_of
 from peerdisco.functions import Task, parquet_reader
 
-pytestmark = pytest.mark.slow
-
 ROWS = 18_000
 TEXT = b"".join(b"line %d %s\n" % (number, b"x" * 1000) for number in range(3000))
 

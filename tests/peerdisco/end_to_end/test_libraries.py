@@ -10,8 +10,6 @@ import pytest
 
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 
-pytestmark = pytest.mark.slow
-
 
 def install(folder, module, name, version):
     """Install a module as pip would."""

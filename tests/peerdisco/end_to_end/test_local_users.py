@@ -21,18 +21,18 @@ from peerdisco.client.resolve import is_node
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.daemon.daemon import start_embedded
-from peerdisco.demo.nodes import DaemonProcess, daemons, join_token_of
+from peerdisco.demo.nodes import DaemonProcess, join_token_of
 from peerdisco.errors import PeerdiscoError
+from tests.peerdisco.end_to_end.conftest import ForkedDaemon, forked_daemons
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
 from tests.released.nodes import RELEASE, NoHistory, environment, take_out, unpack
 
 if TYPE_CHECKING:
     from tests.peerdisco.end_to_end.conftest import CommandLine, Nodes
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="this machine's kernel tells no users"),
-]
+pytestmark = pytest.mark.skipif(
+    sys.platform != "linux", reason="this machine's kernel tells no users"
+)
 Until = Callable[..., None]
 ARCHIVE = Path(__file__).parents[2] / "released" / "format-2.tar.xz"
 
@@ -190,7 +190,7 @@ def test_a_new_secret_revokes_all_tokens_and_keeps_all_data(
     peerdisco: CommandLine, tmp_path: Path
 ) -> None:
     """The procedure of docs/security.md."""
-    with daemons(tmp_path, 2) as nodes:
+    with forked_daemons(tmp_path, 2) as nodes:
         first, peers = nodes[0], ",".join(node.http for node in nodes)
         token = parse_target(peerdisco("token", "create", peer=first.http).stdout).token
         bearer = {"Authorization": f"Bearer {token}"}
@@ -209,7 +209,7 @@ def test_a_new_secret_revokes_all_tokens_and_keeps_all_data(
         assert [["raw://x"]] == peerdisco.json("ddfs", "urls", "kept", peer=peers)
         peerdisco("ddfs", "tag", "kept", "raw://y", peer=peers)
         assert 401 == ask(address_of(first), "/api/v1/members", headers=bearer)
-        late = DaemonProcess(tmp_path, "late")
+        late = ForkedDaemon(tmp_path, "late")
         late.start(join)
         with pytest.raises(PeerdiscoError, match="different fingerprint"):
             late.wait_ready()

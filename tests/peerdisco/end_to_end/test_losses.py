@@ -10,9 +10,8 @@ from peerdisco import DDFS, Job, Unavailable, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.demo.nodes import DaemonProcess, daemons
-
-pytestmark = pytest.mark.slow
+from peerdisco.demo.nodes import DaemonProcess
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 Connect = Callable[[DaemonProcess], Cluster]
 Until = Callable[..., None]
@@ -38,7 +37,7 @@ def test_a_cluster_survives_one_loss_and_reads_survive_two(tmp_path, connect_to,
     """One test, since a cluster of its own takes seconds to start."""
     data = random.Random(1).randbytes(2 * (1 << 20))
     (tmp_path / "data").write_bytes(data)
-    with daemons(tmp_path / "nodes", 3, ("--slots", "2")) as nodes:
+    with forked_daemons(tmp_path / "nodes", 3, ("--slots", "2")) as nodes:
         cluster = connect_to(nodes[0])
         files = DDFS(cluster)
         files.push("kept:data", [tmp_path / "data"])

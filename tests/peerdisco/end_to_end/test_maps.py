@@ -15,9 +15,7 @@ import peerdisco as package
 from peerdisco import JobError, Map
 from peerdisco.client.resolve import is_node
 from peerdisco.client.target import LOCAL
-from peerdisco.demo.nodes import daemons
-
-pytestmark = pytest.mark.slow
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 WAITING = """
 import os, sys, time, peerdisco
@@ -38,6 +36,8 @@ def program(*arguments, peer="", **streams):
     return subprocess.Popen(
         [sys.executable, "-c", WAITING, *map(str, arguments)],
         env={**environment, "TERM": "xterm", **({"PEERDISCO": peer} if peer else {})},
+        # A shell starts background jobs, and so maybe the tests, with Ctrl-C ignored.
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, **streams},
     )
 
@@ -110,7 +110,7 @@ def test_the_node_that_leads_a_map_and_serves_its_program_may_die(tmp_path, conn
             time.sleep(0.02)
         return number**3
 
-    with daemons(tmp_path, 3, ("--slots", "1")) as nodes:
+    with forked_daemons(tmp_path, 3, ("--slots", "1")) as nodes:
         results = package.map(cube, range(1000), peer=connect_to(nodes[0]))
         values = iter(results)
         before = next(values)

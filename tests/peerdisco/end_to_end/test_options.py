@@ -9,8 +9,6 @@ import pytest
 from peerdisco import Job, JobError, result_iterator
 from peerdisco.functions import Params
 
-pytestmark = pytest.mark.slow
-
 WAIT_S = 60
 
 

@@ -1,4 +1,4 @@
-"""Jobs that bring their packages, on real daemons that have neither these nor an index."""
+"""Jobs that bring their packages, on a real daemon that has neither these nor an index."""
 
 import os
 import shutil
@@ -14,32 +14,36 @@ from peerdisco.client import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.demo.nodes import daemons
 from peerdisco.host import uv
 from peerdisco.host.own_platform import own_platform
 from tests.package_index import PASSWORD, USER, private_index
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 from tests.wheels import build_wheel, find_python, write_project
 
-pytestmark = pytest.mark.slow
 OTHER = "3.12" if jobpack.PYTHON == "3.13" else "3.13"
 
 
 @pytest.fixture(scope="module")
-def two(wheels, tmp_path_factory):
-    """Nodes whose uv knows the folder of wheels, and which find another Python if there is one."""
+def pythons(tmp_path_factory):
+    """A folder on the node's PATH."""
+    return tmp_path_factory.mktemp("bin")
+
+
+@pytest.fixture(scope="module")
+def node(wheels, pythons, tmp_path_factory):
+    """Its uv knows the folder of wheels. One is enough, since each would build the same."""
     wheels.add("tiny", "1.0")
     wheels.add("tiny", "2.0")
     wheels.add("other", "1.0")
     with pytest.MonkeyPatch.context() as patch:
-        folder = tmp_path_factory.mktemp("bin")
-        patch.setenv("PATH", f"{folder}{os.pathsep}{os.environ['PATH']}")
-        with daemons(tmp_path_factory.mktemp("two"), 2, ("--slots", "1")) as nodes:
-            yield nodes, folder
+        patch.setenv("PATH", f"{pythons}{os.pathsep}{os.environ['PATH']}")
+        with forked_daemons(tmp_path_factory.mktemp("bare"), 1, ("--slots", "2")) as [started]:
+            yield started
 
 
 @pytest.fixture
-def cluster(two):
-    connected = Cluster(Session(parse_target(two[0][0].http)))
+def cluster(node):
+    connected = Cluster(Session(parse_target(node.http)))
     yield connected
     connected.session.close()
 
@@ -135,10 +139,12 @@ def of_mylib(cluster, *packages):
     return {of_job, *peerdisco.map(value, [0], peer=cluster, packages=packages)}
 
 
+@pytest.mark.slow
 def test_the_folder_of_a_project_does_not_hide_its_package(cluster, beside):
     assert {1} == of_mylib(cluster, write_project(beside / "mylib", "mylib", "value = 1"))
 
 
+@pytest.mark.slow
 def test_a_named_wheel_counts_and_not_the_working_copy(cluster, beside, monkeypatch, capsys):
     project = write_project(beside / "project", "mylib", "value = 'edited'")
     install = ("pip", "install", "-q", "--python", sys.executable, "-e", project, "--target")
@@ -158,6 +164,7 @@ def test_an_own_module_with_the_name_of_a_package_gives_a_warning(cluster, besid
         assert {"own"} == of_mylib(cluster, build_wheel(beside, "mylib", "0.8"))
 
 
+@pytest.mark.slow
 def test_a_terminal_shows_what_takes_long(cluster, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("peerdisco.client.jobs.progress.is_interactive", lambda: True)
     monkeypatch.setattr("peerdisco.client.job.PAUSE_S", 0.0)
@@ -169,12 +176,13 @@ def test_a_terminal_shows_what_takes_long(cluster, tmp_path, monkeypatch, capsys
     assert "Status: ready" == last
 
 
-def test_a_file_whose_import_fails_here_gets_advice(two, tmp_path, peerdisco):
+def test_a_file_whose_import_fails_here_gets_advice(node, tmp_path, peerdisco):
     (program := tmp_path / "job.py").write_text("import absent_here")
     words = ("job", "submit", str(program), "raw://a", "--packages", "absent_here")
-    assert "Install absent_here here" in peerdisco(*words, peer=two[0][0].http, code=None).stderr
+    assert "Install absent_here here" in peerdisco(*words, peer=node.http, code=None).stderr
 
 
+@pytest.mark.slow
 def test_with_same_an_executor_follows_what_its_calls_import(
     cluster, wheels, tmp_path, monkeypatch
 ):
@@ -204,7 +212,7 @@ def test_debuggers_say_that_they_use_the_libraries_of_the_program(cluster):
 
 
 def test_a_private_index_serves_nodes_that_never_learn_its_password(
-    two, cluster, wheels, tmp_path, monkeypatch, peerdisco
+    node, cluster, wheels, tmp_path, monkeypatch, peerdisco
 ):
     (folder := tmp_path / "private").mkdir()
     build_wheel(folder, "app", "1.0", "answer = 42")
@@ -219,18 +227,18 @@ def test_a_private_index_serves_nodes_that_never_learn_its_password(
             monkeypatch.delenv(name)
         monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
         words = ("job", "submit", str(program), "raw://a", "--packages", "script")
-        name = peerdisco.json(*words, peer=two[0][0].http)["name"]
+        name = peerdisco.json(*words, peer=node.http)["name"]
     assert [("a", 42)] == list(Job(name, cluster).result())
     seen = [cluster.job_pack(name), repr((cluster.events(name), cluster.job(name))).encode()]
     with cluster.session.stream("GET", f"/jobs/{name}") as page:
-        seen += [page.read(), *(node.log.read_bytes() for node in two[0])]
+        seen += [page.read(), node.log.read_bytes()]
     assert not [one for one in seen if PASSWORD.encode() in one or USER.encode() in one]
 
 
-def test_commands_find_the_programs_of_their_packages(two, wheels, peerdisco):
+def test_commands_find_the_programs_of_their_packages(node, wheels, peerdisco):
     entry = {"greet-1.0.dist-info/entry_points.txt": b"[console_scripts]\ngreet = greet:main\n"}
     wheels.add("greet", "1.0", "def main():\n    print('hello')", files=entry)
-    peer, packages = two[0][0].http, ("--packages", "greet,tiny>=1,<2")
+    peer, packages = node.http, ("--packages", "greet,tiny>=1,<2")
     assert "hello\n" == peerdisco("map", *packages, "greet", ":::", "a", peer=peer).stdout
     streamed = peerdisco("job", "stream", *packages, "--map", "greet", "raw://a", peer=peer)
     assert "hello" == streamed.stdout.strip()
@@ -267,8 +275,9 @@ except ImportError as error:
 """
 
 
-def test_a_script_of_another_python_runs_on_bare_nodes(two, wheels, tmp_path):
-    (two[1] / f"python{OTHER}").symlink_to(wheels.add_python(OTHER))
+@pytest.mark.slow
+def test_a_script_of_another_python_runs_on_bare_nodes(node, pythons, wheels, tmp_path):
+    (pythons / f"python{OTHER}").symlink_to(wheels.add_python(OTHER))
     site, root = tmp_path / "site-packages", Path(peerdisco.__file__).parents[1]
     (lock := tmp_path / "lock.txt").write_text(wheels.environment("tiny==1.0", python=OTHER).lock)
     install = ("pip", "install", "-q", "--python", find_python(OTHER), "--target", site, "-r", lock)
@@ -279,7 +288,7 @@ def test_a_script_of_another_python_runs_on_bare_nodes(two, wheels, tmp_path):
     variables = {
         "PYTHONPATH": os.pathsep.join(map(str, [site, *ours])),
         "PATH": f"{os.path.dirname(uv.find_uv())}{os.pathsep}{os.environ['PATH']}",
-        "PEERDISCO": two[0][0].http,
+        "PEERDISCO": node.http,
     }
     command = [find_python(OTHER), tmp_path / "job.py"]
     done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)

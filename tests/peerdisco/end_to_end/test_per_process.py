@@ -14,10 +14,8 @@ import pytest
 
 import peerdisco
 from peerdisco import Executor, Job, Stage, per_process
-from peerdisco.demo.nodes import daemons
 from peerdisco.functions import Params, this_host
-
-pytestmark = pytest.mark.slow
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 WAIT_S = 60
 SLOTS = 6
@@ -63,7 +61,7 @@ def runner(request):
 def single(tmp_path_factory):
     options = ("--slots", "1", "--gpus", "1", "--set", "execution.worker_idle_s=0.1")
     options += ("--set", "execution.worker_tasks_max=3")
-    with daemons(tmp_path_factory.mktemp("single"), 1, options) as (node,):
+    with forked_daemons(tmp_path_factory.mktemp("single"), 1, options) as (node,):
         yield node
 
 

@@ -13,11 +13,8 @@ from pathlib import Path
 import pytest
 
 from peerdisco import DDFS, Job, JobError, NotFound, Stage, result_iterator
-from peerdisco.demo.nodes import daemons
 from peerdisco.functions import Params, get, put, sum_combiner, sum_reduce, this_host, this_name
 from peerdisco.messages import Grouping
-
-pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 TEXT = "the cat and the dog\nand the bird\n" * 50
@@ -146,20 +143,6 @@ def test_temporary_results_are_read_by_the_next_job_and_by_programs(cluster, tex
         first.status()
 
 
-def test_temporary_results_of_a_dead_node_are_made_again(tmp_path, connect_to, text):
-    with daemons(tmp_path / "nodes", 3, ("--slots", "1")) as nodes:
-        cluster = connect_to(nodes[1])
-        job = Job("kept", cluster).run(
-            input=[text] * 6, map=words, reduce=sum_reduce, partitions=6, temporary=True
-        )
-        urls = job.wait(timeout=WAIT_S)
-        expected = {word: 6 * count for word, count in COUNTS.items()}
-        assert expected == dict(result_iterator(urls))
-        nodes[0].kill()
-        later = Job("later", cluster).run(input=urls, map=again, reduce=sum_reduce)
-        assert expected == results(later)
-
-
 def delete_segments(nodes, job):
     for node in nodes:
         shutil.rmtree(node.root / "segments" / job.name, ignore_errors=True)
@@ -265,7 +248,7 @@ def test_another_job_goes_on_from_the_finished_stages_of_a_dead_one(cluster, tex
     urls = job.stageresults("map")
     with pytest.raises(NotFound, match="not finished"):
         job.stageresults("reduce")
-    mended = Job("mended", cluster).run(input=urls, reduce=sum_reduce)
+    mended = Job("continued", cluster).run(input=urls, reduce=sum_reduce)
     assert COUNTS == results(mended)
     job.purge()
 

@@ -2,8 +2,6 @@
 
 import time
 
-import pytest
-
 from peerdisco import Job
 
 
@@ -35,7 +33,6 @@ def test_each_printed_line_is_one_event_in_order(cluster):
     assert all(lines.index(f"begin {one}") < lines.index(f"end {one}") for one in "ab")
 
 
-@pytest.mark.slow
 def test_printed_lines_survive_the_loss_of_their_node(nodes, connect_to, until):
     from peerdisco.demo.nodes import join_token_of
 

@@ -9,8 +9,6 @@ import pytest
 from peerdisco.client.resolve import is_node
 from peerdisco.client.target import LOCAL
 
-pytestmark = pytest.mark.slow
-
 PROGRAM = """
 import atexit
 import threading

@@ -5,8 +5,6 @@ import pytest
 
 from peerdisco.client.filesystem import DDFSFileSystem
 
-pytestmark = pytest.mark.slow
-
 CSV, PARQUET = "ddfs://sales/2026.csv", "ddfs://sales/2026.parquet"
 ROWS = 10_000
 SUM = ROWS * (ROWS - 1) // 2

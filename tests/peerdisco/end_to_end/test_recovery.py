@@ -1,19 +1,16 @@
 """A job whose group lost its majority for good is recovered by an operator and finishes."""
 
-import pytest
+import time
 
 from peerdisco import Job, result_iterator
-from peerdisco.demo.nodes import daemons
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
-pytestmark = pytest.mark.slow
-
-TASKS = 40
+TASKS = 6
 
 
-def slow(line, params):
-    import time
-
-    time.sleep(0.4)
+def held(line, gate):
+    while line != "0" and not gate.exists():
+        time.sleep(0.1)
     yield line, 1
 
 
@@ -23,10 +20,14 @@ def total(records, params):
 
 def test_a_job_continues_after_the_recovery_of_its_group(tmp_path, peerdisco, connect_to, until):
     """Two of three voters are lost; the layout's group recovers by itself when they return."""
-    with daemons(tmp_path, 3, ("--slots", "2")) as nodes:
+    gate = tmp_path / "go"
+    with forked_daemons(tmp_path, 3, ("--slots", "2")) as nodes:
         kept, *lost = nodes
         job = Job("kept", connect_to(kept)).run(
-            input=[f"raw://{number}" for number in range(TASKS)], map=slow, reduce=total
+            input=[f"raw://{number}" for number in range(TASKS)],
+            map=held,
+            reduce=total,
+            params=gate,
         )
         until(lambda: job.status().stages[0].done >= 1, "the first map is done")
         group = f"job/{job.name}"
@@ -53,6 +54,7 @@ def test_a_job_continues_after_the_recovery_of_its_group(tmp_path, peerdisco, co
         assert (kept.name, 1, [kept.name]) == (shown["leader"], shown["era"], shown["voters"])
         assert "loses any later entries that only" in shown["recovery"]
 
+        gate.touch()
         for node in lost:
             node.start()
         for node in nodes:

@@ -19,8 +19,6 @@ from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import make_grant
 from peerdisco_common.codec import encode
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 USAGE, UNREACHABLE, CONFIGURATION = 2, 4, 78
 JOIN_S = 15.0

@@ -4,10 +4,6 @@ import http.client
 import socket
 import ssl
 
-import pytest
-
-pytestmark = pytest.mark.slow
-
 
 def test_malformed_traffic_changes_nothing_and_fills_no_log(three, cluster):
     node = three[1]

@@ -7,8 +7,6 @@ import pytest
 from peerdisco import Job, JobError
 from peerdisco.functions import sum_reduce
 
-pytestmark = pytest.mark.slow
-
 
 def inverse(entry, params):
     yield "sum", 12 // int(entry)

@@ -9,8 +9,6 @@ import pytest
 from peerdisco import DDFS, Job, JobError
 from peerdisco.functions.commands import Command
 
-pytestmark = pytest.mark.slow
-
 NUMBERS = [f"raw://{number}" for number in range(4)]
 ROWS = [(a, b) for a in range(4) for b in range(10)]
 

@@ -7,8 +7,6 @@ import pytest
 from peerdisco import Columns, Command, Job, JobError, Stage
 from peerdisco.functions import get, put, sum_reduce, this_input_name, this_inputs
 
-pytestmark = pytest.mark.slow
-
 BAD = "raw://bad"
 
 

@@ -16,8 +16,6 @@ from peerdisco.client.resolve import connect, is_node
 from peerdisco.client.target import LOCAL
 from tests.peerdisco.cli.conftest import command
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def run(three, tmp_path, monkeypatch):

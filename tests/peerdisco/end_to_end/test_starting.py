@@ -17,8 +17,6 @@ from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 from peerdisco.security.tokens import parse_token
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 Until = Callable[..., None]
 WAIT_S = 60
@@ -70,7 +68,7 @@ def test_nodes_join_by_token_and_status_says_which_losses_they_survive(
     token = command.removeprefix("peerdisco --join ")
     assert token.startswith("pd1.")
     assert f"@127.0.0.1:{first.peer_port}" in token
-    second = nodes("second", "--join", token)
+    second = nodes("second", "--join", token, fork=False)
     second.wait_ready(members=2)
     if sys.platform == "linux":
         arguments = Path(f"/proc/{second.pid}/cmdline").read_text()  # as every user may

@@ -9,8 +9,6 @@ from peerdisco import Job, JobError, result_iterator
 from peerdisco.client import DDFS
 from peerdisco.dataflow.texts.csv_rows import csv_reader
 
-pytestmark = pytest.mark.slow
-
 
 def by_city(row, params):
     yield row["city"], int(row["sold"])

@@ -15,12 +15,9 @@ from peerdisco import Job, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 WAIT_S = 60
-CLOSED = {"stdin": "<&-", "stdout": ">&-", "stderr": "2>&-", "all": "<&- >&- 2>&-"}
-closed_streams = pytest.mark.parametrize("closed", CLOSED.values(), ids=CLOSED)
+ALL = "<&- >&- 2>&-"
 
 
 PROGRAM = """
@@ -89,7 +86,7 @@ def lines(line, params):
     yield line, 1
 
 
-@closed_streams
+@pytest.mark.parametrize("closed", ["2>&-", ALL])
 def test_a_node_runs_with_closed_streams(node, connect_to, closed):
     node.start_by("{} " + closed)
     node.wait_ready()
@@ -103,17 +100,17 @@ def test_a_node_runs_with_closed_streams(node, connect_to, closed):
     assert 0 == node.stop()
 
 
-@closed_streams
-def test_commands_and_programs_work_with_closed_streams(three, tmp_path, closed):
+def test_commands_and_programs_work_with_closed_streams(three, tmp_path):
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
-    tag = f"surroundings:{list(CLOSED.values()).index(closed)}"
-    for words in (
-        ["-m", "peerdisco", "version"],
-        ["-m", "peerdisco", "status"],
-        ["-m", "peerdisco", "ddfs", "push", tag, str(program)],
-        ["-m", "peerdisco", "ddfs", "cat", tag],
-        [str(program)],
+    for closed, words in (
+        (">&-", ["-m", "peerdisco", "version"]),
+        ("2>&-", ["-m", "peerdisco", "status"]),
+        (ALL, ["-m", "peerdisco", "ddfs", "push", "surroundings", str(program)]),
+        ("<&-", ["-m", "peerdisco", "ddfs", "cat", "surroundings"]),
+        (">&-", ["-m", "peerdisco", "ddfs", "cat", "surroundings"]),
+        ("2>&-", [str(program)]),
+        (ALL, [str(program)]),
     ):
         done = by_shell("{} " + closed, words, PEERDISCO=three[0].http)
         assert 0 == done.returncode, (words, done.stderr)

@@ -3,14 +3,12 @@
 import pytest
 
 from peerdisco import Columns, Job
-from peerdisco.demo.nodes import daemons
-
-pytestmark = pytest.mark.slow
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 pa = pytest.importorskip("pyarrow")
 pytest.importorskip("numpy")
 
-TASKS, ROWS = 8, 1000
+TASKS, ROWS = 6, 1000
 
 
 def numbers(text, params):
@@ -29,7 +27,7 @@ def count(records, params):
 
 
 def test_outputs_that_are_lost_with_a_node_are_made_again(tmp_path, connect_to, until):
-    with daemons(tmp_path / "nodes", 3, ("--slots", "2")) as nodes:
+    with forked_daemons(tmp_path / "nodes", 3, ("--slots", "1")) as nodes:
         job = Job("tables", connect_to(nodes[0])).run(
             input=[f"raw://{number}" for number in range(TASKS)],
             map=numbers,

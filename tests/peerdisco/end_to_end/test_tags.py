@@ -14,8 +14,6 @@ from peerdisco import DDFS, Job, JobError, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
 
-pytestmark = pytest.mark.slow
-
 Connect = Callable[[DaemonProcess], Cluster]
 SECRET = "a-very-secret-token"
 LINES = [f"{number} {'ab' * (number % 30)}\n" for number in range(20_000)]

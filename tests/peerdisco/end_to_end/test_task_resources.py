@@ -20,8 +20,6 @@ from peerdisco import map as map_items
 from peerdisco.client.errors import BadJob, StillRunning
 from tests.peerdisco.end_to_end.conftest import Nodes, client
 
-pytestmark = pytest.mark.slow
-
 WAIT_S = 60
 CUDA = "CUDA_VISIBLE_DEVICES"
 OPTIONS = ("--slots", "4", "--memory", "8G", "--labels", "ssd,gpu=a100")
@@ -112,11 +110,16 @@ def test_tasks_see_only_their_devices_and_nodes_show_them_as_taken(
             time.sleep(0.02)
         yield line, os.environ[CUDA]
 
+    def both_run():
+        """Figures are two seconds old at most, so the slots may be those of an earlier job."""
+        [member] = cluster.members()
+        return (4, (0.75, 0.75)) == (member.slots_busy, member.gpus_taken)
+
     gate = tmp_path / "gate"
     job = start(2, map=hold, params=str(gate), cpus=2, gpus=0.75, memory="1G", labels="gpu")
     cluster = client(node)
     try:
-        until(lambda: cluster.members()[0].slots_busy == 4, "both tasks run")
+        until(both_run, "both tasks run")
         [shown] = peerdisco.json("nodes", peer=node.http)
         cells = peerdisco("nodes", peer=node.http).stdout.rstrip("\n").split("\t")
         with urlopen(f"http://{node.http}/", timeout=WAIT_S) as response:

@@ -7,8 +7,6 @@ import pytest
 
 from peerdisco import DDFS, Job, PeerdiscoError, csv_reader, result_iterator
 
-pytestmark = pytest.mark.slow
-
 CUSTOMERS = b"M\xfcller\rjunior\r\nM\xf6ller\n"
 
 
@@ -62,7 +60,7 @@ def test_a_damaged_file_is_named_in_the_error(cluster, tmp_path):
     for source in (str(path), f"file://{path}", "tag://texts:damaged"):
         for options in ({}, {"map_reader": csv_reader}):
             with pytest.raises(PeerdiscoError, match=r"log\.bz2"):
-                run(cluster, source, **options)
+                run(cluster, source, retries=0, **options)
 
 
 def test_a_table_has_the_same_rows_wherever_it_is_stored(cluster, tmp_path):

@@ -1,12 +1,8 @@
 """Garbage collection, draining a node and lookups with real daemons and commands."""
 
-import pytest
-
 from peerdisco.client import DDFS
 from peerdisco.demo.nodes import join_token_of
 from tests.peerdisco.end_to_end.conftest import wait_until
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_dry_run_reads_everything_and_changes_nothing(three, cluster, peerdisco):

@@ -5,11 +5,7 @@ from __future__ import annotations
 import socket
 from functools import partial
 
-import pytest
-
 from peerdisco.api.uploads import SUSPENDED_MAX
-
-pytestmark = pytest.mark.slow
 
 SIZE = 40 << 20
 

@@ -17,8 +17,6 @@ import pytest
 
 from peerdisco import Job, JobError, result_iterator
 
-pytestmark = pytest.mark.slow
-
 WAIT_S = 60
 
 

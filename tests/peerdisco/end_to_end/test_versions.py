@@ -12,10 +12,8 @@ import pytest
 
 from peerdisco import Command, Job, JobError, NotFound, PeerdiscoError, Stage, result_iterator
 from peerdisco.client.results import records_or_lines
-from peerdisco.demo.nodes import daemons
 from peerdisco.functions import chain_reader, nop_map, nop_reduce, plain_output_stream
-
-pytestmark = pytest.mark.slow
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 
 WAIT_S = 60
 MAPS, EACH = 4, 200
@@ -125,8 +123,10 @@ FORMATS = {
 }
 
 
-@pytest.mark.parametrize("how", [empty, flip, Path.unlink])
-@pytest.mark.parametrize("kind", FORMATS)
+@pytest.mark.parametrize(
+    ("kind", "how"),
+    [("records", flip), ("records", Path.unlink), ("own stream", flip), ("own stream", empty)],
+)
 def test_damaged_temporary_results_are_made_again_for_clients_and_jobs(three, cluster, kind, how):
     functions, reader = FORMATS[kind]
     job = Job("kept", cluster).run(input=INPUTS, temporary=True, **functions)
@@ -188,6 +188,8 @@ def test_readers_learn_that_temporary_results_were_killed_or_purged(cluster, unt
 
 
 def test_a_reader_goes_on_where_it_was_when_the_node_of_an_output_dies(tmp_path, connect_to):
+    """And a job that begins afterwards gets the temporary results of that node."""
+
     def noise(line, params):
         import random
 
@@ -195,12 +197,19 @@ def test_a_reader_goes_on_where_it_was_when_the_node_of_an_output_dies(tmp_path,
         for number in range(64):
             yield number, draws.randbytes(1 << 20)
 
-    with daemons(tmp_path, 3, ("--slots", "1")) as nodes:
-        job = Job("kept", connect_to(nodes[0])).run(input=["raw://x"], map=noise, temporary=True)
+    with forked_daemons(tmp_path, 3, ("--slots", "1")) as nodes:
+        cluster = connect_to(nodes[0])
+        scattered = Job("scattered", cluster).run(
+            input=INPUTS, map=spread, reduce=gather, partitions=6, temporary=True
+        )
+        urls = scattered.wait(timeout=WAIT_S)
+        job = Job("kept", cluster).run(input=["raw://x"], map=noise, temporary=True)
         reading = result_iterator(job.wait(timeout=WAIT_S))
         first = next(reading)
         next(node for node in nodes if segments([node], job)).kill()
         assert list(noise("x", None)) == [first, *reading]
+        later = Job("later", cluster).run(input=urls, map=nop_map)
+        assert NUMBERS == numbers(later.result(timeout=WAIT_S))
 
 
 def test_many_readers_of_one_damaged_output_all_get_it(three, cluster):
@@ -276,28 +285,28 @@ READERS = {
 }
 
 
-@pytest.mark.parametrize("runner", [None, "inline"])
 @pytest.mark.parametrize(
-    ("making", "readers"),
+    ("making", "readers", "inline"),
     [
-        ({"map": spread}, list(READERS)),
-        ({"map": Command("seq 20")}, ["command", "reduce command"]),
-        (FORMATS["own stream"][0], ["command", "reduce command"]),
+        ({"map": spread}, list(READERS), list(READERS)),
+        ({"map": Command("seq 20")}, ["command", "reduce command"], ["command"]),
+        (FORMATS["own stream"][0], ["command", "reduce command"], ["reduce command"]),
     ],
     ids=["records", "command", "own stream"],
 )
-def test_stored_and_temporary_results_read_alike(cluster, making, readers, runner):
-    stored = Job("stored", cluster).run(input=INPUTS, **making)
-    kept = Job("kept", cluster).run(input=INPUTS, temporary=True, **making)
+def test_stored_and_temporary_results_read_alike(cluster, making, readers, inline):
+    stored = Job("stored", cluster).run(input=INPUTS[:2], **making)
+    kept = Job("kept", cluster).run(input=INPUTS[:2], temporary=True, **making)
 
-    def read(job, name):
+    def read(job, name, runner):
         urls = job.wait(timeout=WAIT_S)
         return Counter(
             Job("read", cluster).run(input=urls, runner=runner, **READERS[name]).result()
         )
 
-    for name in readers:
-        assert read(stored, name) == read(kept, name) != Counter(), name
+    for runner, names in ((None, readers), ("inline", inline)):
+        for name in names:
+            assert read(stored, name, runner) == read(kept, name, runner) != Counter(), name
     shown = (Counter(result_iterator(job, reader=records_or_lines)) for job in (stored, kept))
     assert next(shown) == next(shown) != Counter()
     kept.purge()

@@ -9,11 +9,9 @@ import pytest
 
 from peerdisco import Job, JobError, result_iterator
 from peerdisco.client.results import records_or_lines
-from peerdisco.demo.nodes import daemons
 from peerdisco.errors import PeerdiscoError
+from tests.peerdisco.end_to_end.conftest import forked_daemons
 from tests.peerdisco.users import NOBODY, needs_root
-
-pytestmark = pytest.mark.slow
 
 START = r"""#!/bin/sh
 exec 3>&1 2>errors
@@ -65,7 +63,7 @@ def test_a_worker_sees_its_inputs_and_nothing_else(open_directory, connect_to, u
     spy = open_directory / "spy.sh"
     spy.write_text(SPY)
     options = ("--worker-user", "nobody", "--no-trust-local-users")
-    with daemons(open_directory, 1, options) as [node]:
+    with forked_daemons(open_directory, 1, options) as [node]:
         job = Job("spy", connect_to(node)).run_worker(
             spy, input=["raw://first", "raw://second"], stages={"look": "split"}
         )
@@ -96,5 +94,5 @@ def test_a_node_does_not_start_if_it_cannot_keep_workers_apart(open_directory, t
             "--no-trust-local-users",
         ),
     ):
-        with pytest.raises(PeerdiscoError, match=reason), daemons(directory, 1, options):
+        with pytest.raises(PeerdiscoError, match=reason), forked_daemons(directory, 1, options):
             pass
