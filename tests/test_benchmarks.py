@@ -41,7 +41,7 @@ PATIENCE_S = 280
         (
             "jobs",
             # With less, the loop may take under one tick of the CPU clock.
-            "--only wordcount,sort,pagerank --peers= --size 0.025 --rounds 1",
+            "--only wordcount,sort,pagerank --peers= --size 0.05 --rounds 1",
             ("wordcount_x_loop", "sort_x_loop", "pagerank_x_loop"),
         ),
         pytest.param(

@@ -32,7 +32,7 @@ Work = Callable[..., Result]
 is its own summary, and None means that the result is elsewhere."""
 
 QUIET_S, QUIET_CPU_S = 0.3, 0.06
-SETTLE_S_MAX = usually(10, trial=0)
+SETTLE_S_MAX = usually(10, trial=1)
 
 
 def main(module: str, data: str) -> None:

@@ -15,7 +15,7 @@ from common_parts.trial import usually
 import peerdisco
 from peerdisco.client.errors import BadJob
 
-JOBS, JOBS_MIN = 100, usually(5, trial=1)
+JOBS, JOBS_MIN = 100, usually(5, trial=3)
 QUIET_S = 1.0
 """Nodes archive a job after its client has the results."""
 KINDS: dict[str, dict[str, Any]] = {

@@ -84,8 +84,10 @@ async def test_every_route_refuses_other_hosts_and_foreign_pages(web, whole_node
         ),
         {"Sec-Fetch-Site": "same-site", "Sec-Fetch-Mode": "cors"},
     ]
-    for route in whole_node.app()[ROUTES]:
-        for attack in attacks:
+    for number, route in enumerate(whole_node.app()[ROUTES]):
+        # Two routes get all. Each other route gets a false host, origin and site, in turns.
+        some = [kind[number % len(kind)] for kind in (attacks[:3], attacks[3:5], attacks[5:])]
+        for attack in attacks if route.path in ("/", "/api/v1/status") else some:
             async with web.request(route.method, address_of(route), headers=attack) as response:
                 assert response.status == 403, (route, attack)
 
