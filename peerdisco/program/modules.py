@@ -67,11 +67,12 @@ def own_modules_by_value(found: Iterable[ModuleType] | None = None) -> Iterator[
 def find_own_modules() -> list[ModuleType]:
     """The user's own modules among those that are loaded."""
     libraries = _library_directories()
-    return [
-        module
-        for name, module in sorted(sys.modules.items())
+    own = {
+        name: module
+        for name, module in sys.modules.copy().items()
         if isinstance(module, ModuleType) and _is_own(name, module, libraries)
-    ]
+    }
+    return [own[name] for name in sorted(own)]
 
 
 def own_names() -> set[str]:
@@ -200,8 +201,9 @@ def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
     if top in _provided.get():
         return False
     file = getattr(module, "__file__", None)
-    # A package without __init__.py has folders only.
-    places = [file] if isinstance(file, str) else list(getattr(module, "__path__", ()))
+    if isinstance(file, str):
+        return not _is_installed(file, libraries)
+    places = list(getattr(module, "__path__", ()))  # a package without __init__.py has folders only
     return bool(places) and not any(_is_installed(place, libraries) for place in places)
 
 
