@@ -138,8 +138,12 @@ class WholeNode:
                 group.create_task(jobs.purge(job.name))
         async with asyncio.TaskGroup() as group:
             for deleted in (False, True):
-                for name in (await tags.list(deleted=deleted)).names:
-                    group.create_task(tags.delete(name, now=True))
+                after = ""
+                while after is not None:  # the traces of earlier tests' tags fill pages, too
+                    page = await tags.list(after=after, deleted=deleted)
+                    for name in page.names:
+                        group.create_task(tags.delete(name, now=True))
+                    after = page.next
 
     def close(self):
         """Stop the node. The one that created the cluster must be the last."""
