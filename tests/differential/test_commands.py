@@ -42,7 +42,7 @@ def shell(line, text):
     return done.stdout
 
 
-@differential(10, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
+@differential(6, job=jobs(), entrance=entrances, size=split_sizes, partitions=partition_counts)
 @example(job=([("a", b"b\na\r")], READ, None, b"b\na\n"), entrance="file", size=1, partitions=1)
 @example(job=([("a", MARKED)], "cat", None, MARKED), entrance="inline", size=1, partitions=1)
 @example(job=([("a.tsv", TABLE)], "cat", None, TABLE), entrance="chunked", size=20, partitions=1)

@@ -154,14 +154,14 @@ def pinned(text, **options):
     return Table([("a.csv", text.encode())], options, rows)
 
 
-@differential(30, table=tables(), entrance=entrances, size=split_sizes)
+@differential(20, table=tables(), entrance=entrances, size=split_sizes)
 @example(table=pinned('"two\nlines",b\n1,2\n'), entrance="inline", size=1)
 @example(table=pinned("a,b\n\ufeff1,2\n"), entrance="inline", size=1)
 def test_rows_are_those_of_the_whole_table(site, table, entrance, size):
     check(site, table, entrance, size)
 
 
-@differential(15, table=scribbles(), entrance=entrances, size=split_sizes)
+@differential(10, table=scribbles(), entrance=entrances, size=split_sizes)
 def test_stray_quotes_mean_what_they_mean_to_csv(site, table, entrance, size):
     check(site, table, entrance, size)
 

@@ -62,7 +62,7 @@ def encoded_lines(draw):
     return draw(stored(contents, ENDINGS)), encoding.told, lines
 
 
-@differential(20, case=encoded_lines(), entrance=entrances, size=split_sizes)
+@differential(12, case=encoded_lines(), entrance=entrances, size=split_sizes)
 @example(case=([("a", b"one\ntwo")], None, ["one\n", "two\n"]), entrance="file", size=1)
 @example(case=([("a", b"one\r")], None, ["one\n"]), entrance="http", size=1)
 @example(

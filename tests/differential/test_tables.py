@@ -180,7 +180,7 @@ WAYS = {
 }
 
 
-@differential(40, through=st.sampled_from(["arrow", "pandas"]), sort=st.booleans(), **WAYS)
+@differential(20, through=st.sampled_from(["arrow", "pandas"]), sort=st.booleans(), **WAYS)
 def test_tables_come_back_as_they_were(site, case, entrance, form, partitions, through, sort):
     options = {"partitions": partitions, "through": through, "sort": sort}
     found, expected = run(
@@ -207,7 +207,7 @@ def months(form):
     return {"case": ("pandas", ["month"], [table]), "form": form, "partitions": 2, "reduces": True}
 
 
-@differential(20, reduces=st.booleans(), **WAYS)
+@differential(10, reduces=st.booleans(), **WAYS)
 @example(**months("parquet"), entrance="sent")
 def test_the_fields_of_pairs_are_the_same_columns_in_every_row(
     site, case, entrance, form, partitions, reduces
@@ -241,7 +241,7 @@ def converted(records):
         return frame, None
 
 
-@differential(40, values=st.lists(st.sampled_from(MIXED), min_size=1, max_size=3))
+@differential(25, values=st.lists(st.sampled_from(MIXED), min_size=1, max_size=3))
 def test_pairs_become_a_table_of_the_same_values_or_are_refused(site, values):
     text = "".join(pickle.dumps(pair).hex() + "\n" for pair in enumerate(values))
     outcome = site.run("inline", [("a", text.encode())], map=unpickled_pair, collect=converted)

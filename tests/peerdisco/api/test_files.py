@@ -12,8 +12,6 @@ from peerdisco import DDFS
 from peerdisco.api import files
 from peerdisco_dht import Storage, StorageFull
 
-pytestmark = pytest.mark.slow
-
 
 def post(node, tag, body, **query):
     url = f"http://{node.address}/api/v1/tags/{tag}/files?{urlencode(query)}"

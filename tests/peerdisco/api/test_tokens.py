@@ -223,7 +223,6 @@ def contents(cluster, tmp_path_factory):
     return [*names, items.name], hidden
 
 
-@pytest.mark.slow
 async def test_a_read_only_token_on_all_routes(whole_node, cluster, stranger, contents):
     """It changes nothing, and no response has a pack, a token, or the id of a blob with code."""
     (jobs, hidden), token = contents, cluster.tokens.create(read_only=True).client
@@ -278,7 +277,6 @@ async def test_a_read_only_token_on_all_routes(whole_node, cluster, stranger, co
         )[0] == 200
 
 
-@pytest.mark.slow
 def test_a_read_only_program_reads_results_and_data_but_runs_nothing(cluster, contents, tmp_path):
     (tmp_path / "notes").write_bytes(b"some text to be read")
     DDFS(cluster).push("notes", [tmp_path / "notes"])

@@ -4,14 +4,6 @@ import pytest
 from click.testing import CliRunner
 
 from peerdisco.cli.start import peerdisco
-from tests.whole_node import Listeners
-
-
-@pytest.fixture
-def servers(nodes, monkeypatch):
-    running = Listeners(monkeypatch, nodes)
-    yield running
-    running.close()
 
 
 def command(*arguments, **settings):
@@ -19,9 +11,9 @@ def command(*arguments, **settings):
 
 
 @pytest.fixture
-def run(servers, monkeypatch):
+def run(addresses, monkeypatch):
     """Runs a command on the two nodes."""
-    monkeypatch.setenv("PEERDISCO", ",".join(servers.addresses))
+    monkeypatch.setenv("PEERDISCO", ",".join(addresses))
     return command
 
 

@@ -14,8 +14,6 @@ from peerdisco import DDFS, Job, JobError, Refused
 from peerdisco.client.resolve import find
 from peerdisco_dht import Quota, QuotaKind
 
-pytestmark = pytest.mark.slow
-
 WORDS = ["may", "june", "july"]
 INPUTS = [f"raw://{word}" for word in WORDS]
 

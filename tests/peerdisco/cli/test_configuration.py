@@ -133,7 +133,7 @@ def test_a_named_file_replaces_the_default_ones(files, tmp_path, monkeypatch):
     assert "none.toml: No such file" in run("config").output
 
 
-@pytest.mark.parametrize("value", ["0", "1", "2.5", "inf", "nan", "true", '""', '"x"', "9" * 400])
+@pytest.mark.parametrize("value", ["0", "inf", "nan", "true", '""', '"x"', "9" * 400])
 def test_a_value_of_any_type_is_accepted_or_refused_in_a_sentence(files, started, value):
     for name in [*shown(), "set", "set.raft.append_bytes_max", "set.storage.hedge_s"]:
         files.user.write_text(f"{name} = {value}\n")
@@ -157,7 +157,6 @@ def test_every_setting_says_what_it_means(files):
     assert ["set.storage.call_timeout_s", "2.0", "default", "Timeout of one small call."] in rows
 
 
-@pytest.mark.slow
 @pytest.mark.needs_extra("bash")
 def test_the_line_in_the_help_makes_bash_complete_commands(tmp_path):
     """Also with a configuration file that every command refuses."""

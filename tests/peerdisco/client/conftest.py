@@ -17,13 +17,6 @@ from tests.whole_node import Listeners
 
 
 @pytest.fixture
-def servers(nodes, monkeypatch):
-    running = Listeners(monkeypatch, nodes)
-    yield running
-    running.close()
-
-
-@pytest.fixture
 def strangers(whole_node, monkeypatch):
     """A node of another cluster."""
     running = Listeners(monkeypatch, [whole_node])
@@ -32,9 +25,9 @@ def strangers(whole_node, monkeypatch):
 
 
 @pytest.fixture
-def cluster(servers):
+def cluster(addresses):
     """Knows only the address of the first node."""
-    made = Cluster(Session(parse_target(servers.addresses[0]), retry_timeout_s=0.5))
+    made = Cluster(Session(parse_target(addresses[0]), retry_timeout_s=0.5))
     yield made
     made.session.close()
 
@@ -45,10 +38,10 @@ def ddfs(cluster):
 
 
 @pytest.fixture
-def files(servers):
+def files(addresses):
     """`ddfs://` of the two nodes."""
     fsspec.register_implementation("ddfs", DDFSFileSystem, clobber=True)
-    made = fsspec.filesystem("ddfs", peer=servers.addresses[0], skip_instance_cache=True)
+    made = fsspec.filesystem("ddfs", peer=addresses[0], skip_instance_cache=True)
     yield made
     made.ddfs.cluster.session.close()
 

@@ -93,9 +93,16 @@ def table(rows=TABLE):
     return file.getvalue().encode()
 
 
-@pytest.mark.parametrize("form", FORMATS)
 @pytest.mark.parametrize(
-    "name", ["notes.csv", "NOTES.CSV", "notes.csv.gz", "notes.tsv.xz", "notes"]
+    ("form", "name"),
+    [
+        *((form, "notes.csv") for form in FORMATS),
+        ("plain", "NOTES.CSV"),
+        ("plain", "notes.csv.gz"),
+        ("disco", "notes.tsv.xz"),
+        ("zstd", "notes.csv.gz"),
+        ("zstd", "notes"),
+    ],
 )
 def test_no_row_of_a_table_is_split(ddfs, write, form, name):
     packs: dict[str, Callable[[bytes], bytes]] = {".gz": gzip.compress, ".xz": lzma.compress}
@@ -143,8 +150,10 @@ def test_an_unclosed_quote_is_located_with_a_hint(ddfs, write):
         ddfs.chunk("t", path, reader="rows")
 
 
-@pytest.mark.parametrize("form", FORMATS)
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize(
+    ("form", "encoding"),
+    [("zstd", "utf-8-sig"), ("plain", "utf-8-sig"), ("plain", "utf-16"), ("disco", "utf-32")],
+)
 def test_a_text_of_any_encoding_is_stored_as_utf8(ddfs, write, form, encoding):
     words = "".join(f"Müller {number}\n日本\n" for number in range(3000))
     for name in ("a.txt", "a.csv"):

@@ -46,12 +46,12 @@ def stored(ddfs, urls):
 )
 def test_inputs_of_every_compression_are_decompressed(ddfs, tmp_path, compress):
     path = tmp_path / "no-telling-name"
-    path.write_bytes(compress(TEXT))
-    for source in (path, str(path), f"file://{path}", io.BytesIO(compress(TEXT))):
-        _, urls = ddfs.chunk("t", [source], chunk_size=100_000)
+    path.write_bytes(data := compress("".join(LINES[:2000]).encode()))
+    for source in (path, str(path), f"file://{path}", io.BytesIO(data)):
+        _, urls = ddfs.chunk("t", [source], chunk_size=15_000)
         chunks = stored(ddfs, urls)
         assert len(chunks) > 2
-        assert [line for chunk in chunks for line in chunk] == LINES
+        assert [line for chunk in chunks for line in chunk] == LINES[:2000]
 
 
 def test_inputs_and_chunks_keep_their_order(ddfs, tmp_path):
@@ -125,7 +125,7 @@ def test_damaged_inputs_and_failing_readers_change_no_tag(ddfs, tmp_path):
         [
             gzip.compress(TEXT)[:-9],
             bz2.compress(TEXT)[:-9],
-            lzma.compress(TEXT)[:-9],
+            lzma.compress(TEXT, preset=0)[:-9],
             zstandard.compress(TEXT)[:-9],
             gzip.compress(TEXT)[:100] + b"\0" * 100,
             bz2.compress(TEXT)[:100] + b"\0" * 100,

@@ -20,7 +20,6 @@ print(len(files.urls("t")))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(is_node(LOCAL), reason="needs this machine to run no node on port 8989")
 @pytest.mark.parametrize("before", ["", "del threading._register_atexit"], ids=["", "fallback"])
 def test_the_node_is_stopped_even_without_the_private_hook_of_python(tmp_path, before):

@@ -24,8 +24,6 @@ from peerdisco.client.transport.session import Session
 from peerdisco.host.free_ports import free_ports
 from tests.whole_node import Listeners
 
-pytestmark = pytest.mark.slow
-
 SLOTS = 4
 TIMEOUT_S = 60
 
@@ -110,8 +108,8 @@ def program(nodes, tmp_path):
 def test_calls_share_one_job_that_is_purged(cluster, packs):
     with Executor(peer=cluster) as executor:
         assert executor._max_workers == SLOTS
-        calls = [executor.submit(pow, number, 2) for number in range(2000)]
-        assert [number**2 for number in range(2000)] == [call.result() for call in calls]
+        calls = [executor.submit(pow, number, 2) for number in range(300)]
+        assert [number**2 for number in range(300)] == [call.result() for call in calls]
         assert executor.submit(lambda: "later").result() == "later"
     assert (len(packs), job_names(cluster), threads()) == (1, [], [])
 

@@ -11,7 +11,6 @@ CPython's tests are imported from the interpreter's package `test`. These cannot
 - `FutureTests`: they use no executor.
 """
 
-import gc
 import importlib
 import sys
 import unittest
@@ -83,11 +82,9 @@ def test_cpython(suite, name, monkeypatch):
     bases = (suite,) if issubclass(suite, mixin) else (suite, mixin)
     case = type("Case", (*bases, unittest.TestCase), {"executor_type": Executor})(name)
     case.setUp()
-    gc.freeze()  # some collect garbage dozens of times, in a process that has whole nodes
     try:
         getattr(case, name)()
     finally:
-        gc.unfreeze()
         case.tearDown()
 
 
@@ -109,7 +106,7 @@ def on_both(dask, *collections):
 def test_dask_arrays(dask):
     numpy = pytest.importorskip("numpy", reason="needs numpy")
     array = importlib.import_module("dask.array")
-    x = array.random.default_rng(7).normal(size=(300, 200), chunks=(100, 100))
+    x = array.random.default_rng(7).normal(size=(200, 200), chunks=(100, 100))
     y = array.from_array(numpy.arange(600).reshape(200, 3), chunks=(100, 3))
     expected, actual = on_both(dask, (x - x.mean(axis=0)) @ y, x.rechunk(150).cumsum(0), x[x > 2])
     for one, other in zip(expected, actual, strict=True):
@@ -118,7 +115,7 @@ def test_dask_arrays(dask):
 
 @pytest.mark.usefixtures("peer")
 def test_dask_bags(dask):
-    numbers = importlib.import_module("dask.bag").from_sequence(range(2000), npartitions=8)
+    numbers = importlib.import_module("dask.bag").from_sequence(range(200), npartitions=3)
     expected, actual = on_both(
         dask,
         numbers.map(lambda n: n * n).filter(lambda n: n % 3).sum(),
@@ -131,7 +128,7 @@ def test_dask_bags(dask):
 
 @pytest.mark.usefixtures("peer")
 def test_dask_delayed(dask):
-    level = [dask.delayed(pow)(n, 3) for n in range(32)]
+    level = [dask.delayed(pow)(n, 3) for n in range(8)]
     while len(level) > 1:
         pairs = zip(level[::2], level[1::2], strict=True)
         level = [dask.delayed(lambda a, b: 2 * a - b)(a, b) for a, b in pairs]

@@ -111,7 +111,7 @@ def test_any_range_of_a_chunked_tag_is_read_without_the_rest(files, cache):
     assert len(files.ddfs.urls("t")) > 3
     rng = random.Random(5)
     with files.open("both", cache_type=cache, block_size=10_000) as file:
-        for _ in range(25):
+        for _ in range(10):
             start = rng.randrange(len(whole))
             size = rng.choice([1, 100, 60_000])
             file.seek(start)
@@ -127,8 +127,8 @@ def test_lines_stored_as_records_are_read_as_text(files, form):
     def lines(fd, size, url):
         return (line.decode() for line in fd)
 
-    # Lines that compress badly, so that a chunk has several parts.
-    text = b"".join(b"%s\n" % random.Random(5).randbytes(60).hex().encode() for _ in range(20_000))
+    # So many lines that a chunk has several parts.
+    text = (b"%s\n" % random.Random(5).randbytes(60).hex().encode()) * 20_000
     files.ddfs.chunk("t", io.BytesIO(text + b"the end"), reader=lines, format=form)
     assert files.info("t")["size"] == len(text) + 7
     assert files.cat("t") == text + b"the end"

@@ -1,17 +1,29 @@
 """The conformance tests of fsspec for copy, move, get and put, on `ddfs://`."""
 
+from functools import wraps
+
 import pytest
 from fsspec.tests import abstract
+from fsspec.tests.abstract.common import GLOB_EDGE_CASES_TESTS as GLOBS
 
 from peerdisco.client.filesystem import DDFSFileSystem
 
-pytestmark = pytest.mark.slow
+
+def with_some_globs(test, first):
+    """Copy, get and put expand patterns alike, so each takes other ones of fsspec's."""
+
+    @pytest.mark.parametrize(GLOBS["argnames"], GLOBS["argvalues"][first::6])
+    @wraps(test, updated=())
+    def shorter(self, **arguments):
+        test(self, **arguments)
+
+    return shorter
 
 
 class Fixtures(abstract.AbstractFixtures):
     @pytest.fixture
-    def fs(self, servers):
-        made = DDFSFileSystem(peer=servers.addresses[0], skip_instance_cache=True)
+    def fs(self, addresses):
+        made = DDFSFileSystem(peer=addresses[0], skip_instance_cache=True)
         yield made
         made.ddfs.cluster.session.close()
 
@@ -28,16 +40,25 @@ class Fixtures(abstract.AbstractFixtures):
         return False
 
 
+@pytest.mark.slow
 class TestCopy(Fixtures, abstract.AbstractCopyTests):
-    pass
+    test_copy_glob_edge_cases = with_some_globs(
+        abstract.AbstractCopyTests.test_copy_glob_edge_cases, 0
+    )
 
 
+@pytest.mark.slow
 class TestGet(Fixtures, abstract.AbstractGetTests):
-    pass
+    test_get_glob_edge_cases = with_some_globs(
+        abstract.AbstractGetTests.test_get_glob_edge_cases, 5
+    )
 
 
+@pytest.mark.slow
 class TestPut(Fixtures, abstract.AbstractPutTests):
-    pass
+    test_put_glob_edge_cases = with_some_globs(
+        abstract.AbstractPutTests.test_put_glob_edge_cases, 3
+    )
 
 
 class TestPipe(Fixtures, abstract.AbstractPipeTests):

@@ -18,8 +18,6 @@ from peerdisco.items import resuming
 from peerdisco_common.urls import blob_id
 from peerdisco_webui.rest.jobs import JobResults
 
-pytestmark = pytest.mark.slow
-
 
 def marked(mark):
     return lambda *arguments: (mark, *arguments)
@@ -120,9 +118,9 @@ def test_a_killed_map_is_resumed_and_so_is_one_that_has_copied_nothing_yet(clust
 
 @pytest.mark.parametrize("listed_max", [100_000, 1])
 def test_many_shuffled_items_get_their_own_values(cluster, monkeypatch, listed_max):
-    monkeypatch.setattr(resuming, "PIECE_BYTES", 50_000)
+    monkeypatch.setattr(resuming, "PIECE_BYTES", 5000 if listed_max == 1 else 50_000)
     monkeypatch.setattr(resuming, "LISTED_MAX", listed_max)
-    count = 40_000 if listed_max == 1 else 300
+    count = 4000 if listed_max == 1 else 300
 
     def flawed(number):
         return [number, os.urandom(300)][: 1 + (count == 300)] if number % 997 else 1 // 0

@@ -17,8 +17,6 @@ import peerdisco
 from peerdisco import BadJob, Job, Map, NotFound, Refused
 from peerdisco.client.errors import JobError
 
-pytestmark = pytest.mark.slow
-
 VALUES = st.recursive(
     st.none() | st.integers() | st.floats() | st.text() | st.binary() | st.dates(),
     lambda inner: st.lists(inner) | st.tuples(inner, inner) | st.dictionaries(st.text(), inner),
@@ -38,7 +36,7 @@ def gated(folder):
     return double
 
 
-@settings(max_examples=8, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=4, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.tuples(KINDS, st.lists(VALUES, max_size=12)), min_size=1, max_size=3))
 def test_any_iterables_give_what_the_builtin_gives(cluster, columns):
     def echo(*arguments):

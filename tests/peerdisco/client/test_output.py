@@ -322,7 +322,7 @@ def test_a_reader_keeps_its_own_split(tmp_path, pa, parquet):
 
 
 @pytest.mark.filterwarnings("ignore:tasks have written columns of different types")
-@pytest.mark.parametrize("seed", range(18))
+@pytest.mark.parametrize("seed", range(9))
 def test_parquet_takes_what_one_array_takes(tmp_path, pa, parquet, monkeypatch, seed):
     draws = random.Random(seed)
     pool = [

@@ -450,7 +450,6 @@ print(test_recipes.reuse_in(shell.user_ns))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [EVERYTHING, IN_IPYTHON], ids=["python", "ipython"])
 def test_processes_with_other_hash_seeds_agree(tmp_path, monkeypatch, program):
     if program is IN_IPYTHON and importlib.util.find_spec("IPython") is None:

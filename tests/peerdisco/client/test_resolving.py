@@ -213,7 +213,6 @@ def build_wheel(folder, *_, **__):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("asked", [["./app"], "app/pyproject.toml"])
 def test_dependencies_in_another_file_of_a_project_are_read_again(asked, monkeypatch):
     monkeypatch.setenv("UV_OFFLINE", "1")

@@ -27,8 +27,6 @@ from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
 from peerdisco.reuse.names import cache_tag, resume_tag
 
-pytestmark = pytest.mark.slow
-
 LINES = ["a b", "b c", "c d a", "d e", "e a f", "f g"]
 INPUTS = [f"raw://{line}" for line in LINES]
 COUNTS = dict(Counter(" ".join(LINES).split()))

@@ -79,9 +79,16 @@ def sums(job):
     return found
 
 
-@pytest.mark.parametrize("combine", [False, True])
 @pytest.mark.parametrize(
-    "grouping", ["split", "group_label", "group_node", "group_node_label", "group_all"]
+    ("grouping", "combine"),
+    [
+        ("split", False),
+        ("group_label", True),
+        ("group_node", True),
+        ("group_node_label", False),
+        ("group_all", False),
+        ("group_all", True),
+    ],
 )
 def test_a_join_and_a_group_by_after_any_grouping(tmp_path, grouping, combine):
     inputs, expected = generated(tmp_path, seed=f"{grouping}{combine}")

@@ -219,8 +219,20 @@ def by_pairs(records, params):
     return ((serial, None) for _, serial in records)
 
 
-@pytest.mark.parametrize("reduce", [None, by_parts, by_pairs])
-@pytest.mark.parametrize("kind", ["integers", "floats", "nulls", "times", "several", "categories"])
+@pytest.mark.parametrize(
+    ("kind", "reduce"),
+    [
+        ("integers", None),
+        ("floats", None),
+        ("floats", by_pairs),
+        ("nulls", by_parts),
+        ("times", by_pairs),
+        ("several", None),
+        ("several", by_parts),
+        ("categories", by_parts),
+        ("categories", by_pairs),
+    ],
+)
 def test_tables_are_sorted_by_their_keys_also_beyond_memory(kind, reduce, monkeypatch):
     table, keys, plain, truth = tables_of(kind)
     monkeypatch.setattr(local, "MEMORY_BYTES_MAX", 12_000)

@@ -87,7 +87,7 @@ def test_what_numpy_and_pandas_lack_is_sorted_last(files):
     numpy, pandas = pytest.importorskip("numpy"), pytest.importorskip("pandas")
     for kind, one, two, missing in (
         (numpy.float32, 1, 2, "nan"),
-        (numpy.datetime64, "2025", "2026", "NaT"),
+        (lambda text: numpy.datetime64(text, "Y"), "2025", "2026", "NaT"),
         (pandas.Timestamp, "2025", "2026", "NaT"),
     ):
         batch = Batch(list(map(kind, [two, missing, one, two])), [2, 3, 1, 2], None)

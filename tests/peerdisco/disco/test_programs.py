@@ -1,9 +1,5 @@
 """Programs in the style of Disco's examples and tests, changed only where Python 3 demands it."""
 
-import pytest
-
-pytestmark = pytest.mark.slow
-
 
 def test_a_program_counts_words_as_in_disco(disco):
     done = disco("words.py", DISCO_EVENTS="1", DISCO_JOB_OWNER="ada@work")

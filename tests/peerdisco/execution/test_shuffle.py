@@ -45,6 +45,7 @@ class Shuffle:
         self.world, self.nodes, self.size = world, nodes, size
         functions = {"map": spread, "reduce": swallow, "partition": lambda key, *_: key}
         self.pack = world.pack(functions | {"params": size})
+        self.records = [record for number in range(MAPS) for record in spread(number, size)]
         self.made, self.asked = [], 0
         for node in nodes:
             node.runner.outputs.find_bundle = self.find
@@ -84,8 +85,7 @@ class Shuffle:
         return await self.nodes[0].runner.run(task)
 
     def expected(self, first):
-        records = (record for number in range(MAPS) for record in spread(number, self.size))
-        return [record for record in records if record[0] in (first, first + 1)]
+        return [record for record in self.records if record[0] in (first, first + 1)]
 
     def file(self, number, name):
         path = self.made[number].outputs[0].url.split("/", 3)[3]

@@ -24,8 +24,6 @@ from peerdisco.machine import NoEnvironment
 from peerdisco.messages import Environment, Grouping, JobSpec, Stage, Wheel
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
-pytestmark = pytest.mark.slow
-
 HASH = f"--hash=sha256:{'0' * 64}"
 
 
@@ -159,6 +157,7 @@ async def test_workers_see_the_environment_and_peerdisco_alone(node, tiny, tmp_p
     assert [] == node.lines
 
 
+@pytest.mark.slow
 async def test_another_python_has_the_compiled_module_too(node, wheels):
     wheels.add_python(minor := "3.12" if PYTHON == "3.13" else "3.13")
     environment = wheels.environment(python=minor)
@@ -176,6 +175,7 @@ async def test_a_worker_outside_the_environment_refuses_the_job(tasks, tiny):
     assert "not started in the job's environment" in completed.outcome.error.message
 
 
+@pytest.mark.slow
 async def test_an_environment_outlives_its_node_unless_it_is_broken(node, tiny, monkeypatch):
     async with node.running(warm_idle_s=0.0):
         _, [parent] = await node.task(tiny, parent_of_workers)
@@ -192,6 +192,7 @@ async def test_an_environment_outlives_its_node_unless_it_is_broken(node, tiny, 
     assert 2 == node.builds
 
 
+@pytest.mark.slow
 async def test_wheels_that_come_as_blobs_need_no_index(node, wheels, tiny, silent_index):
     files = [file for file in wheels.folder.iterdir() if file.name.split("-")[0] in tiny.lock]
     files += wheels.folder.glob("typing_extensions*")
@@ -220,6 +221,7 @@ async def test_a_failed_build_says_why_and_is_tried_again_later(node, wheels, tm
     assert "1.0" == prepared.versions["mine"]
 
 
+@pytest.mark.slow
 async def test_an_environment_must_have_what_workers_need(node, wheels, tiny):
     lock = "".join(line for line in tiny.lock.splitlines(True) if "msgspec" not in line)
     async with node.running():

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import time
 
-import pytest
+import psutil
 
 from peerdisco.host import meter
 from peerdisco.host.meter import HostMeter, ProcessTree
@@ -42,13 +42,15 @@ def test_a_process_that_came_and_went_between_two_measurements_is_counted():
     assert tree.measure()[0] >= before + 0.25
 
 
-@pytest.mark.slow
 def test_cpu_time_keeps_growing_after_a_process_has_escaped():
     tree = ProcessTree()
     before, bytes_before = tree.measure()
     child = burner("leaves")
     running, bytes_running = tree.measure()
+    escaping = psutil.Process(child.pid).children()
     child.communicate()
+    # Until init has reaped it, it is counted; its loss would then hide the next burner's gain.
+    psutil.wait_procs(escaping, timeout=10)
     ended, _ = tree.measure()
     burner("waits").communicate()
     assert bytes_running >= bytes_before + (60 << 20)

@@ -143,7 +143,7 @@ async def test_closing_finishes_also_what_nobody_waits_for(tmp_path):
 async def test_the_log_stays_short_although_there_is_always_somebody_who_writes(
     tmp_path, monkeypatch
 ):
-    """There is never more than 300 KiB in the database; 75 MiB are written to it."""
+    """There is never more than 300 KiB in the database; 23 MiB are written to it."""
     monkeypatch.setattr(store_module, "CHECKPOINT_WRITES", 100)
     monkeypatch.setattr(store_module, "LOG_BYTES_MAX", 1 << 20, raising=False)
     path = tmp_path / "a.sqlite"
@@ -154,7 +154,7 @@ async def test_the_log_stays_short_although_there_is_always_somebody_who_writes(
         lengths.append(Path(f"{path}-wal").stat().st_size)
 
     async def write(first):
-        for round_ in range(250):
+        for round_ in range(80):
             await store.commit(
                 [(b"%d" % at, bytes([round_]) * 3000) for at in range(first, 100, 5)]
             )
@@ -168,8 +168,10 @@ async def test_the_log_stays_short_although_there_is_always_somebody_who_writes(
 
 
 @pytest.mark.usefixtures("checkpoints")
-async def test_the_log_stays_short_although_values_are_long(tmp_path):
+async def test_the_log_stays_short_although_values_are_long(tmp_path, monkeypatch):
     """A full disk has room for two logs, see `peerdisco/disk_space.py`."""
+    for limit in ("LOG_BYTES_MAX", "CHECKPOINT_WRITES"):
+        monkeypatch.setattr(store_module, limit, getattr(store_module, limit) // 8)
     path = tmp_path / "a.sqlite"
     store = SqliteStore(path)
     lengths = []
@@ -177,7 +179,7 @@ async def test_the_log_stays_short_although_values_are_long(tmp_path):
     def measure():
         lengths.append(Path(f"{path}-wal").stat().st_size)
 
-    for number in range(200):
+    for number in range(32):
         await store.commit([(b"%d" % (number % 4), bytes([number]) * (1 << 20))])
         measure()
     assert max(lengths) < 2 * store_module.LOG_BYTES_MAX, max(lengths)

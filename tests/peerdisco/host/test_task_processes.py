@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco.host.task_processes import OomKills
-from tests.peerdisco.worker.processes import is_gone, until
+from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="tasks are forked on Linux only")
 
@@ -34,15 +34,19 @@ def endless(line, params):
         pass
 
 
-async def test_text_has_the_same_hash_in_every_process(tasks):
+async def test_text_has_the_same_hash_in_every_process(tasks, monkeypatch):
     """For partition functions that call `hash`."""
 
     def hashing(line, params):
         yield line, hash(line)
 
-    pack = tasks.pack(hashing)
-    hashes = tasks.read(await tasks.complete(pack)) + tasks.read(await tasks.complete(pack))
-    assert len(set(hashes)) == 1
+    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
+    (root := tasks.root / "other").mkdir()
+    other = Tasks(root)  # forks of one parent would agree anyway
+    try:
+        assert await tasks.values(hashing) == await other.values(hashing)
+    finally:
+        await other.close()
 
 
 async def test_killing_a_process_twice_or_after_its_end_is_no_error(tasks):

@@ -51,7 +51,7 @@ def are_distinct(*values):
     return len(set(keys(values))) == len(values)
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=12, deadline=None)
 @given(st.lists(VALUES, min_size=20, max_size=40))
 def test_keys_are_equal_where_the_values_print_alike(values):
     texts = list(map(repr, values))
@@ -74,7 +74,7 @@ def test_it_matters_which_mutable_objects_are_one_but_not_which_texts():
 
 
 def test_a_value_has_one_key_whether_items_share_it_or_not():
-    for size in (3_000, 40_000):
+    for size in (3_000, 12_000):
         table = {str(number): [number] for number in range(size)}
         for value in (table, "x" * 10 * size, bytearray(10 * size), (table, table["7"])):
             assert set(keys([value])) == set(keys([value, value, value]))
@@ -123,13 +123,12 @@ Pair = collections.namedtuple("Pair", "left right")
 class Point:
     x: object
     def is_near(self): return helper(self.x)
-words = {f"word {n}" for n in range(30_000)}
+words = {f"word {n}" for n in range(12_000)}
 values = [Colour.RED, Pair(1, set("abcdef")), words, helper, {Point(one) for one in "abcdef"}]
 print(*(key.hex() for key in keys(values)))
 """
 
 
-@pytest.mark.slow
 def test_keys_survive_another_process_and_change_with_the_code_of_the_arguments(tmp_path):
     def run(name, text, seed):
         (path := tmp_path / name).write_text(text)

@@ -44,6 +44,7 @@ def install(checkout, **environment):
     return wheel.name, json.loads(version.stdout)
 
 
+@pytest.mark.slow
 def test_with_a_compiler_the_wheel_is_for_one_platform_and_all_releases_of_python(checkout):
     name, about = install(checkout)
     assert "" == about["native_missing"]
@@ -52,6 +53,7 @@ def test_with_a_compiler_the_wheel_is_for_one_platform_and_all_releases_of_pytho
     assert not name.endswith("-any.whl")
 
 
+@pytest.mark.slow
 def test_without_a_compiler_the_installation_succeeds_and_says_why(checkout):
     name, about = install(checkout, CC="false")
     assert about["native_missing"].startswith("false failed. Install a C compiler")
@@ -90,8 +92,11 @@ for _ in range(100_000):
 """
 
 
-def test_a_module_that_a_newer_python_has_compiled_does_not_free_the_constants(tmp_path):
+def test_a_module_that_a_newer_python_has_compiled_does_not_free_the_constants(
+    tmp_path, monkeypatch
+):
     """Since 3.12 None, True and False are immortal, and its headers do not count references."""
+    monkeypatch.setattr(build, "FLAGS", (*build.FLAGS, "-O0"))  # compiles faster
     (tmp_path / "Python.h").write_text(NEWER_HEADER)
     library = tmp_path / build.LIBRARY
     assert "" == build.compile_loops(ROOT / build.FOLDER, library, f"cc -I{tmp_path}")

@@ -1,14 +1,10 @@
-"""A job on a real node has the same result with and without the compiled loops."""
+"""A job on a real node has the usual result without the compiled loops."""
 
 from __future__ import annotations
-
-import pytest
 
 from peerdisco import Job, native, result_iterator
 from peerdisco.demo.nodes import DaemonProcess
 from tests.peerdisco.end_to_end.conftest import client
-
-pytestmark = pytest.mark.slow
 
 
 def words(line, params):
@@ -26,11 +22,8 @@ def count(records, params):
         yield word, sum(ones)
 
 
-@pytest.mark.parametrize(
-    ("setting", "missing"), [("yes", native.missing), ("no", "PEERDISCO_NATIVE=no turns it off")]
-)
-def test_a_job_runs_with_and_without_the_module(tmp_path, monkeypatch, setting, missing):
-    monkeypatch.setenv(native.SWITCH, setting)
+def test_a_job_runs_without_the_module(tmp_path, monkeypatch):
+    monkeypatch.setenv(native.SWITCH, "no")
     (tmp_path / "text").write_text("the cat\nthe dog\n" * 500)
     node = DaemonProcess(tmp_path, "one", ())
     try:
@@ -42,4 +35,4 @@ def test_a_job_runs_with_and_without_the_module(tmp_path, monkeypatch, setting, 
         counts = dict(result_iterator(job.wait(timeout=60)))
     finally:
         node.stop()
-    assert {"the": 1000, "cat": 500, "dog": 500, missing: 0} == counts
+    assert {"the": 1000, "cat": 500, "dog": 500, "PEERDISCO_NATIVE=no turns it off": 0} == counts

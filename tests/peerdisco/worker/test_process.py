@@ -20,7 +20,14 @@ import pytest
 from peerdisco.messages import Failed, Finished
 from tests.peerdisco.worker.processes import is_gone, until
 
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="tasks are forked on Linux only")
+
+
+@pytest.fixture
+def tasks(shared_tasks):
+    return shared_tasks
 
 
 @dataclass
@@ -268,12 +275,12 @@ async def test_pools_that_do_not_fork_find_the_main_module(tasks, method, tmp_pa
         "        yield line, pool.map(cube, range(4))\n"
         "if __name__ == '__main__':\n"
         "    spec = JobSpec('job', 'ada', (Stage('map', Grouping.SPLIT),), (), 1, jobpack.PYTHON)\n"
-        "    open('pack-main', 'wb').write(jobpack.build(spec, {'map': using}))\n"
+        f"    open('pack-{method}', 'wb').write(jobpack.build(spec, {{'map': using}}))\n"
     )
     repository = str(Path(__file__).parents[3])
     command = [sys.executable, str(program), repository]
-    subprocess.run(command, cwd=tmp_path, check=True)  # noqa: ASYNC221 - nothing else runs here
-    completed = await tasks.complete("pack-main")
+    subprocess.run(command, cwd=tasks.root, check=True)  # noqa: ASYNC221 - nothing else runs here
+    completed = await tasks.complete(f"pack-{method}")
     assert [[0, 1, 8, 27]] == tasks.read(completed)
 
 

@@ -18,6 +18,7 @@ from peerdisco.program import files as program_files
 from peerdisco.worker.definitions import Definitions
 from peerdisco.worker.loading import CLASSES
 
+WITH_TASKS = pytest.mark.asyncio(loop_scope="module")
 SPEC = JobSpec("job", "ada", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
 
 REGISTERING = """
@@ -45,6 +46,11 @@ def map(line, params):
     yield line, (isinstance(Spam(), Sequence), copy.copy(Spam()), "is_unlabelled" in vars(Spam))
     yield line, repr((ALL, TOTAL, IDS, BOOK, Rule.__subclasses__()))
 """
+
+
+@pytest.fixture
+def tasks(shared_tasks):
+    return shared_tasks
 
 
 @pytest.fixture
@@ -88,6 +94,7 @@ def packed(function, **more):
     return jobpack.payload(data, jobpack.parse(data)), told
 
 
+@WITH_TASKS
 async def test_each_task_draws_other_numbers_however_the_function_was_imported(tasks, program):
     pytest.importorskip("numpy")
     source = """
@@ -158,6 +165,7 @@ PACKAGE = {
         ("own_job.py", "files('own_shop.data').joinpath('prices.csv').read_text()"),
     ],
 )
+@WITH_TASKS
 async def test_a_package_has_its_data_files(program, same_in_a_task, module, value):
     source = f"""
         import pkgutil
@@ -183,6 +191,7 @@ def test_only_files_that_may_be_read_and_are_small_are_sent(program, monkeypatch
     assert "own_shop are not sent" in warning
 
 
+@WITH_TASKS
 async def test_single_dispatch_finds_what_the_program_has_registered(program, same_in_a_task):
     source = """
         from collections.abc import Sized
@@ -209,6 +218,7 @@ async def test_single_dispatch_finds_what_the_program_has_registered(program, sa
     await same_in_a_task(program({"own_job.py": source}))
 
 
+@WITH_TASKS
 async def test_a_library_dispatches_to_what_the_program_has_registered(program, same_in_a_task):
     source = """
         from pkgutil import iter_importer_modules
@@ -223,6 +233,7 @@ async def test_a_library_dispatches_to_what_the_program_has_registered(program, 
     await same_in_a_task(program({"own_job.py": source}))
 
 
+@WITH_TASKS
 async def test_subclasses_are_the_same_and_in_the_same_order(program, same_in_a_task):
     source = """
         class Rule:
@@ -249,6 +260,7 @@ async def test_subclasses_are_the_same_and_in_the_same_order(program, same_in_a_
     await same_in_a_task(module, module.First())
 
 
+@WITH_TASKS
 async def test_classes_that_register_themselves_do_so_once(program, same_in_a_task):
     source = """
         HOOKED, MADE = [], []
@@ -284,12 +296,14 @@ async def test_classes_that_register_themselves_do_so_once(program, same_in_a_ta
     ],
     ids=["subclass", "metaclass"],
 )
+@WITH_TASKS
 async def test_hooks_register_with_libraries_and_with_the_program_once(
     program, same_in_a_task, hook, entry
 ):
     await same_in_a_task(program({"own_job.py": REGISTERING.format(hook=hook, entry=entry)}))
 
 
+@WITH_TASKS
 async def test_the_new_of_a_metaclass_registers_with_libraries(program, same_in_a_task):
     hook = """class Meta(type):
         def __new__(*more):
@@ -353,6 +367,7 @@ def test_what_an_installer_has_put_into_a_folder_is_sent_unless_some_of_it_is_co
     assert is_sent == (b"library text" in payload.functions)
 
 
+@WITH_TASKS
 async def test_tracebacks_show_the_lines_of_modules_and_of_cells(tasks, program, monkeypatch):
     helper = program({"own_helper.py": "\n\ndef share(text):\n    return 1 / text.count('x')\n"})
     cell, name = "def map(line, params):\n    yield line, share(line)  # ü\n", "<cell 3>"
