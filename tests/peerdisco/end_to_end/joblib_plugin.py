@@ -1,5 +1,6 @@
 """A pytest plugin that runs joblib's own tests on our backend; `test_joblib.py` starts it."""
 
+import joblib
 import pytest
 
 import peerdisco.joblib
@@ -18,6 +19,10 @@ NOT_APPLICABLE = {
 }
 
 
+def pytest_addoption(parser):
+    parser.addoption("--fewer", action="store_true", help="leave out variants")
+
+
 def pytest_collection():
     """Some tests take every registered backend, and others those of these two lists."""
     from joblib.test import test_parallel
@@ -26,8 +31,10 @@ def pytest_collection():
     test_parallel.PARALLEL_BACKENDS.append(peerdisco.joblib.NAME)
 
 
-def pytest_collection_modifyitems(items):
+def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if takes_our_backend(item) and not is_repetition(item)]
+    if config.option.fewer:
+        items[:] = [item for item in items if not is_variant(item)]
     for item in items:
         if reason := NOT_APPLICABLE.get(item.name) or NOT_APPLICABLE.get(item.originalname):
             item.add_marker(pytest.mark.skip(reason))
@@ -42,6 +49,16 @@ def is_repetition(item):
         given.get("n_jobs") == -2
         or isinstance(given.get("backend"), peerdisco.joblib.PeerdiscoBackend)
         or given.get("return_as_1", 1) == given.get("return_as_2", 2)  # mixed pairs have both
+    )
+
+
+def is_variant(item):
+    """Whether it differs from another one in a way that matters less than its seconds."""
+    given = item.callspec.params
+    return (
+        given.get("context") is joblib.parallel_backend  # the older name of `parallel_config`
+        or (given.get("n_jobs") == -1 and item.originalname != "test_simple_parallel")
+        or any(one in ("multiprocessing", "back_compat_backend") for one in given.values())
     )
 
 

@@ -93,16 +93,16 @@ def browser(hosts, tmp_path):
         browser.close()
 
 
-def pass_warning(browser, until):
+def pass_warning(browser):
     """Accept the warning about the certificate, as a user would."""
     proceed = "document.getElementById('proceed-link')"
-    until(lambda: browser.script(f"{proceed} !== null"), "the browser warns and lets pass")
+    browser.until(proceed)  # and the page has loaded: until then, the link does nothing
     browser.script(f"document.getElementById('details-button').click(); {proceed}.click()")
 
 
 def test_a_browser_warns_of_the_certificate_once(node, browser, until):
     browser.open(f"{node.url}/")
-    pass_warning(browser, until)
+    pass_warning(browser)
     until(lambda: "peerdisco token create" in browser.text, "the node answers")
     node.stop()
     node.start()
@@ -116,7 +116,7 @@ def test_a_login_link_works_on_another_machine(node, browser, until):
     link = node.link()
     assert link.startswith(f"{node.url}/login#")
     browser.open(link)
-    pass_warning(browser, until)
+    pass_warning(browser)
     until(lambda: "Nodes alive" in browser.text, "the page of the cluster")
     assert browser.address == f"{node.url}/"
     assert "peerdisco" not in browser.script("document.cookie"), "a script can read the session"

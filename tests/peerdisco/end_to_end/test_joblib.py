@@ -15,22 +15,27 @@ joblib = pytest.importorskip("joblib")
 pytest.importorskip("peerdisco.joblib")
 Parallel, delayed = joblib.Parallel, joblib.delayed
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def configured(three):
     return lambda **settings: joblib.parallel_config("peerdisco", peer=three[0].http, **settings)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_joblibs_own_tests_pass(three, tmp_path):
     pytest.importorskip("numpy")
     # For the programs and processes that they start, which know nothing of us.
     (tmp_path / "sitecustomize.py").write_text("import peerdisco.joblib\n")
-    modules = [f"joblib.test.test_{name}" for name in ("parallel", "config")]
+    chosen = [
+        "--durations=14",
+        "--fewer",
+        "--pyargs",
+        "joblib.test.test_parallel",
+        "joblib.test.test_config",
+    ]
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "joblib_plugin", "--pyargs", *modules],
+        [sys.executable, "-m", "pytest", "-q", "-p", "joblib_plugin", *chosen],
         cwd=tmp_path,
         env={
             **os.environ,
@@ -43,10 +48,12 @@ def test_joblibs_own_tests_pass(three, tmp_path):
         text=True,
         check=False,
     )
+    print(done.stdout)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert int(re.findall(r"(\d+) passed", done.stdout)[-1]) >= 70
+    assert int(re.findall(r"(\d+) passed", done.stdout)[-1]) >= 50
 
 
+@pytest.mark.slow
 def test_a_grid_search_has_the_results_of_a_local_one(configured):
     np = pytest.importorskip("numpy")
     pytest.importorskip("sklearn")
