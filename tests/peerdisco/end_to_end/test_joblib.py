@@ -27,13 +27,7 @@ def test_joblibs_own_tests_pass(three, tmp_path):
     pytest.importorskip("numpy")
     # For the programs and processes that they start, which know nothing of us.
     (tmp_path / "sitecustomize.py").write_text("import peerdisco.joblib\n")
-    chosen = [
-        "--durations=14",
-        "--fewer",
-        "--pyargs",
-        "joblib.test.test_parallel",
-        "joblib.test.test_config",
-    ]
+    chosen = ["--fewer", "--pyargs", "joblib.test.test_parallel", "joblib.test.test_config"]
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "joblib_plugin", *chosen],
         cwd=tmp_path,
@@ -48,9 +42,8 @@ def test_joblibs_own_tests_pass(three, tmp_path):
         text=True,
         check=False,
     )
-    print(done.stdout)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert int(re.findall(r"(\d+) passed", done.stdout)[-1]) >= 50
+    assert int(re.findall(r"(\d+) passed", done.stdout)[-1]) >= 55
 
 
 @pytest.mark.slow
