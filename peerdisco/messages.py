@@ -139,6 +139,8 @@ NOT_CACHED = "the outputs of some tasks are not cached, since "
 """So do these; see `execution/reusing.py`."""
 FILES_LEFT = "items have left files in their working directory"
 """Begins another; see `worker/item_files.py`."""
+COLUMN_LEFT_OUT = "a wanted column is left out"
+"""Likewise; see `dataflow/columns/parquet.py`."""
 SLOT_KEPT = (
     "WARNING: a task keeps its slot while it waits for a job or map, which never runs if such "
     "tasks have all slots. Use the builtin map or runner='inline' there, or give the outer job "

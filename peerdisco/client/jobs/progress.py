@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from peerdisco.library_notes import PREPARING, differences_in
-from peerdisco.messages import KEYS_APART, NOT_CACHED, NOT_REUSED
+from peerdisco.messages import COLUMN_LEFT_OUT, KEYS_APART, NOT_CACHED, NOT_REUSED
 from peerdisco.terminal import escape_line, escape_text, for_stream
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
@@ -101,8 +101,9 @@ def show_printed(events: Iterable[EventView]) -> None:
 
 def show_warnings(events: Iterable[EventView]) -> None:
     """Write the warnings of tasks, but not those about failures that the job has overcome."""
+    urgent = (KEYS_APART, NOT_CACHED, NOT_REUSED, COLUMN_LEFT_OUT)
     for event in events:
-        is_shown = any(one in event.text for one in (KEYS_APART, NOT_CACHED, NOT_REUSED))
+        is_shown = any(one in event.text for one in urgent)
         if event.node and _TASK_WARNING.match(event.text) and not is_shown:
             sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
 

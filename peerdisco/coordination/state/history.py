@@ -18,7 +18,14 @@ from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
 from peerdisco.error_groups import ErrorGroup, placed, with_group
 from peerdisco.library_notes import PREPARING, VERSIONS_WARNINGS
-from peerdisco.messages import FILES_LEFT, KEYS_APART, NOT_CACHED, NOT_REUSED, SLOT_KEPT
+from peerdisco.messages import (
+    COLUMN_LEFT_OUT,
+    FILES_LEFT,
+    KEYS_APART,
+    NOT_CACHED,
+    NOT_REUSED,
+    SLOT_KEPT,
+)
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200
@@ -134,8 +141,9 @@ def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     beginnings = (*VERSIONS_WARNINGS, *others)
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
+    lacking = [text for text in texts if text.startswith(f"WARNING: {COLUMN_LEFT_OUT}")]
     may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)
-    return (*doubts, *left[:1], *([SLOT_KEPT] if may_hang else ()))
+    return (*doubts, *left[:1], *lacking[:1], *([SLOT_KEPT] if may_hang else ()))
 
 
 def preparing_in(job: JobStatus) -> str:

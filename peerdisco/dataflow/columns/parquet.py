@@ -13,6 +13,7 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.columns.frames import typed_batches
 from peerdisco.dataflow.columns.range_index import range_index, with_index
 from peerdisco.dataflow.errors import BadRow
+from peerdisco.messages import COLUMN_LEFT_OUT
 
 pa: Any = import_module("pyarrow")
 parquet: Any = import_module("pyarrow.parquet")
@@ -53,7 +54,7 @@ def read_parquet(
             problem = f"{name} has no column {' or '.join(map(repr, unknown))}: it has {every}"
             if warn is None:
                 raise BadRow(f"{problem} (an error since 0.3.0)")
-            warn(f"{problem}. Its batches have only the other columns; check the names")
+            warn(f"{COLUMN_LEFT_OUT}, since {problem}. Check the names in `columns`")
             columns = [column for column in columns if column not in unknown]
             stored = [column for column in stored if column not in unknown]
     first, groups = _row_groups(file.metadata, *split)

@@ -246,3 +246,14 @@ def test_only_pipelines_with_tables_need_newer_nodes(cluster):
         )
         job.wait()
         assert wire == parse(cluster.job_pack(job.name)).spec.wire
+
+
+def test_a_pipeline_tells_its_program_of_a_mistyped_parquet_column(cluster, tmp_path, capsys):
+    def count(interface, state, label, batches):
+        interface.output(label).add("rows", sum(map(len, batches)))
+
+    inputs, _ = generated(tmp_path)
+    reader = partial(parquet_reader, columns=["user", "amuont"])
+    read = Stage("read", process=count, input_chain=[reader])
+    Job("typo", cluster).run(input=[inputs["orders"]], pipeline=[("split", read)]).result(60)
+    assert capsys.readouterr().err.count("has no column 'amuont'") == 1
