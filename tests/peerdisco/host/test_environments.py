@@ -127,7 +127,7 @@ def surroundings(line, params):
     code = "import peerdisco, tiny; print(tiny.__version__)"
     with multiprocessing.get_context("spawn").Pool(1) as pool:
         prefix = pool.apply(eval, ("__import__('sys').prefix",))
-    yield "library", (tiny.__version__, os.path.exists(tiny.__cached__))
+    yield "library", (tiny.__version__, os.path.exists(tiny.__spec__.cached))
     yield "of the node", [importlib.util.find_spec(name) for name in ("pytest", "on_its_path")]
     yield "command", subprocess.check_output(["tiny-command"], text=True)
     yield "python", subprocess.check_output([sys.executable, "-c", code], text=True)
