@@ -137,13 +137,12 @@ class History:
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """The warnings among events that clients always show."""
     texts = [one.message for one in events]
-    others = (f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED))
+    others = (f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT))
     beginnings = (*VERSIONS_WARNINGS, *others)
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
-    lacking = [text for text in texts if text.startswith(f"WARNING: {COLUMN_LEFT_OUT}")]
     may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)
-    return (*doubts, *left[:1], *lacking[:1], *([SLOT_KEPT] if may_hang else ()))
+    return (*doubts, *left[:1], *([SLOT_KEPT] if may_hang else ()))
 
 
 def preparing_in(job: JobStatus) -> str:

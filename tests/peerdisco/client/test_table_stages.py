@@ -256,4 +256,4 @@ def test_a_pipeline_tells_its_program_of_a_mistyped_parquet_column(cluster, tmp_
     reader = partial(parquet_reader, columns=["user", "amuont"])
     read = Stage("read", process=count, input_chain=[reader])
     Job("typo", cluster).run(input=[inputs["orders"]], pipeline=[("split", read)]).result(60)
-    assert capsys.readouterr().err.count("has no column 'amuont'") == 1
+    assert capsys.readouterr().err.count("has no column 'amuont'") == 3  # once for each file
