@@ -43,7 +43,7 @@ export PYTHONDONTWRITEBYTECODE =
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
 
-test: $(DATA_STAMP)
+test: $(DATA_STAMP) $(AXE_STAMP)
 	$(PYTEST) -m "not slow" $(ARGS)
 	$(if $(ARGS),,@$(MAKE) --no-print-directory corpus)
 
