@@ -39,7 +39,7 @@ class Records:
 
     If the functions have yielded `Columns`, the table consists of those, and no row becomes a
     Python object. They keep their names, and `columns` selects among these; other names
-    rename all columns in order.
+    rename all columns in order, unless one would get the name of another.
     """
 
     def __init__(self, cluster: Cluster, parts: Parts) -> None:

@@ -75,6 +75,15 @@ def with_columns(table: Any, columns: Sequence[str]) -> Any:
             f"the result has {table.num_columns} columns: {', '.join(table.column_names)}; got "
             f"{len(columns)} names: {', '.join(columns)}"
         )
+    own = table.column_names
+    for old, new in zip(own, columns, strict=True):
+        if new != old and new in own:
+            unknown = next(name for name in columns if name not in own)
+            raise BadRecord(
+                f"the result has no column {unknown!r}, and renaming its columns "
+                f"({', '.join(own)}) in order would call {old!r} {new!r}, like another of them. "
+                "Correct the name to select columns, or rename them where the table is made"
+            )
     return table.rename_columns(list(columns))
 
 

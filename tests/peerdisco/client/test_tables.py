@@ -52,6 +52,12 @@ def test_results_are_rows_or_one_table(job, tmp_path):
         job.result().to_arrow(["a", "b"])
 
 
+def test_a_misspelt_name_gives_no_column_the_name_of_another(job, tmp_path):
+    with pytest.raises(BadInput, match=r"no column 'usr'.* would call 'user' 'n'"):
+        job.result().save(tmp_path / "a.csv", columns=["n", "usr", "city"])
+    assert ["who", "n", "city"] == job.result().to_arrow(["who", "n", "city"]).column_names
+
+
 def test_saved_tables_have_their_own_columns(job, tmp_path):
     job.result().save(tmp_path / "b.parquet")
     assert rows(pa.table(ROWS)) == rows(parquet.read_table(tmp_path / "b.parquet"))
