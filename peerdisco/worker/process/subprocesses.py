@@ -10,11 +10,13 @@ import errno
 import os
 import re
 import selectors
+import shlex
 import shutil
 import signal
 import stat
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from peerdisco.dataflow.texts.decoding import origin_of
@@ -160,11 +162,25 @@ def pipe(
 
 def make_runnable(line: str) -> list[str]:
     """Make the files that a command names as `./NAME` executable, since modes are not sent."""
-    names = dict.fromkeys(_HERE.findall(line))
+    names = dict.fromkeys([*_HERE.findall(line), *_words_here(line)])
     programs = [name for name in names if os.path.isfile(name) and ".." not in Path(name).parts]
     for program in map(Path, programs):
         program.chmod(program.stat().st_mode | stat.S_IXUSR)
     return programs
+
+
+def _words_here(line: str) -> Iterator[str]:
+    """The words that begin with `./`, without their quotes; also those of a quoted command."""
+    if "./" not in line:
+        return
+    words = shlex.shlex(line, posix=True, punctuation_chars="();<>|&`")
+    words.whitespace_split, words.commenters = True, ""
+    with suppress(ValueError):  # a quote is not closed, as in a comment
+        for word in words:
+            if word.startswith("./"):
+                yield word
+            if word != line:
+                yield from _words_here(word)
 
 
 def interpreter_problem(program: str) -> str:

@@ -59,6 +59,21 @@ def test_a_file_that_travels_along_runs_by_its_name(bench, tmp_path):
     assert ["a\n", "b\n"] == run(bench, "b a\n", map=Command("./words.sh"), reduce=Command("cat"))
 
 
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [
+        ("my map.sh", "'./my map.sh'"),
+        ("my map.sh", r"cat|./my\ map.sh;"),
+        ("it's (1).sh", """./"it's (1).sh" # that's all"""),
+        ("a=b,c", 'echo "$(./a=b,c)"'),
+        ("my map.sh", """sh -c '"./my map.sh" -x'"""),
+    ],
+)
+def test_a_script_runs_whatever_its_name(bench, tmp_path, name, line):
+    (tmp_path / name).write_text("#!/bin/sh\ncat\n")
+    assert ["a\n"] == run(bench, "a\n", map=Command(line), reduce=Command("cat"))
+
+
 def test_a_command_and_a_function_understand_each_other(bench):
     def words(line, params):
         for word in line.split():
