@@ -36,7 +36,7 @@ class CombiningCollector:
     """The collector of jobs with a combiner.
 
     With `relabels`, what it returns goes to the label of its own key, which may be a new one.
-    `check` gets the last record of each chunk, and its buffer.
+    `check` gets the last record of each chunk, and its buffer. What it returns passes `watch`.
     """
 
     def __init__(
@@ -49,8 +49,10 @@ class CombiningCollector:
         *,
         relabels: bool = False,
         check: Callable[[Any, Any, dict[Any, Any]], None] = lambda *_: None,
+        watch: Callable[[Iterable[Any]], Iterable[Any]] = iter,
     ) -> None:
         self._check = check
+        self._watch = watch
         self._relabels = relabels
         self._labels = labels
         self._combiner = combiner
@@ -77,7 +79,7 @@ class CombiningCollector:
         return self._combined.finish()
 
     def _store(self, label: int, records: Iterable[tuple[Any, Any]]) -> None:
-        kept = list(map(snapshot, records))
+        kept = list(map(snapshot, self._watch(records)))
         if not self._relabels:
             self._combined.add(label, kept)
         elif kept:

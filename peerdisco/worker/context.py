@@ -9,12 +9,14 @@ import cProfile
 import importlib
 import os
 from collections.abc import Generator, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
+from peerdisco.dataflow.texts.csv_rows import TASK_WARNINGS
 from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
@@ -152,14 +154,13 @@ class TaskContext:
         return SideResults(path, writer.size, tuple(kept))
 
     def _step(self, steps: Generator[None, None, list[Segment]]) -> None:
-        if self._profile is None:
-            next(steps)
-            return
-        self._profile.enable()
+        is_over_items = self._request.assignment.batch is not None  # its calls warn as in Python
+        before = TASK_WARNINGS.set(None if is_over_items else self._facts.warn)
         try:
-            next(steps)
+            with self._profile or nullcontext():
+                next(steps)
         finally:
-            self._profile.disable()
+            TASK_WARNINGS.reset(before)
 
     def _write_required_files(self) -> None:
         """Put the files that the job requires into the working directory."""

@@ -65,6 +65,7 @@ from peerdisco.job_options import BYTES
 from peerdisco.program.per_process import built
 from peerdisco.splits import CHANGED, checksum, reading_at
 from peerdisco.util import call_reader
+from peerdisco.worker.early_ends import watched
 from peerdisco.worker.gauge import Gauge
 from peerdisco.worker.key_kinds import KeyKinds
 from peerdisco.worker.messages import InputKind, LocalInput
@@ -338,7 +339,8 @@ class Entries:
             reader = partial(reader, split=(local.split.number, local.split.count))
 
         def read(file: IO[Any], size: int) -> Iterator[Any]:
-            entries = iter(call_reader(built(reader), file, size, name, self._params))
+            returned = call_reader(built(reader), file, size, name, self._params)
+            entries = iter(watched("the reader", self.warn, returned))
             if local.split and kind is ReaderKind.ROW_GROUPS:
                 self._split_rows = SplitRows(file, local.split)
                 entries = self._split_rows.through(entries)

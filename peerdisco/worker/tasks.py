@@ -8,8 +8,8 @@ nothing here is done once per record. The functions are called as by Disco's cla
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from functools import cached_property
-from itertools import chain, islice, repeat
+from functools import cached_property, partial
+from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.column_orders import Order
@@ -38,6 +38,7 @@ from peerdisco.input_versions import InputVersions
 from peerdisco.job_options import is_total
 from peerdisco.program.per_process import built
 from peerdisco.util import takes_out
+from peerdisco.worker.early_ends import all_watched, watched
 from peerdisco.worker.entries import Entries, EntryCounter
 from peerdisco.worker.key_kinds import KeyKinds
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
@@ -247,7 +248,7 @@ class Task:
             start, done = self.entries.count, results.count
             group = islice(self.entries.stream, ENTRIES_PER_STEP)
             returned = results.through(map(function, group, repeat(self._params)))
-            yield from self._collect(chain.from_iterable(returned), collector)
+            yield from self._collect(all_watched(MAP, self._warn, returned), collector)
             entries = self.entries.count - start
             if results.count - done != entries:
                 raise BadRecord("map raised StopIteration, which would silently end its input")
@@ -268,7 +269,8 @@ class Task:
         records = self._grouped()
         self._initialize(self._options.reduce_init, records)
         if not takes_out(function):
-            yield from self._collect(iter(function(records, self._params)), collector)
+            returned = watched(REDUCE, self._warn, function(records, self._params))
+            yield from self._collect(iter(returned), collector)
         else:
             out = Out(self, collector, self._bare_collector)
             returned = function(records, out, self._params)
@@ -362,6 +364,7 @@ class Task:
                 params,
                 relabels=self._is_total,
                 check=self.copier.check_buffer,
+                watch=partial(watched, "combiner", self._warn),
             )
         else:
             pairs = RunCollector(

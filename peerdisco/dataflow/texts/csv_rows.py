@@ -10,7 +10,8 @@ import csv
 import io
 import re
 import warnings
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from itertools import chain, islice
 from typing import Any, BinaryIO
 
@@ -41,6 +42,9 @@ _MEANINGS = {
     "expected after": "unexpected text after a closing quote; double the quotes within a field",
 }
 """What the parser's errors mean."""
+
+TASK_WARNINGS: ContextVar[Callable[[str], None] | None] = ContextVar("warnings", default=None)
+"""Takes the reader's warnings while a task runs, so that they become the job's."""
 
 
 @reads(ReaderKind.ROWS)
@@ -135,8 +139,10 @@ def _one_field(later: Sequence[str], lines_above: int) -> str:
 
 
 def _warn(message: str) -> None:
-    """Unlike `warnings.warn`, also warns the next job that runs in this process."""
-    warnings.warn_explicit(message, UserWarning, "csv_reader", 0)
+    if (of_task := TASK_WARNINGS.get()) is not None:
+        of_task(message)
+    else:  # unlike `warnings.warn`, this warns each time
+        warnings.warn_explicit(message, UserWarning, "csv_reader", 0)
 
 
 def unquoted(line: str) -> str:

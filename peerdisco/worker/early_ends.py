@@ -1,0 +1,48 @@
+"""Notices when a `StopIteration` in the user's code cuts off the records that a function returns.
+
+In `return map(f, records)`, Python takes a `StopIteration` that `f` raises for the end of the
+records. Some programs stop that way on purpose, so it is a warning. A generator needs no watching:
+there Python makes an error of it.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from pathlib import PurePath
+from typing import Any
+
+_NAMES = ("accumulate", "dropwhile", "filterfalse", "groupby", "islice", "starmap", "takewhile")
+_PASSING = frozenset({map, filter, zip, enumerate, *(getattr(itertools, one) for one in _NAMES)})
+"""Iterators that pass on the `StopIteration` of a function that they, or their sources, call."""
+
+Warn = Callable[[str], None]
+
+
+def watched(name: str, warn: Warn, records: Iterable[Any]) -> Iterable[Any]:
+    """The same records, which the job's function of that name has returned."""
+    return _watching(name, warn, iter(records)) if type(records) in _PASSING else records
+
+
+def all_watched(name: str, warn: Warn, returned: Iterator[Iterable[Any]]) -> Iterator[Any]:
+    """The records of many calls. Lists and generators take no step in Python here."""
+    runs = (
+        map(partial(watched, name, warn), run) if kind in _PASSING else run
+        for kind, run in itertools.groupby(returned, type)
+    )
+    return itertools.chain.from_iterable(itertools.chain.from_iterable(runs))
+
+
+def _watching(name: str, warn: Warn, records: Iterator[Any]) -> Iterator[Any]:
+    try:
+        while True:
+            yield next(records)
+    except StopIteration as end:
+        called = end.__traceback__ and end.__traceback__.tb_next
+        if called and (code := called.tb_frame.f_code).co_name not in ("__next__", "next"):
+            warn(
+                f"{name} has ended early, and its other records are left out: {code.co_name} "
+                f"raised StopIteration ({PurePath(code.co_filename).name}, line "
+                f"{called.tb_lineno}). If a next() there may find nothing, give it a default"
+            )

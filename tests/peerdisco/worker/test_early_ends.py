@@ -1,0 +1,58 @@
+"""A job that loses records without an error says so."""
+
+from __future__ import annotations
+
+import csv
+from itertools import starmap
+
+import pytest
+
+from peerdisco import Job, csv_reader
+
+
+def kept(key, value=1):
+    return next(letter for letter in "ac" if letter == key), value
+
+
+def letters(line, params):
+    return [(letter, 1) for letter in line]
+
+
+def combiner(key, value, buffer, done, params):
+    return map(kept, buffer) if done else buffer.update({key: value})
+
+
+def run(**options):
+    usual = {"input": ["raw://abc"], "map": letters, "partitions": None}
+    return list(Job().run(runner="inline", **usual | options).result())
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"reduce": lambda records, params: starmap(kept, sorted(records))},
+        {
+            "map": lambda line, params: map(kept, line) if line else [],
+            "input": ["raw://", "raw://abc"],
+        },
+        {"map_reader": lambda file, size, url: filter(kept, file.read().decode())},
+        {"combiner": combiner},
+    ],
+)
+def test_a_stop_iteration_that_cuts_records_off_is_named(options):
+    with pytest.warns(UserWarning, match=r"early.*kept raised StopIteration \(test_early_ends.py"):
+        assert [("a", 1)] == run(**options)
+
+
+@pytest.mark.filterwarnings("error")
+def test_an_iterator_that_comes_to_its_end_gives_no_warning():
+    def reduce(records, params):
+        return map(dict.popitem, csv.DictReader(key for key, _ in sorted(records)))
+
+    assert [("a", "b"), ("a", "c")] == run(reduce=reduce)
+
+
+def test_rows_that_a_quote_joins_are_a_warning_of_the_task(bench):
+    functions = {"map_reader": csv_reader, "map": lambda row, params: row.items()}
+    (warning,) = bench.map(functions, bench.text('n\tsize\n1\t"big\n2\t7"\n')).warnings
+    assert "line 2: a quote joins 2 lines" in warning
