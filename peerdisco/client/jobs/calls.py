@@ -7,12 +7,13 @@ would lose records or columns without an error, so such a job must not run on th
 from __future__ import annotations
 
 import dis
+import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain
-from types import FunctionType
-from typing import Any
+from itertools import chain, pairwise
+from types import CodeType
+from typing import Any, Literal
 
 from peerdisco.client.warnings import warn
 from peerdisco.functions.params import Params
@@ -25,6 +26,7 @@ CALLS_WIRE = 3
 """From this version on, functions may have options, and Parquet files have partition columns."""
 
 _NEW_OPTIONS = {"csv_reader": "quoting", "parquet_reader": "text_partitions"}
+_PARAMS_PLACES = {"map": 1, "map_init": 1, "reduce_init": 1, "partition": 2, "combiner": 4}
 
 
 def bind_options(functions: dict[str, Any], params: Any) -> None:
@@ -58,27 +60,64 @@ def bind_options(functions: dict[str, Any], params: Any) -> None:
 def warn_of_none_params(functions: Mapping[str, Any]) -> None:
     """For a job without params: its functions got None from 0.1.0, and may still look for that."""
     for name, function in functions.items():
-        if isinstance(function, FunctionType) and _compares_params_with_none(function):
+        if _expects_none(name, function):
             warn(
                 f"{name} compares params with None, but since 0.2.0 the functions of a job without "
                 "params get an empty Params(): write `if not params`"
             )
 
 
-def _compares_params_with_none(function: FunctionType) -> bool:
-    code = function.__code__
-    if "params" not in code.co_varnames[: code.co_argcount]:
+def _expects_none(name: str, function: Any) -> bool:
+    try:
+        argument = _params_argument(name, function)
+    except (TypeError, ValueError):  # no function, or one without a signature
         return False
-    steps = list(dis.get_instructions(code))
+    while isinstance(function, partial):
+        function = function.func
+    called = function if inspect.isroutine(function) else type(function).__call__
+    code = getattr(inspect.unwrap(called), "__code__", None)
+    return argument is not None and code is not None and _compares_with_none(code, argument)
+
+
+def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
+    """The function's name for the job's params, if it takes them."""
+    parameters = inspect.signature(function).parameters.values()
+    names = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
+    if "params" in names:
+        return "params"
+    if name.endswith("_reader"):
+        place = 3 if optional_params(function, None) else None
+    elif name == "reduce":
+        place = 2 if takes_out(function) else 1
+    else:
+        place = _PARAMS_PLACES.get(name)
+    return names[place] if place is not None and place < len(names) else None
+
+
+def _compares_with_none(code: CodeType, variable: str) -> bool:
+    """Not if its truth is tested next, as in `if params is not None and params`."""
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    uses = [
+        _use(second, third)
+        for load, second, third in zip(steps, steps[1:], [*steps[2:], steps[-1]], strict=False)
+        if ("LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF")
+        and load.argrepr.rpartition(" ")[2] == variable  # one step may have two variables
+    ]
+    inner = (one for one in code.co_consts if isinstance(one, CodeType))
     return any(
-        load.opname.startswith("LOAD_FAST")
-        and load.argrepr.rpartition(" ")[2] == "params"  # one step may load two variables
-        and (
-            second.opname.endswith("_NONE")  # a jump
-            or (second.argrepr == "None" and third.opname in ("IS_OP", "COMPARE_OP"))
-        )
-        for load, second, third in zip(steps, steps[1:], steps[2:], strict=False)
-    )
+        use == "none" and following != "truth" for use, following in pairwise([*uses, "other"])
+    ) or any(variable in one.co_freevars and _compares_with_none(one, variable) for one in inner)
+
+
+def _use(step: dis.Instruction, following: dis.Instruction) -> Literal["none", "truth", "other"]:
+    """What the two steps after the loading of a variable ask of it."""
+    if step.opname.endswith("_NONE"):  # a jump
+        return "none"
+    if step.argrepr == "None" and following.opname in ("IS_OP", "COMPARE_OP"):
+        return "none"
+    asked = following.opname if step.opname == "COPY" else step.opname
+    is_truth = asked in ("TO_BOOL", "UNARY_NOT") or "_IF_TRUE" in asked or "_IF_FALSE" in asked
+    return "truth" if is_truth else "other"
 
 
 def wire_of_calls(functions: Mapping[str, Any]) -> int:

@@ -8,6 +8,7 @@ import gc
 import pytest
 
 from peerdisco import BadJob, Columns, Job, Stage
+from peerdisco.functions import Params
 from peerdisco.worker.loading import BadFunctions
 
 RECORDS = [("a", 1), ("b", 1)]
@@ -54,7 +55,7 @@ def test_a_reduce_may_have_options(reduce):
     [
         lambda file, size, url, skip=False: [] if skip else [file.read().decode()],
         lambda file, size, url, params, skip=False: [] if skip else [file.read().decode()],
-        lambda file, size, url, p=None: [] if p is None else [file.read().decode()],
+        lambda file, size, url, p=None: [file.read().decode()] * isinstance(p, Params),
     ],
 )
 def test_a_reader_may_have_options(reader):
