@@ -6,6 +6,11 @@ from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any
 
+BOOL_WARNING = (
+    "the sum of a key's only value True or False is that value, as in 0.2.0, where 0.3.0 made 1 or "
+    "0 of it: to count, yield int(flag)"
+)
+
 
 def add_up(sums: dict[Any, Any], records: Iterable[tuple[Any, Any]]) -> None:
     """Add each value to the sum of its key."""

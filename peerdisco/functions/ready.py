@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from peerdisco.dataflow.sums import add_one, add_up
+from peerdisco.dataflow.sums import BOOL_WARNING, add_one, add_up
+from peerdisco.functions.task import Task
 
 
 def noop(*_: Any) -> None:
@@ -44,6 +45,8 @@ def sum_reduce(records: Iterable[tuple[Any, Any]], params: Any) -> Iterable[tupl
     del params
     sums: dict[Any, Any] = {}
     add_up(sums, records)
+    if Task.unasked and bool in map(type, sums.values()):
+        Task.unasked.warn(BOOL_WARNING)
     return sums.items()
 
 

@@ -15,6 +15,7 @@ from peerdisco.worker.loading import BadFunctions
 
 WITH_OUT = "a reduce that takes (iter, out, params)"
 USE_OUT = "write them with out.add(key, value), or take (iter, params)"
+_SINCE = "(checked everywhere since 0.3.0)"
 
 
 def check_has_run(name: str, returned: Any, remedy: str) -> None:
@@ -22,16 +23,16 @@ def check_has_run(name: str, returned: Any, remedy: str) -> None:
     if iscoroutine(returned):
         returned.close()  # or Python would warn that it was never awaited
     if iscoroutine(returned) or isasyncgen(returned):
-        raise BadFunctions(f"{name} {NOT_ASYNC}")
+        raise BadFunctions(f"{name} {NOT_ASYNC} {_SINCE}")
     if isgenerator(returned):
-        raise BadFunctions(f"{name} yields records, which would be lost: {remedy}")
+        raise BadFunctions(f"{name} yields records, which would be lost: {remedy} {_SINCE}")
 
 
 def check_no_records(name: str, returned: Any, remedy: str, *, has_written: bool) -> None:
     """The same, and also if the function returns records instead of writing them."""
     check_has_run(name, returned, remedy)
     if not has_written and _has_records(returned):
-        raise BadFunctions(f"{name} returns records, which would be lost: {remedy}")
+        raise BadFunctions(f"{name} returns records, which would be lost: {remedy} {_SINCE}")
 
 
 def _has_records(returned: Any) -> bool:

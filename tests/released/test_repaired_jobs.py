@@ -24,13 +24,16 @@ def given(line, params):
 @pytest.mark.parametrize("combiner", [None, sum_combiner, partial(sum_combiner)])
 def test_the_sum_of_one_value_is_that_value(combiner):
     pairs = [("long", LONG), ("one", True), ("two", True), ("two", True)]
-    sums = dict(run(map=given, params=pairs, combiner=combiner, reduce=sum_reduce))
+    with pytest.warns(UserWarning, match=r"0\.3\.0 made 1"):
+        sums = dict(run(map=given, params=pairs, combiner=combiner, reduce=sum_reduce))
     assert [str(LONG), "True", "2"] == [str(sums[key]) for key in ("long", "one", "two")]
+    run(map=given, params=pairs[2:], combiner=combiner, reduce=sum_reduce)
 
 
 def test_counted_booleans_are_integers_in_a_table(tmp_path):
     parquet = pytest.importorskip("pyarrow.parquet")
-    counts = run(map=given, params=[("a", True), ("b", True), ("b", True)], reduce=sum_reduce)
+    with pytest.warns(UserWarning, match="int.flag"):
+        counts = run(map=given, params=[("a", True), ("b", True), ("b", True)], reduce=sum_reduce)
     counts.save(tmp_path / "saved.parquet")
     for table in (counts.to_arrow(), parquet.read_table(tmp_path / "saved.parquet")):
         assert ["1", "2"] == sorted(map(str, table["value"].to_pylist()))
@@ -84,9 +87,22 @@ def test_other_combiners_of_such_objects_are_not(keep, count):
     assert [("tea", count)] == list(run(map=buyers, combiner=counting(keep)))
 
 
+class Counter:
+    def count(self, line, params):
+        return [(line, params is None)]
+
+    def __call__(self, line, settings):
+        return [(line, settings is None)]
+
+
 @pytest.mark.parametrize(
     "function",
     [
+        Counter(),
+        Counter().count,
+        partial(lambda weight, line, limit: [(line, weight if limit is None else 2)], 1),
+        lambda line, params: ((word, params is None) for word in line.split()),
+        lambda line, params: [(line, params is None), (line, (lambda: bool(params))())],
         lambda line, params: [(line, 1 if params is None else 2)],
         lambda line, params: [(line, params is not None)],
     ],
@@ -96,6 +112,12 @@ def test_a_function_that_expects_none_for_params_is_warned(function):
         run(map=function)
     run(map=function, params=Params(limit=1))
     run(map=lambda line, params: [(params, None), (line is None, params or None)])
+
+
+def test_a_function_that_also_expects_empty_params_is_not_warned():
+    run(map=lambda line, params: [(line, 1 if params is not None and params else 2)])
+    run(map=lambda line, params: [(line, params is None or not params)])
+    run(map=lambda line, params, limit=None: [(line, limit is None)])
 
 
 def test_a_reduce_that_expects_nan_for_missing_integers_is_told():
