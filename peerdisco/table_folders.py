@@ -64,14 +64,6 @@ def partition_values(name: str, texts: Iterable[str] = ()) -> dict[str, int | st
     return values
 
 
-def mixed_columns(names: Iterable[str]) -> list[str]:
-    """The partition columns that are integers for some of these files, and text for others."""
-    found = {
-        (column, type(one)) for name in names for column, one in partition_values(name).items()
-    }
-    return sorted(column for column, kind in found if kind is int and (column, str) in found)
-
-
 def _path(name: str) -> str:
     if name.startswith(WEB):
         return unquote(urlsplit(name).path)

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import FunctionType, ModuleType
 
-from peerdisco.program.modules import code_names, codes, own_package_folder, variables
+from peerdisco.program.modules import code_names, codes, own_names, own_package_folder, variables
 from peerdisco_common.codec import Message, decode, encode
 
 SOURCE_CHARACTERS_MAX = 256 << 10
@@ -112,7 +112,7 @@ def needed_packages(
     tops = dict.fromkeys(name.partition(".")[0] for name in names)
     for name in tops:
         if name not in known and (folder := own_package_folder(name)):
-            files = _read_files(Path(folder))
+            files = package_files(Path(folder))
             if files is None:
                 warn(
                     f"the files of the package {name} are not sent with the job, since they exceed "
@@ -122,6 +122,17 @@ def needed_packages(
             compressed = b"" if files is None else zlib.compress(encode(files), 1)
             known[name] = Package(name, folder, compressed)
     return tuple(known[name] for name in tops if name in known)
+
+
+def package_places() -> dict[bytes, str]:
+    """The names of the program's loaded packages by their folders, also with links resolved."""
+    folders = {name: own_package_folder(name) for name in sorted(own_names()) if "." not in name}
+    return {
+        os.fsencode(place): name
+        for name, folder in folders.items()
+        if folder
+        for place in (folder, os.path.realpath(folder))
+    }
 
 
 def _reads_resources(function: FunctionType) -> bool:
@@ -147,7 +158,7 @@ def texts_of(function: FunctionType) -> Iterator[str]:
     return (one for one in values if type(one) is str)
 
 
-def _read_files(folder: Path) -> dict[str, bytes] | None:
+def package_files(folder: Path) -> dict[str, bytes] | None:
     """The files below a folder, except for hidden ones and caches; None if they exceed a limit."""
     paths: list[Path] = []
     count = 0

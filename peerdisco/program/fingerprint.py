@@ -14,6 +14,7 @@ import dataclasses
 import inspect
 import io
 import marshal
+import os
 import pickle
 import re
 import sys
@@ -22,7 +23,7 @@ from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec, resolve_name
 from itertools import chain, count, islice
-from pathlib import Path
+from pathlib import Path, PurePath
 from types import CodeType, EllipsisType, FunctionType, ModuleType, NoneType
 from typing import Any, NamedTuple, TypeVar
 from weakref import WeakSet
@@ -32,6 +33,7 @@ from blake3 import blake3
 from peerdisco.program.extras import hinted_classes, own_subclasses
 from peerdisco.program.files import LOCATIONS, texts_of
 from peerdisco.program.fingerprint_code import INCIDENTAL, code_parts, global_uses
+from peerdisco.program.fingerprint_models import SCHEMA, has_schema, without_addresses
 from peerdisco.program.modules import (
     code_names,
     import_statements,
@@ -109,6 +111,7 @@ class Fingerprint:
         with_code: If false, the program's functions, classes and modules count by their names.
             What a function was made with, its defaults and its closure, still counts, and so does
             the code of a lambda, which has no name.
+        sought: Paths to look for in its texts and paths.
 
     Attributes:
         contents: The functions and classes that it reaches.
@@ -117,16 +120,27 @@ class Fingerprint:
         is_open: Whether its code looks up other code by computed names, so that it may find
             whatever else the process has loaded.
         numbers: The mutable objects in it, by their ids, numbered as they were met.
+        globals: The variables of modules that its code reads, by the names that it uses.
+        found: Those of `sought` that it contains.
     """
 
     def __init__(
-        self, value: object, *, with_code: bool = True, spare: Spare | None = None
+        self,
+        value: object,
+        *,
+        with_code: bool = True,
+        spare: Spare | None = None,
+        sought: Collection[bytes] = (),
     ) -> None:
         self.contents = Contents()
         self.modules: set[str] = set()
         self.unloaded: list[str] = []
         self.is_open = False
         self.numbers: dict[int, int] = {}
+        self.globals: dict[str, object] = {}
+        self.found: set[bytes] = set()
+        self._sought = sought
+        self._refs: dict[str, int] = {}
         self._with_code = with_code
         self._spare = spare or Spare()
         self._pickler = _pickler()
@@ -168,7 +182,9 @@ class Fingerprint:
                 frame = frames[-1]
                 for value in frame.parts:
                     if type(value) in ATOMS:
-                        frame.hash.update(_encoded(value))
+                        frame.hash.update(encoded := _encoded(value))
+                        if self._sought:
+                            self._seek(encoded)
                     elif id(value) in self.numbers:
                         frame.hash.update(b"@%d;" % self.numbers[id(value)])
                     elif id(value) in known:
@@ -185,6 +201,9 @@ class Fingerprint:
                         known[id(frame.value)] = digest
         except Exception as error:
             raise Unkeyable(_explained([one.value for one in frames[1:]], error)) from error
+
+    def _seek(self, text: bytes) -> None:
+        self.found.update(one for one in self._sought if one in text)
 
     def _enter(self, value: object, depth: int) -> _Frame:
         if depth > DEPTH_MAX:
@@ -272,6 +291,8 @@ class Fingerprint:
         if kind is TypeVar:  # its pickle has a random id
             variance = value.__covariant__, value.__contravariant__
             return "TypeVar", value.__name__, value.__bound__, value.__constraints__, variance
+        if issubclass(kind, PurePath):  # it may be pickled in parts
+            self._seek(os.fsencode(value))
         reduced = self._pickler.reducer_override(value)
         if reduced is NotImplemented:
             reduce = self._pickler.dispatch_table.get(kind)
@@ -285,6 +306,8 @@ class Fingerprint:
             arguments = (set(value),)  # they are a list in the order of hashes
         if value is self._spare.holder and type(state) is dict:
             state = self._without_spare(state)
+        if has_schema(kind):
+            arguments, state = without_addresses((arguments, state), self._refs)
         return "object", make, arguments, state, tuple(items or ()), tuple(pairs or ()), setter
 
     def _named(self, module: str, name: str) -> Parts:
@@ -325,7 +348,7 @@ class Fingerprint:
         for name, *attributes in uses:
             if name in space:
                 yield name
-                yield from self._reached(space[name], attributes)
+                yield from self._reached(space[name], attributes, name)
         if code_names(function) & _IMPORTERS:
             self.modules.update(one for one in texts_of(function) if _DOTTED.fullmatch(one))
         self.is_open |= any(name in _FINDS_GLOBALS for name, *_ in uses)
@@ -344,9 +367,9 @@ class Fingerprint:
             bound = [] if names else [written.partition(".")[0]]  # `import a.b` binds `a`
             for module in (sys.modules.get(one) for one in (written, *bound) if one in own):
                 for attributes in [[name] for name in names] or [[]]:
-                    yield from self._reached(module, attributes)
+                    yield from self._reached(module, attributes, written)
 
-    def _reached(self, value: Any, attributes: Sequence[str]) -> Iterator[Any]:
+    def _reached(self, value: Any, attributes: Sequence[str], shown: str) -> Iterator[Any]:
         """Of a module that is sent, only the variable that is read, if that is certain."""
         if type(value) is ModuleType:
             self.modules.add(".".join([value.__name__, *attributes]))
@@ -354,7 +377,8 @@ class Fingerprint:
             if not (type(value) is ModuleType and name in vars(value) and self._is_sent(value)):
                 break
             yield from (value.__name__, name)
-            value = vars(value)[name]
+            value, shown = vars(value)[name], f"{shown}.{name}"
+        self.globals[shown] = value
         yield (value,)
 
     def _is_sent(self, module: ModuleType) -> bool:
@@ -378,6 +402,8 @@ class Fingerprint:
             return
         _, (*arguments, _random_id, _), (state, _), *_ = reduced
         state = {name: one for name, one in state.items() if name not in _OF_CLASSES}
+        if SCHEMA in state:
+            state[SCHEMA] = without_addresses(state[SCHEMA], self._refs)
         if "_abc_impl" in state:  # its virtual subclasses
             state["_abc_impl"] = set(state["_abc_impl"])
         if dataclasses.is_dataclass(kind) and str(kind.__doc__).startswith(f"{kind.__name__}("):

@@ -22,9 +22,11 @@ from msgspec.structs import replace
 from peerdisco.messages import JobSpec, Stored
 from peerdisco.reuse.last_runs import note_run
 from peerdisco.reuse.names import (
+    CUTS,
     PROTECTED_CACHE_TAG,
     RESUME_TAG,
     cache_tag,
+    cuts_text,
     plain_name,
     resume_tag,
 )
@@ -34,6 +36,7 @@ from peerdisco_common.urls import REUSE_TAG
 from peerdisco_dht import (
     Caller,
     Conflict,
+    Limit,
     NoSuchTag,
     OverQuota,
     Storage,
@@ -123,16 +126,23 @@ class Entries:
     async def open(self, spec: JobSpec, stage: int) -> str:
         """Create the tag of a cached stage, unless a quota forbids it. It must precede `add`.
 
-        Returns a sentence on what has changed since the last job of that name; empty if nothing.
+        Returns a sentence on why the tasks of the last job of that name are not found, if so.
         """
         assert spec.reuse is not None
         tag = cache_tag(spec, stage)
+        found = await self._head(tag)
         with suppress(OverQuota, NoSuchTag):  # the tasks warn
-            if (found := await self._head(tag)) is None:
+            if found is None:
                 await self._storage.admit(tag, spec.owner)
                 await self._tags.append(tag, [], caller=await self._caller(tag, spec.owner))
             await self._describe(tag, found, spec, stage, plain_name(spec.name), spec.reuse.cache_s)
-        return await note_run(self._storage.registers, spec, stage)
+            if spec.reuse.resumes and not stage:
+                caller = await self._caller(tag, spec.owner)
+                with suppress(Limit):  # of hundreds of named inputs
+                    await self._tags.set_attribute(tag, CUTS, cuts_text(spec), caller=caller)
+        ends_at = found.modified + Heading.of(found).keep_s if found and found.entries else 0
+        is_empty = ends_at <= self._wall_time()
+        return await note_run(self._storage.registers, spec, stage, is_empty=is_empty)
 
     async def read(self, tag: str) -> dict[bytes, Stored]:
         """The entries that are neither expired nor damaged, by key; none without the tag."""

@@ -24,8 +24,11 @@ class LastRun(Message, frozen=True, array_like=True):
     change: str
 
 
-async def note_run(registers: Registers, spec: JobSpec, stage: int) -> str:
-    """Make a job the last of its name; what has changed, or nothing. Raises Unavailable."""
+async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
+    """Make a job the last of its name; what has changed, or nothing. Raises Unavailable.
+
+    `is_empty` is whether the stage's cache has no entries.
+    """
     assert spec.reuse is not None
     recipe, stage_name = spec.reuse.recipes[stage], spec.stages[stage].name
     key = PREFIX + hashed(spec.owner, plain_name(spec.name), stage_name)
@@ -38,6 +41,11 @@ async def note_run(registers: Registers, spec: JobSpec, stage: int) -> str:
             if last.recipe.key != recipe.key:
                 parts = _changed_parts(last.recipe, recipe)
                 change = f"Changed in stage {stage_name} since job {last.job}: {parts}"
+            elif is_empty:
+                change = (
+                    f"Stage {stage_name} is as in job {last.job}, but nothing of it is cached: "
+                    "its outputs have expired, were dropped, or were never stored"
+                )
     # Of two jobs that begin together, either may count as the last.
     run = encode(LastRun(spec.name, recipe, change))
     await registers.compare_and_set(key, found.version if found else 0, run)
@@ -51,4 +59,4 @@ def _changed_parts(before: Recipe, now: Recipe) -> str:
     names += [f"{name} (gone)" for name in old if name not in new]
     if len(names) > PARTS_NAMED_MAX:
         names[PARTS_NAMED_MAX:] = [f"and {len(names) - PARTS_NAMED_MAX} more"]
-    return ", ".join(names) or "its key"
+    return ", ".join(names) or "which objects its functions and params share"  # no part says that

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from blake3 import blake3
 
-from peerdisco.messages import JobSpec
-from peerdisco_common.codec import encode
+from peerdisco.messages import Cut, JobSpec
+from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import REUSE_TAG
 
 CACHE_TAG = REUSE_TAG + "cache:"
@@ -13,6 +13,9 @@ PROTECTED_CACHE_TAG = CACHE_TAG + "protected:"
 """Of jobs that read tags with a token. It outlives their purge, so only nodes may read it."""
 RESUME_TAG = REUSE_TAG + "resume:"
 HASH_BYTES = 16
+CUTS = "cuts"
+"""An attribute of a first stage's cache. A job that resumes must cut its files and label its keys
+as the failed one did. It notes here how, so that later jobs do the same and find its tasks."""
 
 
 def cache_tag(spec: JobSpec, stage: int) -> str:
@@ -21,6 +24,17 @@ def cache_tag(spec: JobSpec, stage: int) -> str:
     is_last = stage == len(spec.stages) - 1
     name = hashed(spec.owner, spec.reuse.recipes[stage].key, stage, is_last)
     return (PROTECTED_CACHE_TAG if spec.protected_tags else CACHE_TAG) + name
+
+
+def cuts_text(spec: JobSpec) -> str:
+    """The value of `CUTS` for a job."""
+    assert spec.reuse is not None
+    return encode((spec.reuse.labels, spec.cuts)).hex()
+
+
+def labels_and_cuts(text: str) -> tuple[int, tuple[Cut, ...]]:
+    """What a value of `CUTS` says. Raises ValueError and BadMessage."""
+    return decode(bytes.fromhex(text), tuple[int, tuple[Cut, ...]])
 
 
 def resume_tag(job: str, stage: int) -> str:

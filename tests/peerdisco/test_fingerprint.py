@@ -93,6 +93,11 @@ def test_values_that_compare_equal_but_behave_differently_differ():
     assert len(values) == len(set(map(digest, values)))
 
 
+def test_the_default_of_a_keyword_counts_although_the_code_is_the_same():
+    first, second, again = ((lambda *, limit=number: limit) for number in (1, 2, 1))
+    assert digest(first) == digest(again) != digest(second)
+
+
 def test_the_identity_of_texts_and_tuples_does_not_count():
     text, pair = "".join(["a", "b"]), (1, [])
     assert digest([text, text, pair, pair]) == digest(["ab", text, pair, (1, pair[1])])

@@ -79,18 +79,12 @@ def packed(
     if packages is not None and "packages" in plan.values:
         packages.note_urls(_opened_by_fsspec(spec, sources))
         _with_lock(spec, plan, packages)
-    if "cache" in plan.values:
-        from peerdisco.client.jobs.recipes import with_recipes  # other jobs need not load it
-
-        with PICKLING:
-            spec = with_recipes(spec, plan)
-    if old is not None:
-        spec = old.continued_by(spec, plan.values.get("recompute_from"))
+    spec, cuts = _with_reuse(cluster, spec, plan, sources, old)
     try:
         if any(isinstance(entry, Path) for one in sources for entry in one.found):
             count = sum(count_inputs(one.found, split=one.plan.splits) for one in sources)
             _check(_build(spec, plan.functions, []), count, packages)
-        pushed = [(one, _push(cluster, name, one, old)) for one in sources]
+        pushed = [(one, _push(cluster, name, one, old, cuts)) for one in sources]
         files = tuple(file for _, some in pushed for file in some.pushed)
         if spec.reuse is not None and spec.reuse.ranges:  # they must outlive the resumed job
             files += ((spec.reuse.ranges,),)
@@ -137,10 +131,30 @@ def _new_spec(name: str, plan: Plan) -> JobSpec:
     )
     if spec.save_results and spec.temporary:
         raise BadJob("temporary results cannot be saved under a tag: choose one of the two")
-    if not spec.resumable_s and "resume" not in plan.values:
-        return spec
-    with PICKLING:
-        return msgspec.structs.replace(spec, traits=traits_of(spec, plan))
+    return spec
+
+
+def _with_reuse(
+    cluster: Cluster, spec: JobSpec, plan: Plan, sources: Sequence[_Source], old: Resumed | None
+) -> tuple[JobSpec, tuple[Cut, ...]]:
+    """The spec with all that finds stored tasks, and the cuts that these had, oldest first."""
+    cuts: tuple[Cut, ...] = ()
+    if spec.resumable_s or old is not None:
+        types = {one.name: one.partition_types for one in sources}
+        with PICKLING:
+            spec = msgspec.structs.replace(spec, traits=traits_of(spec, plan, types))
+    if "cache" in plan.values:
+        from peerdisco.client.jobs import recipes  # other jobs need not load it
+
+        with PICKLING:
+            spec = recipes.with_recipes(spec, plan)
+        if "runner" not in plan.values:
+            spec, cuts = recipes.cut_as_cached(cluster, spec)
+    if old is not None:
+        spec = old.continued_by(spec, plan.values.get("recompute_from"))
+        if spec.reuse is None or spec.reuse.resumes:  # else only the cache has something for it
+            cuts += old.spec.cuts
+    return spec, cuts
 
 
 def _resumed(cluster: Cluster, plan: Plan) -> Resumed | None:
@@ -159,6 +173,7 @@ class _Source:
         plan: That of a job with only this input.
         in_tables: Its files that were found in the folder of a table.
         wire: The lowest wire version whose nodes read it correctly.
+        partition_types: As `with_partition_types` gives them.
     """
 
     name: str
@@ -166,6 +181,7 @@ class _Source:
     found: list[Location]
     in_tables: set[str]
     wire: int
+    partition_types: Mapping[str, str]
 
 
 def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) -> _Source:
@@ -176,13 +192,16 @@ def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) ->
     given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
     names = [name_in_table(one) if one in in_tables else one for one in given]
     stored, stored_again = tee(stored_names(cluster, found))  # only Parquet jobs take them
-    if (typed := with_partition_types(plan.reader, chain(names, stored))) is not plan.reader:
+    typed, types = with_partition_types(plan.reader, chain(names, stored))
+    if typed is not plan.reader:
         plan.set_reader(typed)  # an inline job runs these functions, not the pack's
     wire = CALLS_WIRE if reads_partitions(plan.functions, names, stored_again) else 1
-    return _Source(name, plan, found, in_tables, wire)
+    return _Source(name, plan, found, in_tables, wire, types)
 
 
-def _push(cluster: Cluster, job: str, source: _Source, old: Resumed | None) -> PackInputs:
+def _push(
+    cluster: Cluster, job: str, source: _Source, old: Resumed | None, cuts: Sequence[Cut]
+) -> PackInputs:
     plan = source.plan
     return push_inputs(
         cluster,
@@ -192,16 +211,16 @@ def _push(cluster: Cluster, job: str, source: _Source, old: Resumed | None) -> P
         rows=plan.rows,
         encoding=plan.values.get("encoding"),
         in_tables=source.in_tables,
-        cut=_cut(source, old),
+        cut=_cut(source, cuts),
         known=old.uploaded if old is not None else (),
     )
 
 
-def _cut(source: _Source, old: Resumed | None) -> Cut:
-    """What is fixed of how an input is cut: by the job that is resumed, else by the cache."""
+def _cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
+    """What is fixed of how an input is cut: by the `cuts` of earlier jobs, else by the cache."""
     values = source.plan.values
     cut = CACHED_CUT if "cache" in values and "runner" not in values else Cut()
-    for earlier in old.spec.cuts if old is not None else ():
+    for earlier in cuts:
         if earlier.name == source.name and earlier.chunk_bytes is not None:
             cut = Cut("", earlier.chunk_bytes, earlier.is_growing, cut.split_bytes)
         if earlier.name == source.name and earlier.split_bytes is not None:

@@ -8,27 +8,31 @@ hashed by `program/fingerprint.py`.
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import chain
-from pathlib import PurePosixPath
+from itertools import chain, islice
+from pathlib import Path, PurePosixPath
+from types import FunctionType, ModuleType
 from typing import Any
 
 import msgspec
 
 from peerdisco.class_ids import is_sent, name_of
-from peerdisco.client.errors import BadJob
+from peerdisco.client.cluster import Cluster
+from peerdisco.client.errors import BadJob, Refused, Unavailable
 from peerdisco.client.jobs.future import Future
 from peerdisco.client.jobs.planning import Plan
+from peerdisco.client.warnings import warn
 from peerdisco.foreign import DISCO_PACK
 from peerdisco.functions.commands import ReduceCommand
 from peerdisco.host.own_build import own_build
 from peerdisco.job_options import OPTIONS, Source, is_total
-from peerdisco.messages import JobSpec, Need, Recipe, Reuse
+from peerdisco.messages import Cut, JobSpec, Need, Recipe, Reuse
 from peerdisco.program.distributions import local_build
 from peerdisco.program.extras import STAGES
-from peerdisco.program.files import needed_packages
+from peerdisco.program.files import needed_packages, package_files, package_places
 from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable, shared_objects
 from peerdisco.program.libraries import imports_of, libraries_of, with_requirements
 from peerdisco.program.modules import (
@@ -37,12 +41,16 @@ from peerdisco.program.modules import (
     own_modules_by_value,
     own_names,
 )
+from peerdisco.reuse.names import CUTS, cache_tag, labels_and_cuts
+from peerdisco_common.codec import BadMessage
 
 CACHE_S = 7 * 86_400.0
 """The default of `cache_for`."""
 AUTO_LABELS = 256
 """With `partitions="auto"`, whatever the number of inputs: what a map writes must not depend on
 the others. A count with a combiner took 4 % more CPU than with 64, and with 1024 a fifth more."""
+DETAILS_MAX = 100
+"""So many functions and globals of a stage can be named as the cause of a miss."""
 
 NOT_IN_KEY = frozenset(
     {
@@ -86,6 +94,16 @@ def with_recipes(spec: JobSpec, plan: Plan) -> JobSpec:
     return msgspec.structs.replace(spec, reuse=reuse)
 
 
+def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, ...]]:
+    """The spec with the labels, and the cuts, of the last resuming job that has used its cache."""
+    assert spec.reuse is not None
+    with suppress(Refused, Unavailable, KeyError, ValueError, BadMessage):  # mostly there is none
+        labels, cuts = labels_and_cuts(cluster.attributes(cache_tag(spec, 0))[CUTS])
+        reuse = msgspec.structs.replace(spec.reuse, labels=labels)
+        return msgspec.structs.replace(spec, reuse=reuse), cuts
+    return spec, ()
+
+
 class _Recipes:
     """Those of the stages of one job, except for the one that commits an `output`."""
 
@@ -94,6 +112,7 @@ class _Recipes:
         self._stages = spec.stages[:-1] if spec.output else spec.stages
         self._word = word if isinstance(word := plan.values["cache"], str) else ""
         self._known: dict[tuple[int, bool], tuple[object, Fingerprint]] = {}
+        self._places = package_places()
 
     def __iter__(self) -> Iterator[Recipe]:
         before = ""
@@ -103,7 +122,8 @@ class _Recipes:
             parts |= {"the stage before": before} if before else {}
             before = _hash((stage.name, sorted(parts.items())), size=32)
             parts.pop("sharing")
-            yield Recipe(before, tuple(parts.items()))
+            details = () if self._word else islice(self._details(number), DETAILS_MAX)
+            yield Recipe(before, (*parts.items(), *details))
         _check_names(_sent_classes(one for _, one in self._known.values()))
 
     def _parts(self, number: int) -> dict[str, str]:
@@ -128,7 +148,7 @@ class _Recipes:
             "sharing": shared_objects(counted),
             **self._place(number),
             **dict(self._worker_files()),
-            **dict(_package_files(whole, with_code=not self._word)),
+            **dict(_package_files(whole, self._places, with_code=not self._word)),
             **{f"the library {name}": one for name, one in _versions(whole, values).items()},
             "Python": self._spec.python,
             "peerdisco": own_build(),  # the client's; nodes compare theirs in `reusing.py`
@@ -136,6 +156,21 @@ class _Recipes:
         if self._word:  # others may use the same one
             further["cache"] = self._word, self._spec.owner, self._spec.name.partition("@")[0]
         return parts | {name: _hash(value) for name, value in further.items()}
+
+    def _details(self, number: int) -> Iterator[tuple[str, str]]:
+        """Hashes of what is inside the parts, only so that a miss can name its cause."""
+        found: dict[str, list[object]] = {}
+        for item in self._values(number).items():
+            one = self._fingerprint(*item)
+            for name, value in one.globals.items():
+                if not isinstance(value, FunctionType | type | ModuleType | Future):
+                    found[f"the global {name}"] = [value]
+            for function in one.contents.own_functions():
+                name = f"the code of {function.__qualname__}"
+                found.setdefault(name, []).append(function.__code__)
+        for name, values in found.items():
+            with suppress(Unkeyable):  # it holds the job, whose spare attributes may be anything
+                yield name, Fingerprint(values, with_code=False).digest[:8].hex()
 
     def _values(self, number: int) -> dict[str, Any]:
         """The functions and options of a stage, by their names for the user."""
@@ -207,7 +242,8 @@ class _Recipes:
         if (key := (id(value), with_code)) not in self._known:
             spare = self._spare if with_code else self._fingerprint(name, value).unread()
             try:
-                self._known[key] = value, Fingerprint(value, with_code=with_code, spare=spare)
+                made = Fingerprint(value, with_code=with_code, spare=spare, sought=self._places)
+                self._known[key] = value, made
             except Unkeyable as error:
                 raise BadJob(
                     f"cannot make a cache key of the job's {name}: {error}. Only what can be "
@@ -243,13 +279,23 @@ def _check_names(classes: Iterable[type]) -> None:
 
 
 def _package_files(
-    fingerprints: Sequence[Fingerprint], *, with_code: bool
+    fingerprints: Sequence[Fingerprint], places: Mapping[bytes, str], *, with_code: bool
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
-    """The files of the program's packages that are sent for these values to read."""
+    """The files of the program's packages that are sent for these values, or that they name."""
     functions = [function for one in fingerprints for function in one.contents.own_functions()]
     is_open = any(one.is_open for one in fingerprints)  # it may import them whole, from these files
     walked = {function.__globals__.get("__file__") for function in functions if not is_open}
-    for package in needed_packages(functions, lambda _: None):
+    sent = {package.name: package for package in needed_packages(functions, lambda _: None)}
+    named = {places[place]: os.fsdecode(place) for one in fingerprints for place in one.found}
+    for name in sorted(named.keys() - sent.keys()):
+        if (data := package_files(Path(named[name]))) is None:
+            warn(
+                f"the files of the package {name} are too large for the cache's key, so a change "
+                "to them goes unnoticed: pass those that the tasks read as required_files"
+            )
+        read = {path: one for path, one in (data or {}).items() if not path.endswith(".py")}
+        yield f"the files of the package {name}", read
+    for package in sent.values():
         files: dict[str, object] = {}
         for path, content in package.files().items() if package.compressed else ():
             if not path.endswith(".py"):

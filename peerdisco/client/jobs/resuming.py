@@ -7,7 +7,7 @@ must cut its files, and label its keys, exactly as the old one did.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 
@@ -18,6 +18,8 @@ from peerdisco.auto_labels import label_count
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
+from peerdisco.client.jobs.traits import OF_COLUMNS
+from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import WIRE, ErrorKind, JobSpec, Reuse, Stage
 from peerdisco_common.urls import blob_id
@@ -139,8 +141,10 @@ def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]
     theirs, ours = _stages(old.stages, count), _stages(new.stages, count)
     if theirs != ours:
         yield f"it had the stages {theirs}, and this job has {ours}. {remedy}"
+    if 0 in taken:
+        yield from _retyped(_traits(old, OF_COLUMNS), _traits(new, OF_COLUMNS))
     for number in taken:
-        had, has = ({name: one for n, name, one in job.traits if n == number} for job in (old, new))
+        had, has = _traits(old, number), _traits(new, number)
         stage = new.stages[number].name
         if number:
             remedy = f"Make them the same, or pass recompute_from={stage!r}"
@@ -153,6 +157,23 @@ def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]
             if name in has and name in had:
                 what = f"both jobs have {name}, but not the same"
             yield f"{what}, so the outputs of stage {stage} would not fit. {remedy}"
+
+
+def _retyped(had: Mapping[str, str], has: Mapping[str, str]) -> Iterator[str]:
+    """The partition columns in which 12 would stand beside "12"."""
+    for name in {**had, **has}:
+        source, _, column = name.partition("=")
+        theirs, ours = (types.get(name, types.get(f"{source}=")) for types in (had, has))
+        if theirs and ours and theirs != ours:
+            remedy = f"Give parquet_reader text_partitions=[{column!r}], or run it without resume"
+            yield (
+                f"it read the partition column {column!r} as {theirs}, and this job reads it as "
+                f"{ours}, so equal values would not meet. {remedy if theirs == TEXT else AFRESH}"
+            )
+
+
+def _traits(spec: JobSpec, stage: int) -> dict[str, str]:
+    return {name: one for number, name, one in spec.traits if number == stage}
 
 
 def _partitions(spec: JobSpec) -> str:

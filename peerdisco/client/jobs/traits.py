@@ -23,12 +23,24 @@ from peerdisco.written_output import is_tag
 HELPERS_MAX = 50
 """Of a map, that are searched for `Columns`. A reduce that gets tables beside pairs fails."""
 HASH_BYTES = 8
+OF_COLUMNS = -1
+"""In place of a stage: the type of a partition column, named `INPUT=COLUMN`. Jobs before 0.4.0 have
+none, and their clients do not look at these."""
 
 
-def traits_of(spec: JobSpec, plan: Plan) -> tuple[tuple[int, str, str], ...]:
-    """As in `JobSpec.traits`. Call it with `PICKLING` held."""
+def traits_of(
+    spec: JobSpec, plan: Plan, types: Mapping[str, Mapping[str, str]]
+) -> tuple[tuple[int, str, str], ...]:
+    """As in `JobSpec.traits`. Call it with `PICKLING` held.
+
+    `types` are those of the partition columns of each input.
+    """
     last = len(spec.stages) - 1 - bool(spec.output)
-    traits = []
+    traits = [
+        (OF_COLUMNS, f"{name}={column}", kind)
+        for name, columns in types.items()
+        for column, kind in columns.items()
+    ]
     for number, stage in enumerate(spec.stages[: last + 1]):
         if (stages := plan.functions.get(STAGES)) is not None:
             found = _of_pipeline(stages[stage.name])

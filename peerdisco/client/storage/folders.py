@@ -17,12 +17,13 @@ from peerdisco.client.warnings import warn
 from peerdisco.table_folders import (
     PARQUET,
     is_partition,
-    mixed_columns,
     name_in_table,
     partition_folders,
     partition_values,
 )
 
+INTEGERS, TEXT = "integers", "text"
+"""The types of partition columns."""
 LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi", "_spark_metadata": "Spark's streaming"}
 """Folders with a log of which files count: others beside them hold outdated rows."""
 
@@ -47,18 +48,19 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
         yield file
 
 
-def with_partition_types(reader: Any, names: Iterable[str]) -> Any:
+def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[str, str]]:
     """A job's reader, told which partition columns are text although some of their values are not.
 
-    Each task sees the name of one file only. Any other reader is returned as it is. Raises
-    BadInput if `text_partitions` names an unknown column.
+    Each task sees the name of one file only. Any other reader is returned as it is. With it come
+    the types of the partition columns that it reads; "" stands for those that only the nodes will
+    find. Raises BadInput if `text_partitions` names an unknown column.
     """
     if reader is None:
-        return None
+        return None, {}
     from peerdisco.functions.readers import parquet_reader  # it loads zstandard
 
     if getattr(reader, "func", reader) is not parquet_reader:
-        return reader
+        return reader, {}
     options = getattr(reader, "keywords", {})
     wanted, given = options.get("columns"), options.get("text_partitions", ())
     texts, names = [given] if isinstance(given, str) else list(given), list(names)
@@ -68,8 +70,13 @@ def with_partition_types(reader: Any, names: Iterable[str]) -> Any:
             f"text_partitions names {unknown[0]!r}, which is no partition column of the inputs: "
             f"they have {', '.join(known)}"
         )
-    mixed = [column for column in mixed_columns(names) if wanted is None or column in wanted]
-    return partial(reader, text_partitions=[*texts, *mixed]) if mixed else reader
+    found = {(key, type(one)) for name in names for key, one in partition_values(name).items()}
+    read = sorted(column for column in {*known, *texts} if wanted is None or column in wanted)
+    mixed = [column for column in read if {(column, int), (column, str)} <= found]
+    types = {column: INTEGERS for column in read if (column, int) in found}
+    types |= {column: TEXT for column in read if column in texts or (column, str) in found}
+    typed = partial(reader, text_partitions=[*texts, *mixed]) if mixed else reader
+    return typed, types if known else {"": INTEGERS, **types}
 
 
 def is_table(name: str) -> bool:

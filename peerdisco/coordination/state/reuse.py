@@ -52,12 +52,12 @@ class Reusable:
         stage, spec = task[0], self._draft.spec
         assert spec is not None
         stored = self._stored(stage, key)
-        is_resumed = stored is not None and stored is not _entry(self._cached or (), stage, key)
-        if is_resumed or stage >= len(self._cached or ()):  # other code has made what is resumed
+        if stage >= len(self._cached or ()):
             return stored, None
         tag = cache_tag(spec, stage)
-        if stored is not None:
+        if _entry(self._cached or (), stage, key) is not None:
             self.used.setdefault(tag, {})[key] = None
+        # A node caches only what it computes, so never the outputs of a resumed job's code.
         return stored, CachePlace(tag, key, spec.libraries)
 
     def nodes(self, task: TaskKey) -> Sequence[str] | None:

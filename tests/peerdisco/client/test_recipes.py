@@ -143,6 +143,8 @@ MAP_CHANGES = {
         def map(line, params): yield line, isinstance(line, A)""",
     "hinted class": "class B:\n n = $\nclass A:\n b: 'B'\n" + USES + "typing.get_type_hints(A)",
     "subclass": "class A: pass\nclass B(A):\n n = $\n" + USES + "A.__subclasses__()[0].n",
+    "schema with an address, as pydantic makes it": "class A: pass\nA.__pydantic_core_schema__ = "
+    "dict(type='model', ref=f'A:{id(A)}', default=dict(type='int', ref='B:$'))\n" + USES + "A",
     "instance": "class A:\n def __call__(self, line, params): yield line, self.n\nmap = A()"
     "\nmap.n = $",
     "bound method": "class A:\n def f(self, line, params): yield line, self.n\na = A()"
@@ -319,9 +321,55 @@ def test_what_no_task_sees_does_not_count(run, name):
 
 
 def test_the_parts_name_what_has_changed(run):
-    for case, part in {"helper": "map", "params": "params", "library": "the library tiny"}.items():
+    for case, parts in {
+        "helper": ["map", "the code of f"],
+        "global": ["map", "the global N"],
+        "submodule": ["map", "the global shop.tax.N"],
+        "params": ["params"],
+        "library": ["the library tiny"],
+    }.items():
         first, second = (set(one.recipes[0].parts) for one in both(run, MAP_CHANGES[case]))
-        assert [part] == [name for name, _ in first - second]
+        assert parts == sorted(name for name, _ in first - second)
+
+
+@pytest.mark.parametrize("cache", [True, "v1"])
+@pytest.mark.parametrize(
+    "path",
+    ["pathlib.Path(__file__).parent / 'n.txt'", "{'n': [os.path.dirname(__file__) + '/n.txt']}"],
+)
+def test_the_data_of_a_package_counts_if_a_value_has_a_path_into_it(tmp_path, run, path, cache):
+    (package := tmp_path / "own" / "shop").mkdir(parents=True)
+    (package / "__init__.py").write_text(f"import os, pathlib\nFILE = {path}")
+    program = f"import sys\nsys.path.append({str(package.parent)!r})\nimport shop\n"
+    program += f"options['cache'] = {cache!r}\n{USES}shop.FILE"
+
+    def with_file(name, text):
+        (package / name).write_text(text)
+        try:
+            return run(program)
+        finally:
+            del sys.modules["shop"]
+
+    first = with_file("n.txt", "1")
+    assert NONE == changed(first, with_file("unused.py", "N = 1"))
+    assert BOTH == changed(first, with_file("n.txt", "2"))
+
+
+def test_models_of_pydantic_count_without_their_addresses(run):
+    pytest.importorskip("pydantic")
+    program = """
+        import pydantic
+        class Item(pydantic.BaseModel):
+            price: int = $
+            check = pydantic.field_validator("price")(lambda price: price)
+        class Order(pydantic.BaseModel):
+            first: Item
+            more: list["Order"] | Item
+        ORDERS = pydantic.TypeAdapter(list[Order])
+        def map(line, params): yield ORDERS.validate_json(line), 1"""
+    first, second = both(run, program)
+    assert BOTH == changed(first, second)
+    assert first == both(run, program)[0]
 
 
 @pytest.mark.parametrize("cache", [True, "v1"])

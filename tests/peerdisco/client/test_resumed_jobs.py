@@ -10,6 +10,7 @@ import random
 import re
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -390,6 +391,40 @@ def test_files_are_cut_as_before_on_another_cluster_and_not_sent_again(
     first.purge()
     assert dict(job.result()) == {"bytes": file.stat().st_size}
     assert dict(Job(run.cluster.rerun(job.name), run.cluster).result()) == dict(job.result())
+
+
+def test_what_a_resumed_job_has_run_is_found_by_the_next_cached_one(run, tmp_path):
+    def lengths(line, params):
+        if line == params:
+            raise ValueError(line)
+        yield "bytes", len(line)
+
+    file = text(tmp_path / "log", 3.5)
+    options = {"input": ["raw://a", "raw://bad", file], "map": lengths, "partitions": "auto"}
+    first = run.failed(params="bad", **options)
+    for resumed in (first, None):
+        job = run(resume=resumed, cache=True, **options)
+        assert dict(job.result()) == {"bytes": 4 + file.stat().st_size}
+    assert reused(job)[0] == job.status().inputs - 1 > 2
+
+
+def test_a_partition_column_must_keep_its_type(run, tmp_path):
+    pa, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+
+    def stores(batch, params):
+        return [(int(row["store"]) and row["store"], 1) for row in batch.to_pylist()]
+
+    for store in ("12", "unknown"):
+        (folder := tmp_path / "sales" / f"store={store}").mkdir(parents=True)
+        parquet.write_table(pa.table({"n": [1]}), folder / "0.parquet")
+    options = {"input": [folder.parent], "map": stores}
+    first = run.failed(map_reader=parquet_reader, **options)
+    folder.rename(folder.with_name("store=13"))
+    with pytest.raises(BadJob, match=r"'store' as text.* as integers.*text_partitions=\['store'\]"):
+        run(resume=first, map_reader=parquet_reader, **options)
+    as_text = partial(parquet_reader, text_partitions=["store"])
+    job = run(resume=first, map_reader=as_text, **options)
+    assert (dict(job.result()), reused(job)[0]) == ({"12": 1, "13": 1}, 1)
 
 
 def test_parquet_files_are_split_as_before_and_alike_for_the_cache(run, tmp_path, monkeypatch):

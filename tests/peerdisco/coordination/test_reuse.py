@@ -164,11 +164,11 @@ def test_an_input_that_was_skipped_is_not_done():
     ]
 
 
-def test_what_is_resumed_never_enters_the_cache_of_other_code():
+def test_a_resumed_task_may_be_cached_in_case_it_has_to_run():
     old = Run([A], None).to_end()
     both = replace(CACHED, resumes="old", resumed_stages=1)
     run = Run([A, B], both, resumed=old.kept[:1]).to_end()
     assert [(bool(one.stored), bool(one.cache)) for one in run.given[:2]] == [
-        (True, False),
+        (True, True),
         (False, True),
     ]

@@ -269,7 +269,10 @@ async def test_the_changed_parts_are_named_for_each_name_and_owner(cluster):
         assert await entries.open(spec_of("a@4", map="1", params="2", pandas="1"), 0) == (
             "Changed in stage map since job a@1: params, pandas (new), numpy (gone)"
         )
-    assert await entries.open(spec_of("a@5", map="1", params="2", pandas="1"), 0) == ""
+    same = spec_of("a@5", map="1", params="2", pandas="1")
+    assert "is as in job a@4, but nothing of it is cached" in await entries.open(same, 0)
+    await Cache(cluster, same).add(1)
+    assert await entries.open(replace(same, name="a@6"), 0) == ""
 
 
 @in_cluster(3)
