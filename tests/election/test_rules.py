@@ -253,11 +253,15 @@ def test_5_3_a_follower_commits_no_further_than_what_it_was_sent():
     assert 1 == b.core.log.committed
 
 
-def test_5_5_a_voter_that_crashed_remembers_its_vote():
+@pytest.mark.parametrize("knows_the_term", [False, True])
+def test_5_5_a_voter_that_crashed_remembers_its_vote(knows_the_term):
     """Otherwise two leaders could be elected in one term."""
     cluster = Cluster()
     cluster.oracle.stood[1] = None
     c = cluster["c"]
+    if knows_the_term:  # then the vote is all that there is to write
+        c.step("b", AppendResponse(1, 0))
+        cluster.settle()
     c.step("a", VoteRequest(1, 0, 0))
     cluster.settle()
     c.crash()

@@ -1,5 +1,6 @@
 """Storing a file under its name by one call."""
 
+import asyncio
 import gzip
 from unittest.mock import AsyncMock
 from urllib.error import HTTPError
@@ -51,6 +52,20 @@ def test_a_name_that_the_tag_has_is_refused_kept_or_replaced(whole_node, ddfs):
     assert [b"3", b"1", b"other"] == contents()
     post(whole_node, "twice", b"", name="a", existing="replace", chunk=1)
     assert [b"", b"other"] == contents()
+
+
+def test_a_file_that_is_added_while_another_is_replaced_stays(whole_node, ddfs, monkeypatch):
+    post(whole_node, "shared", b"old", name="a")
+    others = files._others
+
+    async def overtaken(urls, name):
+        monkeypatch.undo()
+        await asyncio.to_thread(post, whole_node, "shared", b"added", name="b")
+        return await others(urls, name)
+
+    monkeypatch.setattr(files, "_others", overtaken)
+    assert 201 == post(whole_node, "shared", b"new", name="a", existing="replace")[0]
+    assert [b"new", b"added"] == [file.read() for file in ddfs.pull("shared")]
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,6 @@ from peerdisco.status.facts import CLOCK_KEY, NodeClock
 from peerdisco_common.codec import encode
 from tests.whole_node import WholeNode
 
-pytestmark = pytest.mark.slow
 DAY_S = 86400
 
 
@@ -136,6 +135,21 @@ def test_many_jobs_are_purged_but_active_ones_only_on_request(run, jobs):
     assert ["stopped"] == plain(run("job", "purge", "*"))
     assert ["etl-busy"] == plain(run("job", "purge", "*", "--state", "active"))
     assert [] == jobs.names()
+
+
+def test_the_age_of_a_job_counts_from_its_end(run, jobs, monkeypatch):
+    jobs.ready("long")
+    whole = JobsApi.list
+
+    async def begun_yesterday(api, **asked):
+        page = await whole(api, **asked)
+        early = time.time() - DAY_S
+        rows = tuple(msgspec.structs.replace(job, submitted_at=early) for job in page.jobs)
+        return msgspec.structs.replace(page, jobs=rows)
+
+    monkeypatch.setattr(JobsApi, "list", begun_yesterday)
+    assert [] == plain(run("job", "purge", "--older-than", "1h"))
+    assert ["long"] == plain(run("job", "purge", "--older-than", "0s"))
 
 
 def test_a_terminal_is_asked_first(jobs):
