@@ -24,6 +24,7 @@ FRAMES_COMPARED = 4
 MESSAGE_CHARACTERS_MAX = 300
 TRACEBACK_CHARACTERS_MAX = 3000
 OTHERS = "other errors, which are not told apart"
+FAILED_COMMAND = "the command has exited with a code other than 0"
 
 _FRAME = re.compile(r'^[ |]*File "(?:[^"\n]*/)?([^"/\n]*", line .*)', re.MULTILINE)
 _NUMBER = re.compile(r"\d+")
@@ -104,6 +105,12 @@ def with_group(
         if _key(group) == _key(new):
             return (*groups[:place], _joined(group, new), *groups[place + 1 :])
     return (*groups, new)
+
+
+def commands_failed(groups: Sequence[ErrorGroup]) -> int:
+    """How many items are shell commands that have failed. They have a value all the same."""
+    signature = _NUMBER.sub("", FAILED_COMMAND)
+    return sum(one.count for one in groups if one.signature == signature)
 
 
 def _key(group: ErrorGroup) -> tuple[Failing, str, str]:

@@ -65,6 +65,7 @@ HEADER_BYTES_MAX = 64 << 20
 NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 """Valid job names. A job that has ended is archived under a tag with its name."""
 
+FUNCTION_CHARACTERS_MAX = 60
 OWNER_CHARACTERS_MAX = 255
 """The same limit as for the owner of a tag."""
 
@@ -316,6 +317,8 @@ def _check_items(spec: JobSpec) -> None:
     has_more = spec.inputs or spec.temporary or spec.output or spec.by_ranges
     if not is_one_map or has_more or spec.auto_partitions or spec.wire < ITEMS_WIRE:
         raise BadPack("a job over items has one stage, and no other inputs or outputs")
+    if len(spec.function) > FUNCTION_CHARACTERS_MAX:
+        raise BadPack(f"the name of a function has at most {FUNCTION_CHARACTERS_MAX} characters")
 
 
 def check_blocks(blocks: Sequence[Block]) -> None:

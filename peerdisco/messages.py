@@ -141,6 +141,13 @@ FILES_LEFT = "items have left files in their working directory"
 """Begins another; see `worker/item_files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
 """Likewise; see `dataflow/columns/parquet.py`."""
+FIRST_ITEMS = 100
+FIRST_FAILED = f"the first {FIRST_ITEMS} items have all failed in the same way"
+"""Likewise; see `coordination/state/announcements.py`."""
+ALWAYS_SHOWN = tuple(
+    f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
+)
+"""How the events begin of which clients show every one."""
 SLOT_KEPT = (
     "WARNING: a task keeps its slot while it waits for a job or map, which never runs if such "
     "tasks have all slots. Use the builtin map or runner='inline' there, or give the outer job "
@@ -351,6 +358,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         cuts: Such a job cuts its files in the same way.
         environment: Where its workers run; None for the node's own installation.
         libraries: What its functions import, by module. Below wire 3 this is ignored.
+        function: The name of a map's function, or of that of an open job's first call, for display.
     """
 
     name: str
@@ -385,6 +393,7 @@ class JobSpec(Message, frozen=True, array_like=True):
     resumable_s: float = 0.0
     traits: tuple[tuple[int, str, str], ...] = ()
     cuts: tuple[Cut, ...] = ()
+    function: str = ""
 
 
 class Input(Message, frozen=True, array_like=True, gc=False):

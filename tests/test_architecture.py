@@ -46,6 +46,7 @@ PURE = (
     "**/quorum.py",
     "webui/peerdisco_webui/rest/activity.py",
     "webui/peerdisco_webui/rest/cache.py",
+    "peerdisco/call_warnings.py",
     "peerdisco/error_groups.py",
     "peerdisco/export_messages.py",
     "webui/peerdisco_webui/rest/exports.py",

@@ -10,12 +10,13 @@ from peerdisco.api.masking import mask_for
 from peerdisco.coordination import JobPhase
 from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.state.messages import AddItems, DoneRequest
+from peerdisco.coordination.state.said import PRINTED
 from peerdisco.messages import Block
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int, query_seconds, read_json
 from peerdisco_webui.rest import errors
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, NewItems
+from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, NewItems, Said
 
 NUMBER_MAX = 1 << 53
 
@@ -50,11 +51,18 @@ class ItemsApi:
         return web.Response(status=204)
 
     async def _done(self, request: web.Request) -> web.Response:
-        """The batches that are done, without the first `after`; `wait_s` waits for one."""
+        """The batches that are done, without the first `after`; `wait_s` waits for one.
+
+        With `said_after` also the later warnings of calls, and with `lines=1` their printed lines.
+        """
         after = query_int(request, "after", 0, most=NUMBER_MAX)
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
+        is_asked = "said_after" in request.query
+        said_after = query_int(request, "said_after", 0, most=NUMBER_MAX) if is_asked else -1
+        with_lines = bool(query_int(request, "lines", 0, most=1))
+        asked = DoneRequest(request.match_info["name"], after, wait_s, said_after, with_lines)
         with translated_jobs():
-            found = await self._jobs.done(DoneRequest(request.match_info["name"], after, wait_s))
+            found = await self._jobs.done(asked)
         mask = mask_for(request)
         batches = tuple(
             DoneBatch(
@@ -77,5 +85,13 @@ class ItemsApi:
                 error=error_view(found.error, mask) if found.error else None,
                 is_last=found.phase is not JobPhase.ACTIVE and not found.has_more,
                 warnings=tuple(map(mask, found.warnings)),
+                said=tuple(
+                    Said(
+                        number=one.number,
+                        text=one.message if one.message.startswith(PRINTED) else mask(one.message),
+                    )
+                    for one in found.said
+                ),
+                lacks_lines=found.lacks_lines,
             )
         )

@@ -343,6 +343,8 @@ class JobsApi:
             items=job.items,
             items_done=job.items_done,
             items_failed=job.items_failed,
+            commands_failed=job.commands_failed,
+            function=job.function,
             outcome=OUTCOMES[job.status],
             reason=masked(job.reason),
             bytes=size,
@@ -389,6 +391,8 @@ class JobsApi:
             items=summary.items,
             items_done=summary.items_done,
             items_failed=summary.items_failed,
+            commands_failed=job.commands_failed,
+            function=job.function,
             outcome=OUTCOMES[job.status],
             reason=mask(summary.reason),
         )

@@ -189,13 +189,16 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
-    from peerdisco_webui.present import item_tally, moment, resume_hint
+    from peerdisco_webui.present import item_tally, moment, resume_hint, with_failures
 
     view = cluster.job(resolve_job(cluster, name))
     if output.json:
         output.value(view)
         return
-    click.echo(f"{view.name}\n{view.state.value}, submitted {moment(view.submitted_at)} UTC")
+    state = with_failures(view.state.value, view) if output.fancy else view.state.value
+    click.echo(f"{view.name}\n{state}, submitted {moment(view.submitted_at)} UTC")
+    if view.function and output.fancy:
+        click.echo(f"function: {escape_line(view.function)}")
     if not view.state.is_final:
         click.echo(f"coordinator: {view.coordinator or 'none at the moment'}")
     if view.items:

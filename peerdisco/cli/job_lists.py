@@ -65,7 +65,7 @@ def list_jobs(
     The size is what an ended job holds in DDFS, without copies: its results, uploaded inputs and
     functions.
     """
-    from peerdisco_webui.present import moment, size
+    from peerdisco_webui.present import listed_name, moment, size, with_failures
 
     page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
     headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]
@@ -79,6 +79,10 @@ def list_jobs(
         for row, job in zip(rows, page.jobs, strict=True):
             row[1] = job.outcome or job.state
             row += [size(job.bytes), *[job.reason if long else _short(job.reason)] * has_reasons]
+    if sys.stdout.isatty():
+        for row, job in zip(rows, page.jobs, strict=True):
+            row[0] = listed_name(job)
+            row[1] = with_failures(row[1], job)
     output.table(headers, rows, page.jobs)
     if page.incomplete:
         click.echo("Some nodes do not respond, so jobs may be missing.", err=True)
@@ -131,5 +135,6 @@ def _done(job: JobSummary) -> str:
     """Its tasks that are done; or its items, if it has some."""
     if not job.items:
         return f"{job.tasks_done}/{job.tasks}"
-    failed = f", {job.items_failed} failed" if job.items_failed else ""
+    count = job.items_failed + job.commands_failed
+    failed = f", {count} failed" if count else ""
     return f"{job.items_done}/{job.items} items{failed}"

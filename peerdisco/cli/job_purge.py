@@ -121,8 +121,11 @@ def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary
 
 
 def _confirm(jobs: Sequence[JobSummary]) -> None:
+    from peerdisco_webui.present import listed_name, with_failures
+
     for job in jobs[:SHOWN_MAX]:
-        click.echo(escape_line(f"  {job.name}  {job.outcome or job.state}  {job.owner}"), err=True)
+        state = with_failures(job.outcome or job.state, job)
+        click.echo(escape_line(f"  {listed_name(job)}  {state}  {job.owner}"), err=True)
     if len(jobs) > SHOWN_MAX:
         click.echo(f"  and {len(jobs) - SHOWN_MAX:,} older ones; --dry-run lists all", err=True)
     click.confirm(f"Purge {_amount(jobs)}? This cannot be undone.", abort=True, err=True)

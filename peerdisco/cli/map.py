@@ -221,7 +221,11 @@ def map_command(
             raise click.UsageError("--attach runs nothing new: leave out the command")
         cluster = find(peer)
         found = mapping.Map[Outcome](
-            resolve_job(cluster, attach), cluster, return_exceptions=True, show=show
+            resolve_job(cluster, attach),
+            cluster,
+            return_exceptions=True,
+            show=show,
+            show_output=False,
         )
         _check_commands(cluster, found.name)
         sys.exit(_print_resumably(found, output, "...", keep_order=keep_order))
@@ -243,6 +247,7 @@ def map_command(
         options["resume"] = settings["resume"]
         with suppress(NotFound):  # the map explains that
             _check_commands(cluster, options["resume"])
+    options["show_output"] = False  # that of the commands is in their results
     both = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]
     with warnings_printed():
         new = mapping.map(shell, *both, peer=cluster, return_exceptions=True, show=show, **options)

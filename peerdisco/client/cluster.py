@@ -284,9 +284,23 @@ class Cluster:
         body = NewItems(first=first, blocks=tuple(new), close=close)
         self.session.command("POST", f"{_job_path(name)}/items", value=body)
 
-    def done_batches(self, name: str, *, after: int = 0, wait_s: float = 0.0) -> DoneBatches:
-        """The done batches of a job over items but the first `after`; `wait_s` waits for one."""
+    def done_batches(
+        self,
+        name: str,
+        *,
+        after: int = 0,
+        wait_s: float = 0.0,
+        said_after: int | None = None,
+        lines: bool = False,
+    ) -> DoneBatches:
+        """The done batches of a job over items but the first `after`; `wait_s` waits for one.
+
+        With `said_after` it has the warnings of calls after the event of that number, and with
+        `lines` also what they have printed.
+        """
         path, query = f"{_job_path(name)}/batches", {"after": after, "wait_s": wait_s}
+        if said_after is not None:
+            query |= {"said_after": said_after, "lines": int(lines)}
         return self.session.call("GET", path, DoneBatches, query=query, timeout_s=wait_s + 10)
 
     def job_pack(self, name: str) -> bytes:

@@ -52,6 +52,7 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
+from peerdisco.coordination.state.said import has_new_lines, with_said
 from peerdisco.coordination.state.tasks import Stage
 from peerdisco.coordination.state.view import done_batches, job_status, without_items
 from peerdisco.coordination.summing import Summing
@@ -264,7 +265,9 @@ class Coordinator:
         state = self._replica.state
         if state.items is None or state.items.total <= request.first:
             await self._confirm()  # a newer leader may have taken them
-        return self._done_batches(after=len(state.items.done) if state.items else 0)
+        return self._done_batches(
+            DoneRequest(request.job, len(state.items.done) if state.items else 0)
+        )
 
     async def done_batches(self, request: DoneRequest) -> DoneBatches:
         """The batches that are done, once there are new ones, or on timeout. Raises Deposed."""
@@ -273,7 +276,8 @@ class Coordinator:
             state = self._replica.state
             if state.items is None:
                 return state.spec is not None or state.ended
-            return self._has_visibly_ended() or len(state.items.done) > request.after
+            is_new = len(state.items.done) > request.after or has_new_lines(state.history, request)
+            return is_new or self._has_visibly_ended()
 
         await self._ready()
         timeout_s = min(request.timeout_s, self._config.status_wait_max_s)
@@ -284,9 +288,9 @@ class Coordinator:
         await self._until(has_news, min(deadline, loop.time() + self._config.settle_s))
         if not has_news():
             await self._confirm()
-        return self._done_batches(request.after)
+        return self._done_batches(request)
 
-    def _done_batches(self, after: int) -> DoneBatches:
+    def _done_batches(self, request: DoneRequest) -> DoneBatches:
         state = self._replica.state
         if state.spec is None and not state.ended:
             raise Deposed("it has not received the job yet")
@@ -296,7 +300,9 @@ class Coordinator:
             return without_items(state.spec, state.phase, state.error)
         phase = state.phase if self._has_visibly_ended() else JobPhase.ACTIVE
         events = [*state.history.warnings, *state.history.printed]
-        page = done_batches(state.items.total, state.items.done, after, phase, state.error, events)
+        items, after = state.items, request.after
+        page = done_batches(items.total, items.done, after, phase, state.error, events)
+        page = with_said(page, events, request)
         lacks = () if state.ended else (f"WARNING: {lack}" for lack in state.lacks)
         return msgspec.structs.replace(page, warnings=(*page.warnings, *lacks))
 

@@ -10,6 +10,7 @@ from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
+from peerdisco.coordination.state.said import with_said
 from peerdisco.coordination.state.view import done_batches, without_items
 
 
@@ -66,9 +67,10 @@ class ItemJobs:
         status = job.status
         if status.items < 0:
             return without_items(job.spec, status.status, status.error)
-        return done_batches(
+        page = done_batches(
             status.items, job.done, request.after, status.status, status.error, status.events
         )
+        return with_said(page, status.events, request)
 
 
 def _checked(job: str, found: DoneBatches) -> DoneBatches:

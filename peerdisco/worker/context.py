@@ -21,6 +21,7 @@ from peerdisco.functions import task as current
 from peerdisco.functions.task import TaskFacts
 from peerdisco.messages import SideResults
 from peerdisco.program.per_process import Objects
+from peerdisco.worker.call_warnings import reported_in
 from peerdisco.worker.failure import note_missing_integer
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import Functions
@@ -95,7 +96,7 @@ class TaskContext:
                 current.Task.enter(self._facts)  # in the simulator, other tasks ran meanwhile
                 Objects.current = self._objects
                 try:
-                    self._step(steps)
+                    self._step(steps, task)
                 except StopIteration as end:
                     if self._interval:
                         read = plural(task.records_in, "entry")
@@ -153,11 +154,12 @@ class TaskContext:
             writer.close()
         return SideResults(path, writer.size, tuple(kept))
 
-    def _step(self, steps: Generator[None, None, list[Segment]]) -> None:
+    def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
         is_over_items = self._request.assignment.batch is not None  # its calls warn as in Python
         before = TASK_WARNINGS.set(None if is_over_items else self._facts.warn)
+        reporting = reported_in(task.entries.warnings) if is_over_items else nullcontext()
         try:
-            with self._profile or nullcontext():
+            with reporting, self._profile or nullcontext():
                 next(steps)
         finally:
             TASK_WARNINGS.reset(before)

@@ -14,7 +14,14 @@ from typing import Any, NamedTuple
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment
-from peerdisco.error_groups import BATCH_GROUPS_MAX, Example, Failing, single, with_group
+from peerdisco.error_groups import (
+    BATCH_GROUPS_MAX,
+    FAILED_COMMAND,
+    Example,
+    Failing,
+    single,
+    with_group,
+)
 from peerdisco.items.blocks import Entry
 from peerdisco.items.sharing import SCALARS
 from peerdisco.program.per_process import built
@@ -46,8 +53,6 @@ RETRIES = 5
 
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """Before the retries of an item; the last one repeats."""
-
-FAILED_COMMAND = "the command has exited with a code other than 0"
 
 
 class Clock(NamedTuple):

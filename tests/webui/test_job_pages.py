@@ -261,6 +261,19 @@ async def test_names_in_the_pages_of_stages_are_only_text(job, web):
         assert "<img src=x" not in await read(web, path)
 
 
+@pytest.mark.parametrize(
+    ("failures", "chip"),
+    [({"items_failed": 3}, "done, 3 failed"), ({"commands_failed": 9}, "done, all failed")],
+)
+async def test_a_map_with_failed_items_is_no_plain_success(web, job, failures, chip):
+    facts = {"state": JobState.READY, "error": None, "items": 9, "items_done": 9, **failures}
+    job.view = msgspec.structs.replace(JOB, stages=JOB.stages[:1], function="<lambda>", **facts)
+    page = await read(web, "/jobs/j")
+    assert chip in page
+    assert "chip done" not in page
+    assert "&lt;lambda&gt;" in page
+
+
 async def test_a_job_over_items_is_shown_in_items(web, job):
     job.view = msgspec.structs.replace(
         JOB, stages=JOB.stages[:1], items=100_000, items_done=25_000, items_failed=1

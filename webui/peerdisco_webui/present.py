@@ -144,6 +144,23 @@ def outcome(job: JobSummary) -> str:
     return "done" if job.state is JobState.READY else "running"
 
 
+def listed_name(job: JobSummary) -> str:
+    """The name of a job, with its function if it is over items."""
+    return f"{job.name} ({job.function})" if job.function else job.name
+
+
+def failed_items(job: JobSummary) -> int:
+    """Those without a value, and shell commands that have failed."""
+    return job.items_failed + job.commands_failed
+
+
+def with_failures(state: str, job: JobSummary) -> str:
+    """The word for a job's state; `ready, 3 failed` if it alone would pass for a success."""
+    if job.state is not JobState.READY or not (failed := failed_items(job)):
+        return state
+    return f"{state}, {'all' if failed == job.items > 1 else many(failed)} failed"
+
+
 def current_stage(stages: Sequence[StageView]) -> StageView | None:
     """The first stage with tasks to do, or else the last one that has any."""
     begun = [stage for stage in stages if stage.total]
@@ -207,8 +224,8 @@ def bar(stage: StageView) -> list[Piece]:
 
 def item_bar(job: JobSummary) -> list[Piece]:
     """The items that have a value, and those that have failed, alone or with their task."""
-    failed = job.items_failed + sum(stage.failed_tasks for stage in job.stages)
-    returned = job.items_done - job.items_failed
+    failed = failed_items(job) + sum(stage.failed_tasks for stage in job.stages)
+    returned = job.items_done - failed_items(job)
     return _pieces({"done": returned, "failed": failed, "": job.items - returned - failed})
 
 
@@ -243,7 +260,8 @@ def tally(stage: StageView) -> str:
 def item_tally(job: JobSummary) -> str:
     """The progress of a job over items: `1,200 of 2,000 items done, 3 of them failed`."""
     words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
-    return f"{words}, {many(job.items_failed)} of them failed" if job.items_failed else words
+    failed = failed_items(job)
+    return f"{words}, {many(failed)} of them failed" if failed else words
 
 
 def place(error: ErrorView) -> str:
@@ -302,6 +320,8 @@ FILTERS: dict[str, Callable[..., object]] = {
     "clock": clock,
     "symbol": symbol,
     "outcome": outcome,
+    "failed_items": failed_items,
+    "with_failures": with_failures,
     "current_stage": current_stage,
     "lasted": lasted,
     "time_left": time_left,

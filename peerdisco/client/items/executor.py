@@ -41,6 +41,7 @@ class Executor(futures.Executor):
         initializer: Called with `initargs` in each process, before its first call. If it raises,
             all futures and later calls of `submit` raise `BrokenExecutor`.
         peer: `host:port` of any node, or a client string; see `connect`.
+        show_output: Whether what calls print appears on standard error, as in `Map`.
         options: Options of its jobs, as in `map`.
     """
 
@@ -51,6 +52,7 @@ class Executor(futures.Executor):
         initargs: Iterable[Any] = (),
         *,
         peer: Peer = None,
+        show_output: bool | None = None,
         **options: Any,
     ) -> None:
         if max_workers is not None:
@@ -63,6 +65,7 @@ class Executor(futures.Executor):
             raise TypeError("initializer must be a callable")
         self._limit: int | None = options.get("max_cores")
         self._cluster = cluster = connect(peer)
+        options["show_output"] = show_output
         new_job = partial(
             ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options, {}
         )

@@ -28,6 +28,8 @@ from peerdisco.client.errors import (
     Refused,
     Unavailable,
 )
+from peerdisco.client.items.echo import Echo
+from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.resuming import resumption_of
 from peerdisco.client.job import REFUSALS, Job, warn_within_task
 from peerdisco.client.jobs.packing import PICKLING
@@ -99,6 +101,7 @@ class ItemJob:
         job: For its name and status, and to kill or purge it.
         count: The items that this object has submitted.
         is_patient: Whether its requests wait through an outage, as they do once the job exists.
+        echo: Shows what its calls say.
         resumed: What it has taken over, if this object has resumed a map.
         bytes_sent, bytes_read: Of the blobs that it has stored, and of the results it has read.
     """
@@ -108,6 +111,7 @@ class ItemJob:
         self.count = self.bytes_sent = self.bytes_read = 0
         self.is_patient = False
         self.resumed: Resumed | None = None
+        self.echo, self._function_name = Echo(name), ""
         self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
@@ -138,6 +142,7 @@ class ItemJob:
         """
         _check_function("function", function)
         self, maker = cls._new(name or "map", peer, options, resumes=resume is not None)
+        self._function_name = function_name(function)
         ignored = getattr(type(function), "uncompared_arguments", 0)
         old = None if resume is None else resumption_of(self.job.cluster, resume, ignored)
         with self._submitting():
@@ -178,8 +183,9 @@ class ItemJob:
     def _new(
         cls, name: str, peer: Peer, options: Mapping[str, Any], *, resumes: bool = False
     ) -> tuple[ItemJob, BlockMaker]:
-        values = checked_options(options)
+        values = checked_options({k: v for k, v in options.items() if k != "show_output"})
         self = cls(unique_job_name(name), peer, trusted=True)
+        self.echo = Echo(self.job.name, options.get("show_output"))
         self._packages = Packages(self.job.cluster, values)
         provided = self._packages.provided
         sharer = Sharer(self._warnings.setdefault, PICKLING, resumes=resumes, provided=provided)
@@ -206,6 +212,7 @@ class ItemJob:
             if blocks and self._exists:
                 self._add(maker, blocks)
             elif blocks:
+                self._function_name = function_name(calls[0][0])
                 self._submit(maker, blocks)
         self._maker = maker
         return numbers
@@ -232,10 +239,12 @@ class ItemJob:
         Raises NotFound; and NoCluster or Unavailable only before the job was ever seen.
         """
         name, skipped = self.job.name, self._after if after is None else after
+        ask = partial(self.job.cluster.done_batches, name, after=skipped, wait_s=wait_s)
         done = self._patiently(
-            lambda: self.job.cluster.done_batches(name, after=skipped, wait_s=wait_s)
+            partial(ask, said_after=self.echo.after, lines=self.echo.wants_lines)
         )
         self._after, self._exists = done.next, True
+        self.echo.show(done)
         show_new(name, done.warnings, self._shown_warnings)
         self._shown_warnings.update(done.warnings)
         return done
@@ -307,6 +316,7 @@ class ItemJob:
                 is_nested=is_in_task(),
                 submitted_at=now,
                 temporary_tag=tag,
+                function=self._function_name,
             )
         if len(pack) > PACK_BYTES_MAX:
             raise BadJob(f"the required_files take more than {PACK_BYTES_MAX >> 20} MiB")

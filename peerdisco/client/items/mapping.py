@@ -26,6 +26,7 @@ from peerdisco.client.errors import (
     PeerdiscoError,
     Unavailable,
 )
+from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.item_job import Failure, ItemJob
 from peerdisco.client.job import NOT_FOUND, Job
 from peerdisco.client.jobs.future import VERSION_NEVER
@@ -61,6 +62,7 @@ def map(  # noqa: A001 - it stands for the builtin
     peer: Peer = None,
     return_exceptions: bool = False,
     show: Show = None,
+    show_output: bool | None = None,
     resume: Map[Any] | Job | str | None = None,
     **options: Any,
 ) -> Map[T]:
@@ -73,6 +75,7 @@ def map(  # noqa: A001 - it stands for the builtin
         peer: `host:port` of any node, or a client string; see `connect`.
         return_exceptions: As of `Map`.
         show: As of `Map`.
+        show_output: As of `Map`.
         resume: An earlier map, or its name; its end is waited for. Items with the same arguments as
             one that has returned a value there take that over, whatever the function is now.
         options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
@@ -86,6 +89,7 @@ def map(  # noqa: A001 - it stands for the builtin
     old = None
     if resume is not None:
         peer, old = _resumed(resume, peer)
+    options["show_output"] = show_output
     items = ItemJob.of_items(function, zip(*iterables, strict=False), name, peer, options, old)
     if items.resumed is not None:
         sys.stderr.write(f"peerdisco: resuming {old}: {items.resumed}\n")
@@ -108,6 +112,8 @@ class Map(Generic[T]):
         return_exceptions: The exception of an item is its value, and is not raised.
         show: Whether to show progress while waiting, as in `Job.wait`. Default: as
             `PEERDISCO_SHOW` says, else on a terminal and in a notebook.
+        show_output: Whether what calls print appears on standard error while results are waited
+            for. Default: on a terminal and in a notebook, up to 1,000 lines.
 
     Attributes:
         name: The full name of its job.
@@ -125,6 +131,7 @@ class Map(Generic[T]):
         *,
         return_exceptions: bool = False,
         show: Show = None,
+        show_output: bool | None = None,
     ) -> None:
         if not isinstance(name, str):
             raise TypeError(
@@ -134,6 +141,7 @@ class Map(Generic[T]):
         cluster = connect(peer)
         items = ItemJob.named(name if "@" in name else _only_map(cluster, name), cluster, trusted)
         count = items.poll(0.0, after=0).items  # it refuses a job of another kind
+        items.echo = Echo(items.job.name, show_output)
         self._begin(items, count, trusted, return_exceptions, show)
 
     def _begin(
@@ -227,6 +235,8 @@ class Map(Generic[T]):
     def __reduce__(self) -> tuple[Any, ...]:
         """Only its name is pickled. As with a `Job`, the copy uses the default cluster."""
         again = partial(Map, return_exceptions=self.return_exceptions, show=self._progress.show)
+        if (show_output := self._items.echo.show_output) is not None:
+            again = partial(again, show_output=show_output)
         return again, (self.name, None, self._is_trusted)
 
     def _in_order(self, index: int = 0, stop: int | None = None) -> Iterator[DoneBatch | int]:

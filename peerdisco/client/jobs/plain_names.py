@@ -8,7 +8,7 @@ from contextlib import suppress
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import Refused, Unavailable
 from peerdisco.terminal import escape_text
-from peerdisco_webui.present import moment
+from peerdisco_webui.present import listed_name, moment, with_failures
 from peerdisco_webui.rest.jobs import JobSummary
 
 NAMES_LISTED_MAX = 5
@@ -34,7 +34,8 @@ def instead_of_shorthand(cluster: Cluster, name: str) -> str:
 
 def _listed(heading: str, jobs: Sequence[JobSummary]) -> str:
     lines = [
-        f"  {job.name}  {job.state.value}, submitted {moment(job.submitted_at)} UTC by {job.owner}"
+        f"  {listed_name(job)}  {with_failures(job.state.value, job)}, "
+        f"submitted {moment(job.submitted_at)} UTC by {job.owner}"
         for job in jobs[:NAMES_LISTED_MAX]
     ]
     return escape_text("\n".join([heading, *lines]))

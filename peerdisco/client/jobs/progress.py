@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from peerdisco.library_notes import PREPARING, differences_in
-from peerdisco.messages import COLUMN_LEFT_OUT, KEYS_APART, NOT_CACHED, NOT_REUSED
+from peerdisco.messages import ALWAYS_SHOWN
 from peerdisco.terminal import escape_line, escape_text, for_stream
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
@@ -27,7 +27,7 @@ from peerdisco_common.plural import plural
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-    from peerdisco_webui.rest.jobs import EventView, JobView, StageView
+    from peerdisco_webui.rest.jobs import EventView, JobView, Said, StageView
 
 Show = bool | str | None
 """False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
@@ -92,18 +92,22 @@ def show_step(text: str) -> None:
         sys.stderr.flush()
 
 
+def printed_in(event: EventView | Said) -> str | None:
+    """The line that a task has printed; None for any other event."""
+    found = _PRINTED.fullmatch(event.text)
+    return found[1] if found else None
+
+
 def show_printed(events: Iterable[EventView]) -> None:
     """Write what tasks have printed; a line that several have printed only once."""
-    found = (_PRINTED.fullmatch(event.text) for event in events)
-    for line in dict.fromkeys(one[1] for one in found if one):
+    for line in dict.fromkeys(one for one in map(printed_in, events) if one is not None):
         sys.stderr.write(for_stream(line, sys.stderr) + "\n")
 
 
 def show_warnings(events: Iterable[EventView]) -> None:
     """Write the warnings of tasks, but not those about failures that the job has overcome."""
-    urgent = (KEYS_APART, NOT_CACHED, NOT_REUSED, COLUMN_LEFT_OUT)
     for event in events:
-        is_shown = any(one in event.text for one in urgent)
+        is_shown = event.text.startswith(ALWAYS_SHOWN)
         if event.node and _TASK_WARNING.match(event.text) and not is_shown:
             sys.stderr.write(for_stream(event.text, sys.stderr) + "\n")
 
@@ -186,6 +190,8 @@ class Bars(Display):
             notes = bar.notes
             if job.coordinator and not job.state.is_final and not job.items:
                 notes = [*notes, f"led by {escape_line(job.coordinator)}"]
+            if job.items_failed or job.commands_failed:
+                _warn_by_colour(progress)
             progress.update(
                 self._bars[bar.name],
                 total=bar.total or None,
@@ -214,7 +220,9 @@ class Notebook(Display):
     def update(self, job: JobView) -> None:
         from html import escape
 
-        text = f"{job.name}: {job.state.value}"
+        from peerdisco_webui.present import with_failures
+
+        text = f"{job.name}: {with_failures(job.state.value, job)}"
         rows = "".join(map(_row, _bars_of(job, self._pace)))
         content = {
             "text/plain": text,
@@ -273,7 +281,7 @@ def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
     step = escape_line(job.preparing.removeprefix(PREPARING))
     preparing = [_Bar("environment", 0, 0, [step])] if step else []
     if job.items:
-        notes = [*_nonzero(failed=job.items_failed), *pace.of(job)]
+        notes = [*_nonzero(failed=job.items_failed + job.commands_failed), *pace.of(job)]
         return [_Bar("items", job.items_done, job.items, notes), *preparing]
     bars = [
         _Bar(
@@ -352,6 +360,17 @@ def _hint(job: JobView) -> str:
     if job.state.is_final or not any(stage.failed for stage in job.stages):
         return ""
     return f"Some attempts failed and are being retried; see `peerdisco job events {job.name}`."
+
+
+def _warn_by_colour(progress: Progress) -> None:
+    """A full green bar would say that all is well."""
+    from rich.progress import BarColumn, TextColumn
+
+    for column in progress.columns:
+        if isinstance(column, BarColumn):
+            column.finished_style = "yellow"
+        elif isinstance(column, TextColumn) and column.style == "dim":
+            column.style = "yellow"
 
 
 def _new_progress() -> Progress:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Sequence
 
 from peerdisco.coordination.state.history import REUSED
+from peerdisco.coordination.state.messages import DoneBatch
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt
 from peerdisco.error_groups import Example, Failing, single
-from peerdisco.messages import ErrorKind, TaskError
+from peerdisco.messages import FIRST_FAILED, FIRST_ITEMS, ErrorKind, Finished, TaskError
 from peerdisco_common.urls import SEGMENT
 
 
@@ -51,6 +53,32 @@ def why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -
         f"{what} were recomputed and differ from the first version, so the work of {tasks} of "
         f"{state.stage_name(stage)} is discarded and done again"
     )
+
+
+def add_item_errors(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
+    """Record the errors of the batch that is done last; and warn if a map has only one so far."""
+    history, items = state.history, state.items
+    assert items is not None
+    assert state.spec is not None
+    history.add_errors(at, attempt.node, state.stage_name(attempt.stage), outcome.item_errors)
+    if state.spec.is_open or not outcome.item_errors or items.done[-1].first >= FIRST_ITEMS:
+        return
+    groups = [one for one in history.errors if one.failing is Failing.ITEM and one.examples]
+    early = [one for one in groups if any(each.number < FIRST_ITEMS for each in one.examples)]
+    ways = early or groups  # later items may have ended first, and taken the places of examples
+    is_one_way = len(ways) == 1 and ways[0].signature and ways[0].count >= FIRST_ITEMS
+    if is_one_way and sum(map(_failed_early, items.done)) == FIRST_ITEMS:
+        history.warn(at, (f"{FIRST_FAILED}: {ways[0].examples[0].message}",), "")
+
+
+def _failed_early(batch: DoneBatch) -> int:
+    """How many of the job's first items have failed in a batch."""
+    if batch.first >= FIRST_ITEMS:
+        return 0
+    try:
+        return zlib.decompressobj().decompress(batch.failed, FIRST_ITEMS - batch.first).count(1)
+    except zlib.error:
+        return 0
 
 
 def add_failure(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:

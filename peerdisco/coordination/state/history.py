@@ -13,24 +13,21 @@ from dataclasses import dataclass, field
 from heapq import merge
 from operator import attrgetter
 
+from peerdisco.call_warnings import CALL_WARNING
 from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
 from peerdisco.error_groups import ErrorGroup, placed, with_group
 from peerdisco.library_notes import PREPARING, VERSIONS_WARNINGS
-from peerdisco.messages import (
-    COLUMN_LEFT_OUT,
-    FILES_LEFT,
-    KEYS_APART,
-    NOT_CACHED,
-    NOT_REUSED,
-    SLOT_KEPT,
-)
+from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, SLOT_KEPT
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200
 WARNINGS_MAX = 100
 """Maximum number of distinct warnings; repetitions do not count."""
+CALL_WARNINGS_MAX = 50
+"""How many of them may be of calls, so that these leave room for the others."""
+MORE_CALL_WARNINGS = f"{CALL_WARNING}too many different warnings; the others are omitted"
 LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
 FORECAST = "WARNING: forecast: "
@@ -103,6 +100,9 @@ class History:
         known = {LINE.sub("", event.message) for event in self.warnings}
         for warning in warnings:
             message = f"WARNING: {warning}"
+            if message.startswith(CALL_WARNING) and LINE.sub("", message) not in known:
+                is_over = sum(one.startswith(CALL_WARNING) for one in known) >= CALL_WARNINGS_MAX
+                message = MORE_CALL_WARNINGS if is_over else message
             if len(self.warnings) > WARNINGS_MAX or LINE.sub("", message) in known:
                 continue
             known.add(LINE.sub("", message))
@@ -137,8 +137,7 @@ class History:
 def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     """The warnings among events that clients always show."""
     texts = [one.message for one in events]
-    others = (f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT))
-    beginnings = (*VERSIONS_WARNINGS, *others)
+    beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN)
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
     may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)

@@ -165,6 +165,8 @@ class JobStatus(Message, frozen=True, array_like=True):
         resumable_until: Wall time until which another job can take over its tasks; else 0.
         resumes: The job that it resumes.
         cache_changes: As in `CacheOpened`; None without a cache.
+        function: As in its spec.
+        commands_failed: Items that are shell commands, and have exited with a code other than 0.
     """
 
     name: str
@@ -196,6 +198,8 @@ class JobStatus(Message, frozen=True, array_like=True):
     resumable_until: float = 0.0
     resumes: str = ""
     cache_changes: tuple[str, ...] | None = None
+    function: str = ""
+    commands_failed: int = 0
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
@@ -223,6 +227,8 @@ class DoneBatches(Message, frozen=True, array_like=True):
         items: As in the job's status.
         has_more: Whether further ones are done.
         warnings: Those of the job's events that clients always show.
+        said: The warnings and lines of calls that were asked for; see `said.py`.
+        lacks_lines: Whether lines before these may have been dropped.
     """
 
     items: int
@@ -231,6 +237,8 @@ class DoneBatches(Message, frozen=True, array_like=True):
     phase: JobPhase
     error: TaskError | None
     warnings: tuple[str, ...] = ()
+    said: tuple[Event, ...] = ()
+    lacks_lines: bool = False
 
 
 class JobHandle(Message, frozen=True, array_like=True):
@@ -390,10 +398,17 @@ class AddItems(JobRequest, frozen=True, array_like=True):
 
 
 class DoneRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the done batches but the first `after`, waiting up to `timeout_s` for one."""
+    """Asks for the done batches but the first `after`, waiting up to `timeout_s` for one.
+
+    Attributes:
+        said_after: Also for the warnings of calls after the event of this number; -1 for none.
+        with_lines: And for their printed lines, of which a new one ends the wait, too.
+    """
 
     after: int = 0
     timeout_s: float = 0.0
+    said_after: int = -1
+    with_lines: bool = False
 
 
 class Requirements(Message, frozen=True, array_like=True):
@@ -560,6 +575,8 @@ class JobSummary(Message, frozen=True, array_like=True, gc=False):
     items_failed: int = 0
     reason: str = ""
     stages: tuple[StageStatus, ...] = ()
+    function: str = ""
+    commands_failed: int = 0
 
 
 class JobChange(Message, frozen=True, array_like=True):

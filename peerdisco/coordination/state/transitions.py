@@ -17,6 +17,7 @@ import msgspec
 
 from peerdisco.coordination.state.announcements import (
     add_failure,
+    add_item_errors,
     add_loss,
     add_opened,
     add_ready,
@@ -379,7 +380,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     state.logged_results += outcome.logged_results
     if state.items is not None:
         state.items.finish(state.item_range(attempt.task)[0], outcome)
-        state.history.add_errors(at, attempt.node, name, outcome.item_errors)
+        add_item_errors(state, attempt, outcome, at)
     # If only lost outputs are back, the earlier attempt counts: others have read what it put.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results

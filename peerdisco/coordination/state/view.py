@@ -21,6 +21,7 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.coordination.state.pace import estimate
 from peerdisco.coordination.state.state import JobState
+from peerdisco.error_groups import commands_failed
 from peerdisco.messages import JobSpec, SideResults, TaskError
 from peerdisco.sampling import STAGE_NAMES
 
@@ -65,6 +66,8 @@ def job_status(
         resumable_until=state.resumable_until,
         resumes=state.reuse.resumes if state.reuse else "",
         cache_changes=state.recipe_changes,
+        function=state.spec.function if state.spec and state.items is not None else "",
+        commands_failed=commands_failed(state.history.errors),
     )
     return _active(status) if state.is_withheld else status
 
@@ -119,6 +122,8 @@ def job_summary(status: JobStatus) -> JobSummary:
         items_failed=status.records - status.stages[0].records_out if has_items else 0,
         reason=status.error.message[:REASON_CHARACTERS_MAX] if status.error else "",
         stages=status.stages,
+        function=status.function,
+        commands_failed=status.commands_failed,
     )
 
 

@@ -32,6 +32,7 @@ from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
 from peerdisco.private_dirs import make_private
+from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
 from peerdisco.worker.item_files import files_below
 from peerdisco.worker.loading import FunctionCache
@@ -83,6 +84,7 @@ def run_tasks(
     adopt_orphans()
     _raise_oom_score()
     redirect_output(output)
+    call_warnings.intercept()
     _reseed_random_states()
     # Disco's programs use these without importing them. The template of such a program has already
     # installed its own versions.

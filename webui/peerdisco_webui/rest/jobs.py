@@ -148,6 +148,9 @@ class JobSummary(View, frozen=True, kw_only=True):
         reason: The beginning of the error of a job that has failed.
         bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
             functions and its record. -1 if that is unknown, or not counted yet.
+        function: The name of a map's function, or of that of an Executor's first call.
+        commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
+            have a result, and so are not among `items_failed`.
     """
 
     name: str
@@ -165,6 +168,8 @@ class JobSummary(View, frozen=True, kw_only=True):
     outcome: Outcome | None = None
     reason: str = ""
     bytes: int = -1
+    function: str = ""
+    commands_failed: int = 0
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):
@@ -257,6 +262,13 @@ class DoneBatch(View, frozen=True, kw_only=True):
     failed: bytes = b""
 
 
+class Said(View, frozen=True, kw_only=True):
+    """A warning or a printed line of a call: the number and the text of that event."""
+
+    number: int
+    text: str
+
+
 class DoneBatches(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/batches`, in the order of their ends.
 
@@ -266,6 +278,9 @@ class DoneBatches(View, frozen=True, kw_only=True):
         error: Why the job failed, if it has.
         is_last: Whether the job has ended, and none follow.
         warnings: Those of the job's events that clients always show.
+        said: With `said_after`, the warnings of calls after the event of that number; with
+            `lines=1` also their printed lines.
+        lacks_lines: Whether lines before these may have been dropped.
     """
 
     items: int
@@ -275,6 +290,8 @@ class DoneBatches(View, frozen=True, kw_only=True):
     error: ErrorView | None = None
     is_last: bool = False
     warnings: tuple[str, ...] = ()
+    said: tuple[Said, ...] = ()
+    lacks_lines: bool = False
 
 
 class JobPage(View, frozen=True, kw_only=True):

@@ -1,0 +1,132 @@
+"""`Echo`: shows in the program what the calls of a job have warned of and printed.
+
+All of it is text from nodes: it is escaped, and nothing that it names is imported or opened. The
+other side is `coordination/state/said.py`.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import threading
+import warnings
+from contextlib import suppress
+from typing import Any
+
+from peerdisco.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
+from peerdisco.client.jobs.progress import is_interactive, printed_in
+from peerdisco.messages import SLOT_KEPT
+from peerdisco.terminal import escape_line, escape_text
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_webui.rest.jobs import DoneBatches
+
+LINES_MAX = 1000
+"""Of one job, unless the program has asked for them. The cluster has limits of its own."""
+WARNINGS_REMEMBERED_MAX = 1000
+
+_shown: BoundedDict[CallWarning, None] = BoundedDict(WARNINGS_REMEMBERED_MAX)
+"""Of all jobs: as in Python, a program shows a warning once."""
+
+_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+
+
+class Echo:
+    """Follows one job. Threads may share it.
+
+    Attributes:
+        show_output: The option of `map`.
+        after: The number of the last event that it has seen.
+    """
+
+    def __init__(self, job: str, show_output: bool | None = False) -> None:
+        if not (show_output is None or isinstance(show_output, bool)):
+            raise TypeError(f"show_output takes True, False or None; got {show_output!r:.100}")
+        self.show_output = show_output
+        self.after = 0
+        self._job = job
+        self._lines = 0
+        self._lock = threading.RLock()
+
+    @property
+    def wants_lines(self) -> bool:
+        """Whether printed lines are to be fetched."""
+        if self.show_output is not None:
+            return self.show_output
+        with suppress(Exception):  # the program may have closed or replaced its standard error
+            return self._lines <= LINES_MAX and is_interactive()
+        return False
+
+    def show(self, page: DoneBatches) -> None:
+        """Show what is new in a page. Never raises: no result must get lost because of that."""
+        if not page.said:
+            return
+        with self._lock:
+            new = [event for event in page.said if event.number > self.after]
+            self.after = max(self.after, page.said[-1].number)
+            lines = []
+            if page.lacks_lines and len(new) == len(page.said):
+                lines.append("(lines of output omitted here)")
+            for event in new:
+                if (line := printed_in(event)) is None:
+                    self._write(lines)
+                    lines = []
+                    with suppress(Exception):
+                        self._warn(event.text)
+                elif not line.startswith((CALL_WARNS, SLOT_KEPT)):
+                    lines.append(line)  # the others are shown as warnings
+            self._write(lines)
+
+    def _write(self, lines: list[str]) -> None:
+        room = len(lines) if self.show_output else LINES_MAX - self._lines
+        if not lines or room < 0:
+            return
+        self._lines += len(lines)
+        text = "".join(f"{_as_seen(line)}\n" for line in lines[:room])
+        if len(lines) > room:
+            text += (
+                f"peerdisco: job {self._job}: its calls have printed {LINES_MAX:,} lines; "
+                "show_output=True shows further ones\n"
+            )
+        with suppress(Exception):
+            sys.stderr.write(text)
+            sys.stderr.flush()
+
+    def _warn(self, text: str) -> None:
+        warning = CallWarning.of_event(text)
+        if warning is None:  # such as that there are too many
+            rest = escape_line(text.removeprefix(CALL_WARNING))
+            sys.stderr.write(f"peerdisco: job {self._job}: {rest}\n")
+            return
+        category = _loaded_category(warning.category)
+        if warning in _shown or _is_ignored(warning, category or UserWarning):
+            return
+        _shown[warning] = None
+        message = warning.message if category else f"{warning.category}: {warning.message}"
+        # Not `warn`, which a filter could turn into an exception. No line of the file is looked up.
+        shown, file = Warning(escape_text(message)), escape_line(warning.file)
+        warnings.showwarning(shown, category or UserWarning, file, warning.line, None, "")
+
+
+def _as_seen(line: str) -> str:
+    """Without colours, and of a bar that redraws itself only the last state."""
+    return escape_text(_COLOUR.sub("", line).rstrip("\r").rpartition("\r")[2])
+
+
+def _loaded_category(name: str) -> type[Warning] | None:
+    module, _, own = name.rpartition(".")
+    found = getattr(sys.modules.get(module or "builtins"), "__dict__", {}).get(own)
+    return found if isinstance(found, type) and issubclass(found, Warning) else None
+
+
+def _is_ignored(warning: CallWarning, category: type[Warning]) -> bool:
+    """Whether the first of the program's filters that matches says so."""
+    for action, message, kind, module, line in tuple(warnings.filters):
+        is_here = _matches(module, warning.module) and line in (0, warning.line)
+        if is_here and issubclass(category, kind) and _matches(message, warning.message):
+            return action == "ignore"
+    return False
+
+
+def _matches(pattern: Any, text: str) -> bool:
+    """Python's own filters have plain texts."""
+    return pattern in (None, text) or bool(not isinstance(pattern, str) and pattern.match(text))

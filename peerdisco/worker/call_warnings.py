@@ -1,0 +1,79 @@
+"""Hands the warnings of calls to their task, which reports them for the program to show.
+
+The filters of the worker's process apply as ever, and a call that records or logs its warnings
+keeps them. Next: `peerdisco/call_warnings.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from traceback import walk_stack
+from typing import ClassVar, TextIO
+
+from peerdisco.call_warnings import CALL_WARNS, CallWarning
+from peerdisco.worker.messages import escape_surrogates
+
+TASK_WARNINGS_MAX = 20
+"""Further ones of a task are only printed."""
+
+
+class _Current:
+    """The task over items that runs now. No context variable, since calls may start threads."""
+
+    reported: ClassVar[dict[str, None] | None] = None
+
+
+@contextmanager
+def reported_in(reported: dict[str, None]) -> Iterator[None]:
+    """Within this, warnings are added there, if the process has called `intercept`."""
+    _Current.reported = reported
+    try:
+        yield
+    finally:
+        _Current.reported = None
+
+
+def intercept() -> None:
+    """Take over the showing of warnings in this process."""
+    show_as_usual, pid = warnings.showwarning, os.getpid()
+
+    def show(
+        message: Warning | str,
+        category: type[Warning],
+        filename: str,
+        lineno: int,
+        file: TextIO | None = None,
+        line: str | None = None,
+    ) -> None:
+        reported = _Current.reported if file is None and os.getpid() == pid else None
+        if reported is None or not _report(
+            reported, _described(str(message), category, filename, lineno)
+        ):
+            show_as_usual(message, category, filename, lineno, file, line)
+
+    warnings.showwarning = show
+
+
+def _described(message: str, category: type[Warning], file: str, line: int) -> CallWarning:
+    frames = (frame for frame, _ in walk_stack(None) if frame.f_code.co_filename == file)
+    module = next((str(frame.f_globals.get("__name__", "")) for frame in frames), "")
+    name = f"{category.__module__}.{category.__name__}".removeprefix("builtins.")
+    return CallWarning(name, message, str(file), max(0, line or 0), module)
+
+
+def _report(reported: dict[str, None], warning: CallWarning) -> bool:
+    """False if there are too many."""
+    text = escape_surrogates(warning.text())
+    if text not in reported:
+        if len(reported) >= TASK_WARNINGS_MAX:
+            return False
+        reported[text] = None
+        # The task reports only at its end, which may be far, or never come.
+        first_line = warning.message.partition("\n")[0]
+        with suppress(Exception):  # the call may have closed or replaced the stream
+            sys.stderr.write(f"{CALL_WARNS}{warning.category}: {first_line}\n")
+    return True
