@@ -189,7 +189,7 @@ def measure(folder: Path, size: data.Size, seconds: float) -> dict[str, float]:
         print(f"\nWhile {cluster.job(job)['coordinator']} coordinates the job")
         measurement.of(pages)
         if cluster.job(job)["finished_at"]:
-            raise SystemExit("the job has ended while it was measured: use fewer --seconds")
+            raise SystemExit("the job has ended while it was measured")
         cluster.end_job(job)
         print(f"\nWhen it is {cluster.job(job)['state']}")
         measurement.of(pages)

@@ -53,6 +53,7 @@ class Cluster:
         self._folder = folder
         self._size = size
         self._holds = folder / "holds"
+        self._may_end = folder / "may-end"
         self._crowd: subprocess.Popen[str] | None = None
         self.node = DaemonProcess(folder, MEASURED)
         self.routes: list[str] = []
@@ -95,10 +96,16 @@ class Cluster:
             self._crowd.communicate()
 
     def begin_job(self) -> str:
-        """Submit the large job to the measured node; returns its name when most of it is done."""
+        """Submit the large job to the measured node; returns its name when most of it is done.
+
+        Its last task waits for `end_job`, in the crowd and also as a second attempt on this node.
+        """
+        last, may_end = self._size.tasks - 1, self._may_end
 
         def wait(line: str, params: Any) -> Iterator[tuple[str, int]]:
             time.sleep(1)
+            while int(line) == last and not may_end.exists():
+                time.sleep(POLL_S)
             yield line, 1
 
         inputs = [f"raw://{number}" for number in range(self._size.tasks)]
@@ -113,6 +120,7 @@ class Cluster:
 
     def end_job(self, name: str) -> None:
         """Let the waiting tasks end, and wait until the job is archived."""
+        self._may_end.touch()
         print(file=self._crowd.stdin, flush=True)
         self._until(lambda: is_archived(self.node, name), "the job does not end")
 

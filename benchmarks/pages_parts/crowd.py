@@ -76,7 +76,9 @@ class Tasks:
     async def attempt(self, running: Any, *_: object) -> Finished:
         """Do nothing for a while, and report a result."""
         await asyncio.sleep(QUICK_S)
-        if running.assignment.task >= QUICK_SHARE * self._count:
+        if running.assignment.task == self._count - 1:  # the job lasts as long as it is measured
+            await self.may_end.wait()
+        elif running.assignment.task >= QUICK_SHARE * self._count:
             with suppress(TimeoutError):
                 async with asyncio.timeout(random.expovariate(1 / SLOW_S)):
                     await self.may_end.wait()
