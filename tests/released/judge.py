@@ -3,6 +3,8 @@
 The end-to-end tests, examples and recipes of each release are taken from git, and those that use
 only public names run against the code here. Fixtures are today's, since they are not what is
 judged. A test that fails is a broken promise, unless `exceptions.toml` says why it is none.
+
+A full run also fails if no test has passed, or if that file lists a test that does not exist.
 """
 
 import argparse
@@ -14,6 +16,7 @@ import tempfile
 import tomllib
 import zlib
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -30,6 +33,16 @@ PROGRAMS = ("README.md", "docs", "examples", "tests/peerdisco/disco/programs")
 SAMPLE = 12
 """The sample has one test in so many, always the same ones."""
 EXCEPTIONS = Path(__file__).with_name("exceptions.toml")
+SELECTING = (
+    "sample", "file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf",
+    "collectonly",
+)  # fmt: skip
+"""With one of these options a run is not full."""
+
+
+class Listed(NamedTuple):
+    reason: str
+    raises: list[str]
 
 
 def main():
@@ -70,11 +83,21 @@ def set_up(released, stage):
 
 
 def exceptions(version):
-    """Why tests of a release fail, by `FILE::TEST`, with or without parameters."""
+    """Why and with which exception tests fail, by `FILE::TEST`, with or without parameters."""
     listed = tomllib.loads(EXCEPTIONS.read_text(encoding="utf-8"))
     reasons = [(one, f"corrected: {one['wrong']}") for one in listed.get("corrected", ())]
     reasons += [(one, f"changed by {one['by']}: {one['what']}") for one in listed["changed"]]
-    return {test: reason for one, reason in reasons for test in one["tests"].get(version, ())}
+    return {
+        test: Listed(reason, one.get("raises", ["AssertionError"]))
+        for one, reason in reasons
+        for test in one["tests"].get(version, ())
+    }
+
+
+def names_of(nodeid):
+    """How `exceptions.toml` may name a test: with its parameters, and without."""
+    path, _, test = nodeid.partition("::")
+    return [f"{Path(path).name}::{name}" for name in (test, test.partition("[")[0])]
 
 
 def pytest_addoption(parser):
@@ -82,14 +105,54 @@ def pytest_addoption(parser):
     parser.addoption("--sample", action="store_true")
 
 
-def pytest_collection_modifyitems(config, items):
-    reasons = exceptions(config.option.release)
-    for item in items:
-        names = (f"{item.path.name}::{name}" for name in (item.name, item.originalname))
-        if reason := next(filter(None, map(reasons.get, names)), None):
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
-    if config.option.sample:
-        items[:] = [item for item in items if zlib.crc32(item.nodeid.encode()) % SAMPLE == 0]
+def pytest_configure(config):
+    config.pluginmanager.register(Judge(config, exceptions(config.option.release)))
+
+
+class Judge:
+    """Expects the listed failures, and no others."""
+
+    def __init__(self, config, listed):
+        self._option = config.option
+        self._is_worker = hasattr(config, "workerinput")  # it sees only some of the tests
+        self._listed = listed
+        self._unseen = set(listed)
+        self._has_passed = False
+
+    def _entry(self, item):
+        return next(filter(None, map(self._listed.get, names_of(item.nodeid))), None)
+
+    def pytest_collection_modifyitems(self, items):
+        for item in items:
+            if entry := self._entry(item):
+                item.add_marker(pytest.mark.xfail(reason=entry.reason, strict=True))
+        if self._option.sample:
+            items[:] = [item for item in items if zlib.crc32(item.nodeid.encode()) % SAMPLE == 0]
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self, item, call):
+        report = yield
+        entry = self._entry(item)
+        is_excused = entry and call.excinfo and hasattr(report, "wasxfail")
+        if is_excused and (call.when != "call" or call.excinfo.typename not in entry.raises):
+            report.outcome = "failed"
+            del report.wasxfail
+        return report
+
+    def pytest_runtest_logreport(self, report):
+        self._unseen.difference_update(names_of(report.nodeid))
+        self._has_passed |= report.passed and report.when == "call"
+
+    def pytest_sessionfinish(self, session, exitstatus):
+        if self._is_worker or any(getattr(self._option, name) for name in SELECTING):
+            return
+        if session.shouldfail or session.shouldstop or exitstatus == pytest.ExitCode.INTERRUPTED:
+            return
+        faults = [f"{EXCEPTIONS.name} lists {name!r}, which is no test" for name in self._unseen]
+        faults += [] if self._has_passed else ["no test has passed"]
+        for fault in sorted(faults):
+            print(f"\nERROR: {fault}")
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 if __name__ == "__main__":
