@@ -11,10 +11,12 @@
               nodes install from the index that pip or uv is set to
 
 peerdisco has three daemons with a slot each, the pool and joblib three processes, Ray and Dask two.
-They take turns, and their results must be equal.
+`ray_nodes` is Ray as three nodes of one processor. They take turns, and
+their results must be equal.
 
 The last line is one JSON object of medians; null where nothing was measured. `..._x_peer` is the
-CPU time of all our processes, until they are quiet again, over that of the better of Ray and Dask.
+CPU time of all our processes, until they are quiet again, over that of the better of Ray and Dask;
+for `shared`, Ray has three nodes, and `shared_x_single_ray` is the ratio to its single one.
 `sweep_x_local` is our wall time over that of the pool. `warm_..._x_plain` is the CPU time of a
 small job in an environment that the nodes have over that of one without. See `jobs.py`
 for how the peers are installed, and how to keep Ray off the network.
@@ -36,13 +38,16 @@ from functions_parts.calls import SIZE_FILE
 
 LOCAL = "local"
 CLUSTERS = ("ray", "dask")
+RAY_NODES = "ray_nodes"
 WORKS = ("tiny", "submit", "sweep", "shared")
 ENVIRONMENT = "environment"
 
 
 def main() -> None:
     """Measure and print the results."""
-    parser = comparison_parser(__doc__, (*WORKS, ENVIRONMENT), (*CLUSTERS, "joblib"), WORK_S_MAX)
+    parser = comparison_parser(
+        __doc__, (*WORKS, ENVIRONMENT), (*CLUSTERS, RAY_NODES, "joblib"), WORK_S_MAX
+    )
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     before = print_machine()
@@ -57,7 +62,8 @@ def main() -> None:
         "tiny_x_peer": ratio(runs, "tiny", CLUSTERS),
         "submit_x_peer": ratio(runs, "submit", CLUSTERS),
         "sweep_x_local": ratio(runs, "sweep", [LOCAL], "seconds"),
-        "shared_x_peer": ratio(runs, "shared", CLUSTERS),
+        "shared_x_peer": ratio(runs, "shared", [RAY_NODES, "dask"]),
+        "shared_x_single_ray": ratio(runs, "shared", ["ray"]),
         "warm_environment_x_plain": warm.get("packages"),
         "warm_wheels_x_plain": warm.get("wheels"),
         "reference_s": [before, reference_s()],

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
     from peerdisco.dataflow.texts.csv_rows import csv_reader
     from peerdisco.functions.commands import Command
+    from peerdisco.items.shared import shared as shared
     from peerdisco.program.per_process import per_process
 
 __version__ = "0.4.0"
@@ -87,8 +88,8 @@ __all__ = [
     "__version__",
 ]
 
-_NOT_STARRED = ["map"]
-"""Public too, but `import *` must not hide a builtin."""
+_NOT_STARRED = ["map", "shared"]
+"""Public too, but `import *` must not hide a builtin, or a name that programs have used."""
 
 _HOMES = {
     "Backups": "peerdisco.client.backup.backups",
@@ -100,6 +101,7 @@ _HOMES = {
     "csv_reader": "peerdisco.dataflow.texts.csv_rows",
     "Command": "peerdisco.functions.commands",
     "per_process": "peerdisco.program.per_process",
+    "shared": "peerdisco.items.shared",
 }
 
 

@@ -15,7 +15,7 @@ import hashlib
 import io
 import pickle
 import sys
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
 from functools import partial
@@ -23,14 +23,14 @@ from operator import attrgetter
 from types import FunctionType
 from typing import Any
 
+from peerdisco import cloudpickle_internals as internals
+
 MARK = "n"
 """Begins such an id, but none of cloudpickle's, as of a class that a task has defined."""
 NAME_CHARACTERS = 16
 CLAIM = "+"
 """Ends the id of a class that a job with `cache` or `resume` has sent."""
 
-_CLOUDPICKLE = "cloudpickle.cloudpickle"
-_SKELETON = "_make_skeleton_"
 _FIELDS = ("_fields", "__match_args__", "__slots__")
 
 
@@ -46,8 +46,8 @@ def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool
     if claims:
         new = new.removesuffix(CLAIM) + CLAIM
         _supersede(name, kind)
-    _registry("CLASS")[kind] = new
-    _registry("ID")[new] = kind
+    internals.class_ids()[kind] = new
+    internals.classes()[new] = kind
     return new != pickled_id
 
 
@@ -65,7 +65,7 @@ def name_of(kind: type) -> str:
 
 def known_class(class_id: str) -> Any:
     """The class of this process that an id stands for; None if there is none."""
-    classes, plain = _registry("ID"), class_id.removesuffix(CLAIM)
+    classes, plain = internals.classes(), class_id.removesuffix(CLAIM)
     for key in (class_id, plain, plain + CLAIM):
         if (kind := classes.get(key)) is not None:
             return kind
@@ -78,23 +78,29 @@ def known_class(class_id: str) -> Any:
 
 def is_sent(value: object) -> bool:
     """Whether it is a class that has been pickled by value."""
-    with suppress(TypeError):  # its metaclass has no hash
-        return isinstance(value, type) and value in _registry("CLASS")
-    return False
+    return isinstance(value, type) and bool(id_of(value))
+
+
+def id_of(kind: type) -> str:
+    """The id of a class that has been pickled by value; else empty."""
+    try:
+        return internals.class_ids().get(kind, "") if internals.MODULE in sys.modules else ""
+    except TypeError:  # its metaclass has no hash
+        return ""
 
 
 def _supersede(name: str, kind: type) -> None:
     """Let a class stand for its earlier definitions in this process, as of a notebook's cell."""
-    classes = _registry("ID")
+    classes = internals.classes()
     for key, earlier in list(classes.items()):
         if key.startswith(name) and earlier is not kind:
             del classes[key]
-            _registry("CLASS").pop(earlier, None)
+            internals.class_ids().pop(earlier, None)
 
 
 def loads(data: bytes) -> Any:
     """`pickle.loads`, with the classes that this process has."""
-    if _SKELETON.encode() not in data:
+    if internals.MODULE.encode() not in data:
         return pickle.loads(data)  # noqa: S301 - the caller trusts it
     return Unpickler(data).load()
 
@@ -110,16 +116,16 @@ class Unpickler(pickle.Unpickler):
         """What the pickle names; in place of cloudpickle's makers of classes, ours."""
         found = super().find_class(module, name)
         # The unpickler remembers what this returns: a method would make a cycle with all records.
-        if module == _CLOUDPICKLE and name.startswith(_SKELETON):
+        if module == internals.MODULE and name in internals.MAKE_TYPES:
             return partial(_class, self._taken, found)
-        if module == _CLOUDPICKLE and name == "_class_setstate":
+        if module == internals.MODULE and name == internals.FILL_CLASS:
             return partial(_fill, self._taken, found)
         return found
 
 
 def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
     class_id = arguments[-2]
-    kind = None if not class_id or class_id in _registry("ID") else known_class(class_id)
+    kind = None if not class_id or class_id in internals.classes() else known_class(class_id)
     if kind is not None and issubclass(kind, Enum):  # members are pickled by their values
         members = {name: member.value for name, member in kind.__members__.items()}
         kind = kind if arguments[3].items() <= members.items() else None
@@ -161,8 +167,3 @@ def _shown(value: object) -> str:
             return repr(value)
     named: Any = value if issubclass(type(value), type | FunctionType) else type(value)
     return str(named.__qualname__)
-
-
-def _registry(by: str) -> MutableMapping[Any, Any]:
-    """One of cloudpickle's. There is no public interface; without it, ids stay random."""
-    return getattr(sys.modules.get(_CLOUDPICKLE), f"_DYNAMIC_CLASS_TRACKER_BY_{by}", {})

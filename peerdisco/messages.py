@@ -26,7 +26,7 @@ BLOCK_LOGGED_BYTES_MAX = 8 << 10
 AUTO_LABELS_MIN = 64
 """The `partitions` of a job with `auto_partitions`; its coordinator may choose more."""
 
-WIRE = 3
+WIRE = 4
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
 
 

@@ -81,6 +81,33 @@ def ray_cluster(store_bytes: int | None = None) -> Iterator[None]:
 
 
 @contextmanager
+def ray_nodes(count: int, store_bytes: int) -> Iterator[None]:
+    """Ray as several nodes on this machine, each with one processor and its own object store."""
+    import ray
+    from ray.cluster_utils import Cluster
+
+    with TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
+        node = {"num_cpus": 1, "object_store_memory": store_bytes, "node_ip_address": "127.0.0.1"}
+        head = {**node, "include_dashboard": False, "temp_dir": directory}
+        cluster = Cluster(initialize_head=True, head_node_args=head)
+        try:
+            for _ in range(count - 1):
+                cluster.add_node(**node)
+            ray.init(
+                cluster.address,
+                logging_level=logging.ERROR,
+                log_to_driver=False,
+                _node_ip_address="127.0.0.1",
+            )
+            wait = ray.remote(lambda: time.sleep(0.5))
+            ray.get([wait.remote() for _ in range(2 * count)])
+            yield
+        finally:
+            ray.shutdown()
+            cluster.shutdown()
+
+
+@contextmanager
 def spark_cluster() -> Iterator[SparkContext]:
     """Spark in one virtual machine of Java."""
     from pyspark import SparkConf, SparkContext

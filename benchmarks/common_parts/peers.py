@@ -15,6 +15,7 @@ FOLDER = REPOSITORY / ".venv" / "peers"
 GROUP = "bench"
 PACKAGES = {
     "ray": "ray",
+    "ray_nodes": "ray",
     "dask": "distributed",
     "spark": "pyspark",
     "polars": "polars",

@@ -54,7 +54,7 @@ class System:
         self._works: list[str] = []
         # Files that a killed process leaves are removed with this. Ray's sockets need a short path.
         self._scratch = TemporaryDirectory(
-            dir="/tmp" if name == "ray" else None, ignore_cleanup_errors=True
+            dir="/tmp" if name.startswith("ray") else None, ignore_cleanup_errors=True
         )
         self._failed_starts = 0
 

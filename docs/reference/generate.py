@@ -111,6 +111,7 @@ def python() -> Blocks:
     """The public classes and functions."""
     names = [name for name in peerdisco.__all__ if name[0] != "_"]
     names.insert(names.index("Map"), "map")
+    names.insert(names.index("per_process"), "shared")
     public = {name: getattr(peerdisco, name) for name in names}
     errors = {
         name: value

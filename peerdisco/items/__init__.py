@@ -1,7 +1,8 @@
 """How the items of `peerdisco.map` and the calls of an Executor are pickled. No I/O happens here.
 
 `blocks.py` puts items into blocks, and makes the job's pack. `sharing.py` pickles one item, and
-takes out what others may share; `parcels.py` has the format of such a value. `resuming.py` finds
-the items that an earlier map has done, by the keys of `item_keys.py`. Next:
+decides what others may share, which `splitting.py` takes out; `parcels.py` has the format of such a
+value, and `shared.py` one that the program names. `resuming.py` finds the items that an earlier map
+has done, by the keys of `item_keys.py`. Next:
 `peerdisco/worker/items.py`, which calls the function, and `peerdisco/client/items/item_job.py`.
 """

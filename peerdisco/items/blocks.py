@@ -9,17 +9,21 @@ unpickles only the groups of its batch. A block of a resumed map may have a `Pla
 
 from __future__ import annotations
 
+import gc
 import pickle
 import sys
+from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice, repeat
+from functools import partial
+from itertools import chain, count, cycle, islice, product, repeat
 from typing import Any, NamedTuple
 
 import zstandard
 
 from peerdisco import jobpack
-from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Role, Table, with_needs
-from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, Sharer
+from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Table, with_needs
+from peerdisco.items.sharing import Sharer
+from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN, PlainPickler, Taken
 from peerdisco.job_options import Destination, sent_to
 from peerdisco.limits import OverLimit
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, Stage
@@ -27,6 +31,9 @@ from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import Unpicklable, culprit_in
 
 STAGES = (Stage("map", Grouping.SPLIT),)
+
+SNAPSHOTS_WIRE = 4
+"""From this version on, workers know shared values and the versions of variables."""
 
 GROUP_ITEMS_MAX = 2048
 GROUP_BYTES_MAX = 64 << 10
@@ -56,11 +63,24 @@ RUN = -1
 _NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
 """In the pickle of a group that has numbers of numpy."""
 
-_INERT = (list, tuple, type(iter([0])), type(iter((0,))), type(iter(range(0))), repeat)
-"""Iterables that cannot change their items."""
+_COLLECTIONS: tuple[Any, ...] = (
+    [],
+    (),
+    {},
+    {}.values(),
+    {}.items(),
+    set(),
+    deque(),
+    "",
+    b"",
+    range(0),
+)
+_INERT = {repeat, count, product, *(type(iter(one)) for one in _COLLECTIONS)}
+"""Iterators that run no code of the program."""
+_INDEXING = type(iter(type("Sequence", (), {"__getitem__": id})()))
+_WRAPPERS = (zip, enumerate, islice, cycle)
 
 Function = Callable[..., Any]
-Call = tuple[Function, tuple[Any, ...], Mapping[str, Any]]
 Entry = tuple[Any, ...] | bytearray | bytes
 Store = Callable[[Sequence[Part]], str]
 """Makes a blob of these bytes, which are valid only until it returns; its URL."""
@@ -82,6 +102,58 @@ class Setup(NamedTuple):
     table: Table
     retries: int | None
     named: bytes
+
+
+class Call(NamedTuple):
+    """A call of an Executor, as it was at `submit`.
+
+    Attributes:
+        preparation: What its process loads and calls first.
+        function: Its name, for people.
+        generation: Calls from before and after a function was redefined get different processes.
+    """
+
+    data: bytes
+    parcels: Sequence[Parcel]
+    preparation: Taken | None
+    generation: int
+    function: str = ""
+
+
+class CallMaker:
+    """Pickles the calls of one Executor, for all its jobs; in one thread at a time."""
+
+    def __init__(
+        self,
+        sharer: Sharer,
+        values: Mapping[str, Any],
+        initializer: Function | None = None,
+        arguments: Sequence[Any] = (),
+    ) -> None:
+        self.sharer = sharer
+        self._prepare = partial(_preparation, sharer, values, initializer, tuple(arguments))
+        self._last = Call(b"", (), None, -1)
+        """Its parcels stay, so that they are not copied again for the next call."""
+
+    def pickled(
+        self,
+        function: Function | Taken,
+        arguments: tuple[Any, ...],
+        keywords: Mapping[str, Any],
+        name: str = "",
+    ) -> Call:
+        """Raises Unpicklable for the initializer, and else what pickling raises."""
+        try:
+            data, parcels = self.sharer.pickled(function, arguments, keywords)
+        except Exception as error:
+            culprit = culprit_in(function.value if isinstance(function, Taken) else function)
+            error.add_note(f"The call cannot be sent to the nodes{culprit}.")
+            raise
+        preparation = self._last.preparation
+        if self._last.generation != self.sharer.by_value.redefinitions:
+            preparation = self._prepare()
+        self._last = Call(data, parcels, preparation, self.sharer.by_value.redefinitions, name)
+        return self._last
 
 
 class Plan(NamedTuple):
@@ -140,24 +212,22 @@ class BlockMaker:
 
     Attributes:
         count: The items that it has taken.
-        other_imports: Those that the sharer has not seen: of numbers, and of earlier jobs' calls.
     """
 
     def __init__(
         self, store: Store, values: Mapping[str, Any], sharer: Sharer | None = None
     ) -> None:
         self._store = store
-        self._values = values
-        self._sharer = sharer or Sharer()
+        self.values = values
+        self.sharer = sharer or Sharer()
         self._stored: dict[bytes, str] = {}
         self._function: Reference | None = None
         self._preparation: Reference | None = None
-        self._initializer: tuple[Function | None, tuple[Any, ...]] = None, ()
         self._common: Table = {}
         self._named = b""
         self._pinned_imports: Imports = {}
-        self.other_imports: Imports = {}
-        self._plain: _PlainPickler | None = None
+        self._other_imports: Imports = {}
+        self._plain: _PlainItems | None = None
         self._begin()
         self.count = 0
 
@@ -173,10 +243,6 @@ class BlockMaker:
         self._blob_sizes: list[int] = []
         self._block_bytes = self._group_bytes = 0
 
-    def prepare(self, initializer: Function | None, arguments: Sequence[Any] = ()) -> None:
-        """Set what each process calls first. It is pickled with the first calls."""
-        self._initializer = initializer, tuple(arguments)
-
     @property
     def is_open(self) -> bool:
         """Whether it is for calls."""
@@ -184,20 +250,22 @@ class BlockMaker:
 
     def imports(self) -> Imports:
         """Those of the function, the initializer and the items so far."""
-        seen = merged(self._sharer.imports(), self.other_imports)
+        seen = merged(self.sharer.by_value.imports(), self._other_imports)
         of_items = {name: min(need, Need.ITEMS) for name, need in seen.items()}
-        required = dict.fromkeys(self._values.get("required_modules", ()), Need.RUN)
+        required = dict.fromkeys(self.values.get("required_modules", ()), Need.RUN)
         return merged(required, of_items, self._pinned_imports)
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
-        """All blocks of a map. Raises Unpicklable, Changed, OverLimit and what `items` raises."""
-        self._pin_preparation()
-        self._function = self._pin("function", function, function)
-        if self._function[1] == Role.DEFINITION:  # else items may have objects in common with it
-            self._plain = _PlainPickler()
-        self._sharer.may_change = _runs_code(items)
+        """All blocks of a map. Raises Unpicklable, OverLimit and what `items` raises."""
+        self._preparation = self._for_all(_preparation(self.sharer, self.values))
+        pinned = _pinned(self.sharer, "function", function, function)
+        self._function = self._for_all(pinned)
+        if not pinned.members:  # else items may have objects in common with it
+            self._plain = _PlainItems()
+        if runs_code(items):
+            items = self._in_epochs(items)
         left = iter(items)
-        while self._take_group(function, left):
+        while self._take_group(pinned, left):
             if self.count > ITEMS_MAX or self._blobs > BLOBS_MAX:
                 raise OverLimit(
                     f"a map takes at most {ITEMS_MAX:,} items and {BLOBS_MAX:,} blobs, of "
@@ -205,47 +273,41 @@ class BlockMaker:
                     "is its iterable endless? Else make several maps, or pass ranges or the names "
                     "of files as items"
                 )
-        self._sharer.check_unchanged()
         return self._finish()
 
-    def of_calls(
-        self, calls: Sequence[Call], alone: Container[int] = ()
-    ) -> tuple[list[Block], list[int | Exception]]:
-        """The blocks of further calls; and for each its number, or why it cannot be pickled.
+    def _in_epochs(self, items: Iterable[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+        sharer = self.sharer
+        sharer.next_epoch()
+        for item in items:
+            yield item
+            if sharer.is_used:
+                sharer.next_epoch()
+
+    def of_calls(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[Block]:
+        """The blocks of further calls, which have one generation.
 
         The calls at the positions in `alone` get a block each, and so a task of their own.
         """
-        self._pin_preparation()
-        numbers: list[int | Exception] = []
-        try:
-            for position, call in enumerate(calls):
-                if position in alone or position - 1 in alone:
-                    self._end_group()
-                    self._end_block()
-                try:
-                    data, parcels = self._sharer.pickled(call)
-                except Exception as error:
-                    error.add_note(f"The call cannot be sent to the nodes{culprit_in(call[0])}.")
-                    numbers.append(error.with_traceback(None))
-                    continue
-                numbers.append(self.count + len(self._group))
-                self._add(data, parcels)
-                if len(self._group) >= GROUP_ITEMS_MAX or self._group_bytes >= GROUP_BYTES_MAX:
-                    self._end_group()
-            return self._finish(), numbers
-        finally:
-            self._sharer.forget()
+        self._preparation = self._preparation or self._for_all(calls[0].preparation)
+        for position, call in enumerate(calls):
+            if position in alone or position - 1 in alone:
+                self._end_group()
+                self._end_block()
+            self._add(call.data, call.parcels)
+            if len(self._group) >= GROUP_ITEMS_MAX or self._group_bytes >= GROUP_BYTES_MAX:
+                self._end_group()
+        return self._finish()
 
     def pack(self, name: str, blocks: Sequence[Block], **fields: Any) -> bytes:
         """The job pack, with further fields of its spec. Raises Unpicklable and BadPack."""
-        values, is_open = self._values, self.is_open
+        values, is_open = self.values, self.is_open
         spec = jobpack.new_spec(
             name,
             STAGES,
             values,
             blocks=tuple(blocks),
             is_open=is_open,
-            wire=jobpack.ITEMS_WIRE,
+            wire=SNAPSHOTS_WIRE,
             **fields,
         )
         options = sent_to(Destination.WORKER, values)
@@ -255,30 +317,17 @@ class BlockMaker:
     @property
     def setup(self) -> Setup:
         """What all its items need."""
-        retries = self._values.get("retries")
+        retries = self.values.get("retries")
         return Setup(self._function, self._preparation, self._common, retries, self._named)
 
-    def _pin_preparation(self) -> None:
-        initializer, modules = self._initializer[0], self._values.get("required_modules", ())
-        if self._preparation is None and (initializer is not None or modules):
-            self._preparation = self._pin("initializer", initializer, self._initializer, modules)
+    def _for_all(self, taken: Taken | None) -> Reference | None:
+        if taken is None:
+            return None
+        self._common.update((one.key, self._place(one)) for one in with_needs([taken.parcel]))
+        self._pinned_imports = merged(self._pinned_imports, taken.imports)
+        return taken.reference
 
-    def _pin(
-        self, what: str, function: object, value: object, modules: Sequence[str] = ()
-    ) -> Reference:
-        try:
-            reference, parcel = self._sharer.pin(value, modules)
-        except Exception as error:
-            raise Unpicklable(
-                f"the {what} cannot be sent to the nodes{culprit_in(function)}: {error}. Open "
-                "files, sockets, threads and connections cannot leave this machine: create them "
-                f"inside the {what}"
-            ) from error
-        self._common.update((one.key, self._place(one)) for one in with_needs([parcel]))
-        self._pinned_imports = self._sharer.imports()  # no item has been pickled yet
-        return reference
-
-    def _take_group(self, function: Function, items: Iterator[tuple[Any, ...]]) -> bool:
+    def _take_group(self, function: Taken, items: Iterator[tuple[Any, ...]]) -> bool:
         """Read items until a group is full; False if there were no more."""
         append, size, is_over = self._group.append, 0, False
         before, numbers = self.count, _number_types()
@@ -299,13 +348,13 @@ class BlockMaker:
         self._end_group()
         return self.count > before
 
-    def _add_item(self, function: Function, item: tuple[Any, ...]) -> None:
+    def _add_item(self, function: Taken, item: tuple[Any, ...]) -> None:
         if self._plain is not None and (plain := self._plain.pickled(item)):
             self._group.append(plain)
             self._group_bytes += len(plain)
             return
         try:
-            data, parcels = self._sharer.pickled((function, item, None))
+            data, parcels = self.sharer.pickled(function, item, None)
         except Exception as error:
             raise Unpicklable(
                 f"item {self.count + len(self._group)} cannot be sent to the nodes: {error}. Pass "
@@ -314,7 +363,7 @@ class BlockMaker:
         self._add(data, parcels)
 
     def _add(self, data: bytes, parcels: Sequence[Parcel]) -> None:
-        if any(not (one.place and self._has(one)) for one in parcels):
+        if any(not (self._has(one) and one.is_copied) for one in parcels):
             needed = list(with_needs(parcels))
             self._add_parcels([one for one in needed if one.key not in self._common])
             for one in needed:  # also one that equals another lets go of the program's memory
@@ -345,21 +394,19 @@ class BlockMaker:
                     self._block_bytes += len(place)
 
     def _place(self, parcel: Parcel) -> bytes | str:
-        if not parcel.place:
-            if parcel.size < BLOB_BYTES_MIN:
-                parcel.place = b"".join(parcel.parts)
-            else:
-                if parcel.key not in self._stored:
-                    self._stored[parcel.key] = self._store(parcel.parts)
-                parcel.place = self._stored[parcel.key]
-            parcel.parts = ()
-        return parcel.place
+        if parcel.size < BLOB_BYTES_MIN:
+            return bytes(parcel.parts[0])
+        if parcel.key not in self._stored:
+            self._stored[parcel.key] = self._store(parcel.parts)
+        if not parcel.is_copied:
+            parcel.parts, parcel.is_copied = (), True
+        return self._stored[parcel.key]
 
     def _end_group(self) -> None:
         if self._group:
             data = pickle.dumps(self._group, 5)
             if _NUMPY_SCALAR in data:
-                self.other_imports["numpy"] = Need.ITEMS
+                self._other_imports["numpy"] = Need.ITEMS
             self._groups.append((len(self._group), data))
             self.count += len(self._group)
             self._block_bytes += len(data)
@@ -393,13 +440,13 @@ class BlockMaker:
         return blocks
 
 
-class _PlainPickler(pickle.Pickler):
+class _PlainItems:
     """Pickles small lists, dictionaries and the like, without a Python call for each object."""
 
     def __init__(self) -> None:
         self._data = bytearray()
         self._pause = self._skipped = 0
-        super().__init__(self, 5)
+        self._pickler = PlainPickler(self)
 
     def pickled(self, item: object) -> bytearray | None:
         """None if the item is large, or has other objects."""
@@ -407,12 +454,12 @@ class _PlainPickler(pickle.Pickler):
             self._skipped += 1
             return None
         try:
-            self.dump(item)
+            self._pickler.dump(item)
         except Exception:
             self._pause, self._skipped = min(2 * self._pause + 1, PLAIN_PAUSE_MAX), 0
-            self.memo = {}
+            self._pickler.memo = {}
             return None
-        self.clear_memo()
+        self._pickler.clear_memo()
         self._pause = 0
         return self._data
 
@@ -422,9 +469,30 @@ class _PlainPickler(pickle.Pickler):
             raise ValueError("items may share a part of it")
         self._data = bytearray(data)
 
-    def reducer_override(self, _: object, /) -> Any:
-        """Only objects that are not plain data get here."""
-        raise TypeError("no plain data")
+
+def _preparation(
+    sharer: Sharer,
+    values: Mapping[str, Any],
+    initializer: Function | None = None,
+    arguments: tuple[Any, ...] = (),
+) -> Taken | None:
+    modules = values.get("required_modules", ())
+    if initializer is None and not modules:
+        return None
+    return _pinned(sharer, "initializer", initializer, (initializer, arguments), modules)
+
+
+def _pinned(
+    sharer: Sharer, what: str, function: object, value: object, modules: Sequence[str] | None = None
+) -> Taken:
+    try:
+        return sharer.pinned(value, modules)
+    except Exception as error:
+        raise Unpicklable(
+            f"the {what} cannot be sent to the nodes{culprit_in(function)}: {error}. Open "
+            "files, sockets, threads and connections cannot leave this machine: create them "
+            f"inside the {what}"
+        ) from error
 
 
 def _number_types() -> frozenset[type]:
@@ -435,7 +503,13 @@ def _number_types() -> frozenset[type]:
     return SCALARS | {one for one in kinds if one is numpy.bool_ or numpy.number in one.__mro__}
 
 
-def _runs_code(items: Iterable[object]) -> bool:
+def runs_code(items: object) -> bool:
     """Whether the program's own code may run while they are read."""
-    sources = items.__reduce__()[1] if type(items) is zip else [items]
-    return not all(type(one) in _INERT for one in sources)
+    if type(items) in _WRAPPERS:  # only the garbage collector can see into all of them
+        sources = gc.get_referents(items)
+        inner = chain.from_iterable(one if type(one) is tuple else (one,) for one in sources)
+        return any(runs_code(one) for one in inner if isinstance(one, Iterator))
+    if type(items) is _INDEXING:
+        numpy = sys.modules.get("numpy")
+        return not (numpy and [type(one) for one in gc.get_referents(items)] == [numpy.ndarray])
+    return type(items) not in (*_INERT, list, tuple)

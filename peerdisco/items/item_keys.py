@@ -20,9 +20,11 @@ from typing import Any
 
 from blake3 import blake3
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.items.blocks import Content
 from peerdisco.items.parcels import KEY_BYTES, ROOT, VALUE, Reference, Role, Table, trailer_of
-from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN
+from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN
+from peerdisco.program.pickling import LABEL
 from peerdisco_common.bounded import BoundedDict
 
 MARSHAL_VERSION = 2
@@ -37,7 +39,6 @@ NAME_BYTES_MAX = 256
 ORDER_DEPTH = 5
 """How deeply the elements of a set are compared to sort them. Any order gives a safe key."""
 
-_CLOUDPICKLE = "cloudpickle.cloudpickle"
 _VALUE_MODULES = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
 _VALUE_NAMES = frozenset({"builtins.complex", "builtins.range", "numpy.dtype", "numpy.scalar"})
 """What these build is no more than its value, so it does not matter who shares it."""
@@ -135,13 +136,15 @@ class _Unpickler(pickle.Unpickler):
         return self.keys.named(module, name)
 
     def persistent_load(self, given: Any, /) -> Any:
+        if type(given) is int:  # within a shared value
+            return self.keys.named("shared", str(given))
         if (found := self.outside.get(given)) is not None:
             return found
         if len(given) == 2:
             (first, *way), index = given
             found = _Outside(first, self.persistent_load(first), (tuple(way), index))
         else:
-            found = self.keys.definition(given) if given[1] == Role.DEFINITION else _Outside(given)
+            found = self.keys.definition(given) if given[1] & Role.DEFINITION else _Outside(given)
         self.outside[given] = found
         return found
 
@@ -209,7 +212,7 @@ class ItemKeys:
             found = self._classes[module, name] = self._class("name", module, name)
             top = module.partition(".")[0]
             found.makes_values = top in _VALUE_MODULES or f"{top}.{name}" in _VALUE_NAMES
-            found.name = name if module == _CLOUDPICKLE else ""
+            found.name = name if module == internals.MODULE else ""
         return found
 
     def definition(self, reference: Reference) -> _Class:
@@ -235,15 +238,15 @@ class ItemKeys:
 
     def _call(self, called: _Class, arguments: tuple[Any, ...]) -> Any:
         match called.name, arguments:
-            case "_make_skeleton_class" | "_make_skeleton_enum", (*others, _, extra):
+            case internals.MAKE_CLASS | internals.MAKE_ENUM, (*others, _, extra):
                 return self._class("class", called, *others, extra)
-            case "_make_typevar", (*others, _):
+            case internals.MAKE_TYPE_VARIABLE, (*others, _):
                 arguments = tuple(others)
-            case "_make_function", (_, dict(module), *_):
-                _drop(module, "__file__", "__path__")  # those that it uses are in its state
-            case "_function_setstate", (_, (_, dict(slots))):
-                _drop(slots, "_cloudpickle_submodules")
-            case "_class_setstate", (_, (dict(attributes), _)):
+            case internals.MAKE_FUNCTION, (_, dict(module), *_):
+                _drop(module, "__file__", "__path__", LABEL)  # those that it uses are in its state
+            case internals.FILL_FUNCTION, (_, (_, dict(slots))):
+                _drop(slots, internals.SUBMODULES)
+            case internals.FILL_CLASS, (_, (dict(attributes), _)):
                 _drop(attributes, "__firstlineno__", "__slotnames__")
         built = _Built(called, arguments)
         if len(arguments) == 2:  # it may set the state of the first, and its result be dropped
@@ -267,10 +270,11 @@ class ItemKeys:
         except Exception as error:
             raise _Unreadable(error) from None
         trailer = trailer_of(content)
-        buffers = [content[offset : offset + size] for offset, size in trailer.buffers]
-        named, calls, unpickler = self._load(content[: trailer.pickle_bytes], buffers)
+        named, calls, unpickler = self._load(
+            content[: trailer.pickle_bytes], trailer.views(content)
+        )
         walk = _Walk(self)
-        value = named[VALUE] if len(named) == 1 else named
+        value = named[VALUE] if reference[1] != Role.SHARED and len(named) == 1 else named
         token = walk.whole(value, calls)
         numbers: dict[int | Reference, int] = {}
         if reference[1] == Role.COMPOSITE:

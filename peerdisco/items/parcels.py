@@ -36,8 +36,7 @@ VALUE = "value"
 Part = bytes | memoryview
 
 Reference = tuple[bytes, int, int]
-"""The parcel's key, its `Role`, and a number that tells apart equal objects: those within one
-parcel, or those of all items."""
+"""The parcel's key, its `Role`, and a number that tells apart equal objects."""
 
 Member = tuple[tuple[Reference, ...], int]
 """An object within a parcel: the way to that parcel, and its index in the pickle's memo."""
@@ -60,6 +59,11 @@ class Role(enum.IntFlag):
     """An array, a table or a text, whose parts no other object refers to."""
     COMPOSITE = 4
     """Any other object."""
+    SHARED = 8
+    """The snapshot of `peerdisco.shared`; its pickle is no dictionary."""
+    ARGUMENT = 16
+    """With DEFINITION: a function of which a call gets its own copy, or a class whose attributes
+    count for the call, whatever its function was sent with."""
 
 
 class Trailer(Message, frozen=True, array_like=True):
@@ -67,6 +71,7 @@ class Trailer(Message, frozen=True, array_like=True):
 
     Attributes:
         buffers: The offset and the size of each.
+        versions, tied: Of the program's variables in it; see `program/survey.py`.
     """
 
     modules: tuple[str, ...] = ()
@@ -74,23 +79,28 @@ class Trailer(Message, frozen=True, array_like=True):
     packages: tuple[Package, ...] = ()
     pickle_bytes: int = 0
     buffers: tuple[tuple[int, int], ...] = ()
+    versions: dict[str, dict[str, bytes]] | None = None
+    tied: tuple[tuple[str, str], ...] = ()
+
+    def views(self, content: memoryview) -> list[memoryview]:
+        """The buffers in its parcel's bytes."""
+        return [content[offset : offset + size] for offset, size in self.buffers]
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class Parcel:
     """A parcel that a client has made.
 
     Attributes:
-        parts: Its bytes, until it has a `place`. They may be views of the program's own memory.
+        parts: Its bytes. Until it `is_copied`, some may be views of the program's own memory.
         needs: The parcels that it refers to.
-        place: Its entry in a `Table`.
     """
 
     key: bytes
     size: int
     parts: Sequence[Part]
     needs: Sequence[Parcel]
-    place: bytes | str = b""
+    is_copied: bool = False
 
     @classmethod
     def of(
@@ -111,7 +121,14 @@ class Parcel:
             size += len(padding) + len(buffer)
         end = encode(replace(trailer, pickle_bytes=pickle_bytes, buffers=tuple(extents)))
         parts.append(end + _LENGTH.pack(len(end)))
-        return cls(key_of(parts), size + len(parts[-1]), parts, needs)
+        parcel = cls(key_of(parts), size + len(parts[-1]), parts, needs)
+        return parcel.copied() if parcel.size < BLOB_BYTES_MIN else parcel
+
+    def copied(self) -> Parcel:
+        """Itself, once the program can no longer change it."""
+        if not self.is_copied:
+            self.parts, self.is_copied = [b"".join(self.parts)], True
+        return self
 
 
 def key_of(parts: Iterable[Part]) -> bytes:

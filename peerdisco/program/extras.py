@@ -17,6 +17,7 @@ from operator import call
 from types import ModuleType
 from typing import Any, TypeVar
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.program.modules import code_names, imported_modules, own_names
 from peerdisco.program.pickling import Call, Contents, dumps, is_dispatcher, is_picklable, pickled
 
@@ -159,11 +160,9 @@ class _WholeModule:
     module: ModuleType
 
     def __reduce__(self) -> tuple[Any, tuple[str, dict[str, Any]]]:
-        from cloudpickle.cloudpickle import dynamic_subimport
-
         variables = {
             name: value
             for name, value in vars(self.module).items()
             if not (name.startswith("__") or isinstance(value, ModuleType)) and is_picklable(value)
         }
-        return dynamic_subimport, (self.module.__name__, variables)
+        return internals.function(internals.MAKE_MODULE), (self.module.__name__, variables)

@@ -43,7 +43,6 @@ from peerdisco.program.modules import (
     own_names,
     variables,
 )
-from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
 
 DEPTH_MAX = 100_000
@@ -68,6 +67,7 @@ _OF_MODULES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),
 }
+_PER_PROCESS = "peerdisco.program.per_process"
 _DISPATCH = frozenset({"register", "dispatch", "registry", "_clear_cache"})
 """The attributes that `singledispatch` gives to a function."""
 _FINDS_GLOBALS = frozenset({"globals", "eval", "exec", "__import__"})
@@ -286,7 +286,7 @@ class Fingerprint:
         kind = type(value)
         if kind is pickle.PickleBuffer:  # the data of an array
             return "buffer", blake3(value.raw()).digest()
-        if kind is PerProcess:  # the rest of its state is made from a pickle
+        if kind.__module__ == _PER_PROCESS:  # the rest of its state is made from a fingerprint
             return "per_process", *value.__getstate__()[:3]
         if kind is TypeVar:  # its pickle has a random id
             variance = value.__covariant__, value.__contravariant__

@@ -7,17 +7,19 @@ see `worker/lasting.py` for its side, and `execution/lasting.py` for the node's.
 from __future__ import annotations
 
 import _thread
+import copyreg
+import dis
 import hashlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import count
-from types import FunctionType, SimpleNamespace
+from itertools import pairwise
+from types import FunctionType
 from typing import Any, ClassVar, NoReturn, ParamSpec
-from weakref import WeakKeyDictionary
 
-from peerdisco.program.pickling import Contents, new_pickler
+from peerdisco.class_ids import id_of
+from peerdisco.program.modules import codes
 from peerdisco_common.bounded import BoundedDict
 
 P = ParamSpec("P")
@@ -26,6 +28,10 @@ _State = tuple[Function, tuple[Any, ...], Mapping[str, Any], bytes | None]
 
 OBJECTS_MAX = 64
 """How many objects a process keeps: those that were used last. Each call may name another."""
+
+NAME_BYTES = 32
+"""A key begins with a hash of the class and the arguments. If the program has sent it, a hash of
+all code and globals that build the object follows."""
 
 
 def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs) -> Function:
@@ -84,18 +90,27 @@ def built(function: Function) -> Function:
 class PerProcess:
     """What `per_process` returns. Calling it builds the object if need be; unpickling does not."""
 
+    _digest: bytes | None
+    _is_copy: bool
+
     def __init__(
         self, kind: Function, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
     ) -> None:
         self.__setstate__((kind, arguments, keywords, None))
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        if Objects.current is None or not self._is_copy:  # what builds it may have changed
+            self._digest = self._hashed(with_code=False) + self._hashed(with_code=True)
+        return copyreg.__newobj__, (type(self),), self.__getstate__()  # type: ignore[attr-defined]
+
     def __getstate__(self) -> _State:
-        return self._kind, self._arguments, self._keywords, self._key()
+        return self._kind, self._arguments, self._keywords, self._digest
 
     def __setstate__(self, state: _State) -> None:
-        self._kind, self._arguments, self._keywords, self._digest = state
+        self._kind, self._arguments, self._keywords, digest = state
+        self._digest = digest
+        self._is_copy = digest is not None
         self.__name__: str = getattr(self._kind, "__name__", type(self._kind).__name__)
-        self._naming, self._is_naming = _thread.RLock(), False
         self._outside_tasks = _Once()
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
@@ -131,20 +146,32 @@ class PerProcess:
 
     def _key(self) -> bytes:
         """Equal for equal constructors and arguments, so that all copies find the same object."""
-        if self._digest is None:
-            with self._naming:
-                if self._is_naming:  # its function refers to it
-                    return b""
-                self._is_naming, digest = True, hashlib.sha256()
-                try:
-                    pickler = new_pickler(
-                        SimpleNamespace(write=digest.update), Contents(), _class_name
-                    )
-                    pickler.dump((self._kind, self._arguments, self._keywords))
-                finally:
-                    self._is_naming = False
-                self._digest = self._digest or digest.digest()
+        if self._digest is None:  # made in a task, whose calls may change what the code reaches
+            self._digest = self._hashed(with_code=False)
         return self._digest
+
+    def _hashed(self, *, with_code: bool) -> bytes:
+        """Of all that may build the object; a method counts if any of that may call it."""
+        from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable  # tasks seldom do
+
+        kind = self._kind
+        bases = kind.__mro__ if isinstance(kind, type) else ()
+        methods = {
+            name: one
+            for base in bases
+            for name, one in vars(base).items()
+            if isinstance(one, FunctionType)
+        }
+        spare = [name for name in methods if not name.startswith("__")]
+        if not any(map(_calls_self, methods.values())):
+            spare.append("__call__")
+        parts = kind, self._arguments, self._keywords
+        try:
+            found = Fingerprint(parts, with_code=with_code, spare=Spare(kind, spare))
+        except Unkeyable as error:
+            raise error.__cause__ or error from None
+        kinds = (one for one in found.contents.definitions.values() if isinstance(one, type))
+        return hashlib.sha256(found.digest + "".join(map(id_of, kinds)).encode()).digest()
 
     def _build(self) -> Function:
         made: Function = self._kind(*self._arguments, **self._keywords)
@@ -156,16 +183,17 @@ class PerProcess:
         return made
 
 
-_class_numbers: WeakKeyDictionary[type, int] = WeakKeyDictionary()
-_numbers = count()
-
-
-def _class_name(value: object) -> str | None:
-    """Classes count by identity: their pickles change, even by reading `__annotations__`."""
-    if not isinstance(value, type):
-        return None
-    number = _class_numbers.setdefault(value, next(_numbers))
-    return f"{value.__module__}.{value.__qualname__} {number}"
+def _calls_self(method: FunctionType) -> bool:
+    """Whether it has `self(...)`, or passes `self` on: any use but for an attribute."""
+    name = method.__code__.co_varnames[:1]
+    for code in codes(method.__code__):
+        for step, following in pairwise(dis.get_instructions(code)):
+            if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+                names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
+                is_for_attribute = following.opname.endswith(("_ATTR", "_METHOD"))
+                if not set(names[: -1 if is_for_attribute else None]).isdisjoint(name):
+                    return True
+    return False
 
 
 class Objects:
@@ -183,11 +211,20 @@ class Objects:
         return bool(self._places)
 
     def place(self, key: bytes) -> _Once:
-        """Where the object with that key is, or will be."""
+        """Where the object with that key is, or will be; it replaces one that is outdated."""
+        name, version = key[:NAME_BYTES], key[NAME_BYTES:]
         with self._lock:
-            if (once := self._places.use(key)) is None:
-                once = self._places[key] = _Once()
+            once = self._places.use(name)
+            if once is None or not once.serves(version):
+                once = self._places[name] = _Once()
+            once.version = version or once.version
             return once
+
+    def note_change(self) -> None:
+        """The program has changed a variable, of which the keys that tasks make know nothing."""
+        with self._lock:
+            for once in self._places.values():
+                once.is_recent = False
 
     @classmethod
     @contextmanager
@@ -206,6 +243,12 @@ class _Once:
     def __init__(self) -> None:
         self._made: Function | None = None
         self._lock = _thread.RLock()
+        self.version = b""
+        self.is_recent = True
+
+    def serves(self, version: bytes) -> bool:
+        """Where either version is unknown, it does until the program changes anything."""
+        return version == self.version if version and self.version else self.is_recent
 
     def get(self, build: Callable[[], Function]) -> Function:
         if self._made is None:

@@ -19,8 +19,11 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.class_ids import give_id
+from peerdisco.program.memmaps import ARRAY_CLASS, reduced_memmap
 from peerdisco.program.modules import own_names, variables
+from peerdisco_common.bounded import BoundedDict
 
 THREAD_CLASS = "threading.Thread"
 """A thread must be refused explicitly: it consists of locks, which can be pickled here."""
@@ -47,6 +50,12 @@ SHARED_GENERATORS = {
 """The variable in which a library has its own generator, by module. Functions such as
 `random.random` are its methods. It is pickled by name, since each task process seeds it anew."""
 
+CLASSES_MAX = 1024
+"""Those whose bases a pickler remembers."""
+
+LABEL = "__peerdisco_label__"
+"""Among the pickled globals of a namesake; see `Namespaces`."""
+
 _MODULE = "builtins.module"
 CachedFunction = type(lru_cache(len))
 _DISPATCHER = singledispatch(len).__code__  # type: ignore[attr-defined]  # it is a function
@@ -59,6 +68,25 @@ _Reduce = Callable[[CodeType], tuple[Any, tuple[Any, ...]]]
 
 class Unpicklable(TypeError):
     """One of the job's functions or parameters cannot be sent. The message says which and why."""
+
+
+class Namespaces:
+    """Tells apart modules of one name, such as files that were loaded by their paths."""
+
+    def __init__(self) -> None:
+        self._numbers: dict[int, int] = {}
+
+    def label(self, space: dict[str, Any]) -> str:
+        """The name, if `sys.modules` has these globals under it; else with `#` and a number."""
+        name = str(space.get("__name__"))
+        if getattr(sys.modules.get(name), "__dict__", None) is space:
+            return name
+        return f"{name}#{self._numbers.setdefault(id(space), len(self._numbers))}"
+
+    def mark(self, space: dict[str, Any], pickled: dict[str, Any]) -> None:
+        """Put the label of a namesake among the globals that are pickled for it."""
+        if "#" in (label := self.label(space)) and space.get("__name__") in sys.modules:
+            pickled[LABEL] = label
 
 
 @dataclass(slots=True)
@@ -78,6 +106,7 @@ class Contents:
     imports: dict[str, bool] = field(default_factory=dict)
     named: dict[str, type] = field(default_factory=dict)
     claims_classes: bool = False
+    namespaces: Namespaces = field(default_factory=Namespaces)
 
     def own_functions(self) -> list[FunctionType]:
         """The functions that the program's own modules define."""
@@ -142,32 +171,43 @@ def new_pickler(
     found: Contents,
     reference: Callable[[Any], object] | None = None,
     buffer_callback: Callable[[Any], object] | None = None,
+    reducer: Callable[[Any], Any] | None = None,
 ) -> Any:
-    """A pickler that adds what it meets to `found`; `reference` is its `persistent_id`."""
+    """A pickler that adds what it meets to `found`.
+
+    `reference` is its `persistent_id`. `reducer` is asked first, and may return None.
+    """
     import cloudpickle  # only clients that submit need it
 
+    internals.load()
     known = cloudpickle.CloudPickler.dispatch_table
     ours: dict[type, Callable[[Any], Any]] = {
         CodeType: partial(_with_file_name, known[CodeType]),
+        ModuleType: partial(_with_label, known[ModuleType], found.namespaces),
         CachedFunction: partial(_with_cache, tuple(own_names())),
         **dict.fromkeys((WeakKeyDictionary, WeakValueDictionary), _with_items),
         **{kind: partial(_new_lock, make) for kind, make in LOCKS.items()},
     }
-    class_names: dict[int, frozenset[str]] = {}
+    class_names: BoundedDict[int, tuple[type, frozenset[str]]] = BoundedDict(CLASSES_MAX)
 
     class ProgramPickler(cloudpickle.CloudPickler):  # type: ignore[misc]  # it has no types
         dispatch_table: ClassVar[Any] = ChainMap(ours, known)
 
         def reducer_override(self, value: Any) -> Any:
+            if reducer is not None and (reduced := reducer(value)) is not None:
+                return reduced
             kind = type(value)
-            if (classes := class_names.get(id(kind))) is None:
+            if (known := class_names.get(id(kind))) is None:
                 names = (f"{one.__module__}.{one.__name__}" for one in kind.__mro__)
-                classes = class_names[id(kind)] = frozenset(names)
+                known = class_names[id(kind)] = kind, frozenset(names)
                 found.imports.setdefault(str(kind.__module__), False)
+            classes = known[1]
             if THREAD_CLASS in classes:
                 raise TypeError(f"{value} cannot leave this process")
             if classes & STATELESS_CLASSES:
                 return kind, ()
+            if ARRAY_CLASS in classes and (reduced := reduced_memmap(value)):
+                return reduced
             if classes & GENERATOR_CLASSES:
                 for generator, module, name in shared_generators():
                     if generator is value:
@@ -182,8 +222,10 @@ def new_pickler(
                 value, reduced[1][-2], found.named, claims=found.claims_classes
             ):
                 reduced = super().reducer_override(value)
+            if kind is FunctionType and reduced is not NotImplemented:
+                found.namespaces.mark(value.__globals__, reduced[1][1])
             may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
-            if may_be_named and (module := _home(value)):
+            if may_be_named and (module := home_of(value)):
                 found.imports[module] = True
             return reduced
 
@@ -209,7 +251,7 @@ def _is_skeleton(value: object, reduced: Any) -> bool:
     return issubclass(type(value), type) and reduced is not NotImplemented and len(reduced) > 2
 
 
-def _home(value: Any) -> str:
+def home_of(value: Any) -> str:
     """The module by whose name something is pickled; empty if there is none."""
     with suppress(Exception):  # any object may be callable
         if isinstance(value, ModuleType):
@@ -219,6 +261,13 @@ def _home(value: Any) -> str:
         if operator.attrgetter(value.__qualname__)(sys.modules[value.__module__]) is value:
             return str(value.__module__)
     return ""
+
+
+def _with_label(reduce: Callable[[Any], Any], namespaces: Namespaces, module: ModuleType) -> Any:
+    make, arguments = reduce(module)
+    if len(arguments) > 1:  # it is pickled by value
+        namespaces.mark(vars(module), arguments[1])
+    return make, arguments
 
 
 def _with_items(mapping: Any) -> tuple[Any, ...]:

@@ -21,7 +21,9 @@ from typing import Any
 
 import cloudpickle
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.program.files import Package
+from peerdisco.program.pickling import LABEL
 from peerdisco.worker.class_hooks import ClassHooks
 from peerdisco.worker.loading import CLASSES
 
@@ -71,10 +73,18 @@ class Definitions:
 
     def _locate(self) -> None:
         folders = self._folders
-        for name, module in self._modules.items():
-            top, *inner = name.split(".")
+        for label, module in self._modules.items():
+            top, *inner = label.partition("#")[0].split(".")
             if top in folders:
                 _locate(module, folders[top].joinpath(*inner))
+
+    def get(self, label: str) -> ModuleType | None:
+        """The module with that label, if there is one."""
+        return self._modules.get(label)
+
+    def labelled(self, name: str, label: str | None) -> ModuleType:
+        """The module of that name; with a label, a namesake that `sys.modules` does not hold."""
+        return self._modules.setdefault(label, ModuleType(name)) if label else self.module(name)
 
     def module(self, name: str) -> ModuleType:
         """The program's module of that name, which `sys.modules` holds from now on."""
@@ -159,16 +169,16 @@ class ProgramUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str, /) -> Any:
         """What the pickle names; in place of cloudpickle's helpers, those of this class."""
         found = super().find_class(module, name)
-        if module != "cloudpickle.cloudpickle":
+        if module != internals.MODULE:
             self._hooks.shared.add(id(found))
             return found
         wrappers: dict[str, Callable[..., Any]] = {
-            "_make_function": self._function,
-            "_make_skeleton_class": self._class,
-            "_make_skeleton_enum": self._enum,
-            "_function_setstate": self._fill_function,
-            "_class_setstate": self._fill_class,
-            "dynamic_subimport": self._module,
+            internals.MAKE_FUNCTION: self._function,
+            internals.MAKE_CLASS: self._class,
+            internals.MAKE_ENUM: self._enum,
+            internals.FILL_FUNCTION: self._fill_function,
+            internals.FILL_CLASS: self._fill_class,
+            internals.MAKE_MODULE: self._module,
         }
         if (wrapper := wrappers.get(name)) is None:
             return found
@@ -180,7 +190,7 @@ class ProgramUnpickler(pickle.Unpickler):
         module = names.get("__name__")
         if module not in self._own:
             return make(code, names, *rest)
-        space = vars(self._definitions.module(module))
+        space = vars(self._definitions.labelled(module, names.get(LABEL)))
         space.update(names)
         function = make(code, space, *rest)
         self._definitions.functions.append(function)
@@ -190,7 +200,7 @@ class ProgramUnpickler(pickle.Unpickler):
     def _fill_function(self, fill: Callable[..., Any], function: FunctionType, state: Any) -> Any:
         slots, name = state[1], function.__globals__.get("__name__")
         if name in self._own and "__globals__" in slots:
-            module = self._definitions.module(name)
+            module = self._definitions.labelled(name, function.__globals__.get(LABEL))
             slots["__globals__"] = self._admitted(module, slots["__globals__"])
         return fill(function, state)
 
@@ -223,6 +233,6 @@ class ProgramUnpickler(pickle.Unpickler):
     ) -> ModuleType:
         if name not in self._own:
             return make(name, names)
-        module = self._definitions.module(name)
+        module = self._definitions.labelled(name, names.get(LABEL))
         vars(module).update(self._admitted(module, names))
         return module

@@ -1,8 +1,8 @@
 """Unpickles the items of one job in one process, with the parcels that they refer to.
 
-Functions and classes are loaded once. Every parcel of them brings the program's variables that they
-use, but the process has only one of each; `_Variables` decides which value it gets. Arrays are
-mapped from their files, copy-on-write. Next: `items.py`, the task.
+Functions and classes are loaded once, and `variables.py` decides what becomes of the program's
+variables in them. Each call gets its own copy of all else; arrays are mapped from their files,
+copy-on-write. Next: `items.py`, the task.
 """
 
 from __future__ import annotations
@@ -14,36 +14,43 @@ import pickle
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from types import FunctionType, ModuleType
 from typing import Any
 
 from zstandard import ZstdError
 
+from peerdisco.class_ids import id_of
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
 from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Table, Trailer, key_of, trailer_of
-from peerdisco.items.sharing import SCALARS, SHARED_BYTES_MIN, is_closure
+from peerdisco.items.shared import Mapped
 from peerdisco.library_notes import UNLOADABLE
 from peerdisco.messages import Batch
-from peerdisco.program.per_process import PerProcess, built
+from peerdisco.program.per_process import built
+from peerdisco.program.pickling import LABEL
 from peerdisco.worker.definitions import Definitions, ProgramUnpickler
 from peerdisco.worker.item_taking import OldResults, Taken
-from peerdisco.worker.loading import Function, Functions, MissingHere
+from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.ranged_file import InputError
+from peerdisco.worker.variables import Assignment, Assignments, Variables, absences
 from peerdisco_common.bounded import BoundedDict
 
 DEFINITIONS_MAX = 256
 """Functions and classes that a process keeps: those that were used last."""
 
 VALUES_MAX = 16
-"""The same for the large values of a task, and for functions that have copies of large values."""
+"""The same for large texts, and for functions that have copies of large values."""
 
-VARIABLES_MAX = 100_000
-"""Globals and attributes of classes whose origins it remembers."""
+SHARED_MAX = 256
+"""The same for the values of `peerdisco.shared`."""
 
-_Assignment = tuple[Any, str, Any]
-"""A module or a class, the name of a variable, and a value that a parcel has for it."""
+COPYING_S_MIN, COPYING_S_MAX = 0.002, 2.0
+"""The program is told when copies of at least the first time have together taken the second."""
+
+SLOW_COPYING = (
+    "seconds have gone into giving each call its own copy of a large {}. If the calls only read "
+    "it, use peerdisco.shared(value) in its place: that is loaded once in each process"
+)
 
 
 @dataclass(slots=True)
@@ -52,18 +59,14 @@ class _Loaded:
 
     Attributes:
         named: Its value, and extras that must stay alive.
-        is_copied: Whether each item of a map gets its own: an array, or what loads at once.
-        has_mapping: Whether it has mapped arrays.
-        turn: When its assignments were last made.
+        stamp: That of the `Variables` when all its assignments were last made.
         inner: The parcels that it refers to.
         memo: That of its unpickler, for `Member`s.
     """
 
     named: Any = None
-    is_copied: bool = True
-    has_mapping: bool = False
-    assignments: list[_Assignment] = field(default_factory=list)
-    turn: int = -1
+    assignments: Assignments = field(default_factory=dict)
+    stamp: object = None
     inner: dict[Reference, _Loaded] = field(default_factory=dict)
     memo: Any = None
 
@@ -81,6 +84,7 @@ class ItemLoader:
     Attributes:
         sources: Those of the recently used functions, for tracebacks, by the parcel's key.
         loading_s: Seconds that the current task has spent on loading definitions.
+        warning: For the program, once.
         has_left_files: Whether a task has warned of files in the working directory.
     """
 
@@ -89,11 +93,17 @@ class ItemLoader:
         loader = functions.loader
         self._definitions = loader if isinstance(loader, Definitions) else None
         self._clock = clock
-        self._variables = _Variables()
+        self._variables = Variables(functions.objects.note_change)
+        self._leader: _Loaded | None = None
+        """Its variables count for the current call, before those of other parcels."""
+        self._classes: list[_Loaded] = []
         self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
         self._heavy: BoundedDict[Reference, _Loaded] = BoundedDict(VALUES_MAX)
-        self._values: BoundedDict[bytes, tuple[Reference, _Loaded]] = BoundedDict(VALUES_MAX)
+        self._texts: BoundedDict[bytes, _Loaded] = BoundedDict(VALUES_MAX)
+        self._shared: BoundedDict[bytes, _Loaded] = BoundedDict(SHARED_MAX)
         self._checked: BoundedDict[bytes, bool] = BoundedDict(DEFINITIONS_MAX)
+        self._copying_s = 0.0
+        self.warning = ""
         self._function: _Loaded | None = None
         self._preparation: _Loaded | None = None
         self._blocks: BoundedDict[bytes | str, Content] = BoundedDict(1)
@@ -144,31 +154,37 @@ class ItemLoader:
             initializer, arguments = preparation.named[VALUE]
             if initializer is not None:
                 initializer(*arguments)
-                self._variables.fix(self._definitions.modules if self._definitions else [])
+                self._variables.keep_initial(self._definitions.modules if self._definitions else [])
             self._preparation = preparation
-        if setup.function is None:
-            self._variables.turn += 1  # the program may have changed them between two blocks
-            return None
-        self._function = self._function or self._for_all("function", setup.function)
-        return built(self._function.named[VALUE])
+        if setup.function is not None and self._function is None:
+            self._function = self._for_all("function", setup.function)
+        self.restore()
+        return built(self._function.named[VALUE]) if self._function else None
 
     def end(self) -> None:
-        """Drop the task's arrays, so that what it has written to them reaches no other task."""
-        self._values.clear()
-        if self._function is not None and _owns_mapping(self._function):
-            self._function = None
-        for kept in (self._kept, self._heavy):
-            for reference in [key for key, one in kept.items() if _owns_mapping(one)]:
-                del kept[reference]
+        """Drop the task's large texts."""
+        self._texts.clear()
+
+    def restore(self) -> None:
+        """After a call: give a map's function its variables, which an item may have replaced."""
+        self._leader = None
+        if self._function is not None:
+            self._assign(self._function)
 
     def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
         """The function, the arguments and the keywords of an item. Raises anything."""
+        self._classes = []
         unpickler = _ItemUnpickler(io.BytesIO(data))
-        unpickler.resolve, unpickler.resolved = self._of_item, {}
+        unpickler.resolve, unpickler.resolved = self._resolved, {}
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
+        for loaded in self._classes:
+            bases = set(map(id, loaded.named[VALUE].__mro__))
+            own = {place: one for place, one in loaded.assignments.items() if place[0] in bases}
+            self._variables.assign(own)
         return call
 
     def _for_all(self, what: str, reference: Reference) -> _Loaded:
+        self._leader = None
         try:
             return self._load(reference)
         except InputError:
@@ -179,85 +195,78 @@ class ItemLoader:
                 f"{UNLOADABLE}"
             ) from error
 
-    def _of_item(self, reference: Reference) -> _Loaded:
-        """An item gets its own copy, unless it is immutable, or too slow to load for a map."""
+    def _resolved(self, reference: Reference) -> _Loaded:
+        """A call gets its own copy, unless it is a definition, or cannot or must not be changed."""
+        key, role, _ = reference
         if reference == self.setup.function and self._function is not None:
             return self._function
-        if reference[1] == Role.DEFINITION:
-            return self._definition(reference)
-        kept = self._values.use(reference[0])
-        if kept is not None and (kept[0] == reference or _is_text(kept[1])):
-            return kept[1]
+        if role == Role.SHARED:
+            if (loaded := self._shared.use(key)) is None:
+                loaded = self._shared[key] = _Loaded({VALUE: Mapped(memoryview(self._read(key)))})
+            return loaded
+        loaded = self._texts.use(key) or self._kept.use(reference) or self._heavy.use(reference)
+        if loaded is None:
+            loaded = self._new(reference)
+        self.sources.use(key)
+        self._assign(loaded)
+        if role & Role.ARGUMENT and isinstance(loaded.named[VALUE], type):
+            self._classes.append(loaded)
+        return loaded
+
+    def _new(self, reference: Reference) -> _Loaded:
+        key, role, _ = reference
+        is_copy, began = key in self._checked, self._clock()
         loaded = self._load(reference)
-        if _is_text(loaded) or not (loaded.is_copied or self.setup.function is None):
-            self._values[reference[0]] = reference, loaded
+        value, seconds = loaded.named[VALUE], self._clock() - began
+        if role == Role.DEFINITION or isinstance(value, type):
+            (self._heavy if loaded.inner else self._kept)[reference] = loaded
+            self.loading_s += seconds
+        elif type(value) in (str, bytes):
+            self._texts[key] = loaded
+        elif is_copy and seconds >= COPYING_S_MIN:
+            before, self._copying_s = self._copying_s, self._copying_s + seconds
+            if before < COPYING_S_MAX <= self._copying_s:
+                self.warning = SLOW_COPYING.format(type(value).__name__)
         return loaded
 
     def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
-        if reference[1] == Role.DEFINITION:
-            inner = self._definition(reference)
-            outer.has_mapping |= _owns_mapping(inner)
-            return inner
-        inner = self._load(reference)
-        outer.is_copied &= inner.is_copied
-        outer.has_mapping |= inner.has_mapping
-        outer.assignments += inner.assignments
+        inner = self._resolved(reference)
+        outer.assignments = inner.assignments | outer.assignments
         return inner
 
-    def _definition(self, reference: Reference) -> _Loaded:
-        key = reference[0]
-        if (loaded := self._kept.use(reference) or self._heavy.use(reference)) is None:
-            began = self._clock()
-            loaded = self._load(reference)
-            (self._heavy if loaded.inner else self._kept)[reference] = loaded
-            self.loading_s += self._clock() - began
-        elif loaded.turn != self._variables.turn:
-            self.sources.use(key)
-            for holder, name, value in loaded.assignments:
-                if self._variables.admits(holder, name, value, key):
-                    setattr(holder, name, value)
-        loaded.turn = self._variables.turn
-        return loaded
+    def _assign(self, loaded: _Loaded) -> None:
+        if loaded.assignments:
+            leader = self._leader = self._leader or loaded
+            if loaded.stamp != (self._variables.stamp, id(leader)):
+                held = () if leader is loaded else leader.assignments
+                self._variables.assign(loaded.assignments, held)
+                loaded.stamp = self._variables.stamp, id(leader)
 
-    def _load(self, reference: Reference) -> _Loaded:
-        key = reference[0]
+    def _read(self, key: bytes) -> mmap.mmap | bytearray:
         place = self.setup.table.get(key) or self._table[key]
         content = self._open(place) if isinstance(place, str) else bytearray(place)
-        view = memoryview(content)
-        if isinstance(place, str) and not self._checked.use(key):
-            if key_of([view]) != key:  # the node may not have read its copy for a day
+        if not self._checked.use(key):
+            # The node may not have read its copy for a day.
+            if isinstance(place, str) and key_of([memoryview(content)]) != key:
                 raise InputError(f"this node's copy of {place} is damaged")
             self._checked[key] = True
-        trailer = trailer_of(content)
-        buffers = [view[offset : offset + size] for offset, size in trailer.buffers]
+        return content
+
+    def _load(self, reference: Reference) -> _Loaded:
+        content = self._read(reference[0])
+        view, trailer, loaded = memoryview(content), trailer_of(content), _Loaded()
         is_mapped = isinstance(content, mmap.mmap)
-        file = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
-        loaded = _Loaded(None, trailer.pickle_bytes < SHARED_BYTES_MIN, bool(buffers))
+        file: Any = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
         if trailer.sources:
-            self.sources.put(key, trailer.sources)
-        self._unpickle(file, buffers, trailer, reference, loaded)
-        if reference[1] == Role.ARRAY:
-            loaded.is_copied = not _is_text(loaded)
-        return loaded
-
-    def _unpickle(
-        self,
-        file: Any,
-        buffers: list[memoryview],
-        trailer: Trailer,
-        reference: Reference,
-        loaded: _Loaded,
-    ) -> None:
-        def admits(holder: Any, name: str, value: Any) -> bool:
-            loaded.assignments.append((holder, name, value))
-            return self._variables.admits(holder, name, value, reference[0])
-
+            self.sources.put(reference[0], trailer.sources)
         unpickler: _ItemUnpickler | _ParcelUnpickler
-        if self._definitions is None or not trailer.modules:
-            unpickler = _ItemUnpickler(file, buffers=buffers)
+        if (definitions := self._definitions) is None or not trailer.modules:
+            unpickler = _ItemUnpickler(file, buffers=trailer.views(view))
         else:
-            self._definitions.add_packages(trailer.packages)
-            unpickler = _ParcelUnpickler(file, self._definitions, trailer.modules, buffers, admits)
+            definitions.add_packages(trailer.packages)
+            admits = partial(self._admits, trailer, loaded)
+            buffers = trailer.views(view)
+            unpickler = _ParcelUnpickler(file, definitions, trailer.modules, buffers, admits)
         unpickler.resolve, unpickler.resolved = partial(self._within, loaded), loaded.inner
         try:
             loaded.named = unpickler.load()
@@ -265,18 +274,26 @@ class ItemLoader:
             vars(unpickler).clear()  # it would be in a cycle, and keep mappings for too long
         if reference[1] == Role.COMPOSITE:
             loaded.memo = unpickler.memo
+        if definitions and trailer.versions:
+            absent = absences(
+                trailer.versions, lambda one: definitions.get(one) or CLASSES.get(one)
+            )
+            loaded.assignments = absent | loaded.assignments
+            self._variables.assign(absent, self._leader.assignments if self._leader else ())
+        return loaded
 
-
-def _is_text(loaded: _Loaded) -> bool:
-    return type(loaded.named[VALUE]) in (str, bytes)
-
-
-def _owns_mapping(loaded: _Loaded) -> bool:
-    """Whether it may have arrays of its own. Those in globals belong to the process."""
-    value = loaded.named[VALUE]
-    if not loaded.has_mapping or isinstance(value, type | ModuleType | PerProcess):
-        return False
-    return not isinstance(value, FunctionType) or is_closure(value)
+    def _admits(
+        self, trailer: Trailer, loaded: _Loaded, holder: Any, name: str, value: Any
+    ) -> bool:
+        if isinstance(holder, type):
+            label = id_of(holder)
+        else:
+            label = vars(holder).get(LABEL) or holder.__name__
+        version = (trailer.versions or {}).get(label, {}).get(name)
+        place, is_tied = (id(holder), name), (label, name) in trailer.tied
+        one = loaded.assignments[place] = Assignment(holder, name, value, version, is_tied)
+        is_held = self._leader is not None and place in self._leader.assignments
+        return not is_held and self._variables.admits(one)
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:
@@ -318,63 +335,3 @@ class _ItemUnpickler(_Resolving, pickle.Unpickler):
 
 class _ParcelUnpickler(_Resolving, ProgramUnpickler):
     pass
-
-
-@dataclass(slots=True)
-class _Origin:
-    """Where the value of a variable came from; it holds the module or class for its id's sake."""
-
-    holder: Any
-    value: Any
-    parcel: bytes
-    turn: int
-
-
-class _Variables:
-    """Decides whether the value that a parcel brings replaces that of a global or class attribute.
-
-    What the process has made of a variable stays, unless the program may have changed it since. So
-    the first parcel in a turn decides, and the same parcel or an equal number changes nothing.
-    Variables that the initializer has had are never replaced.
-
-    Attributes:
-        turn: All parcels that are used in one turn were pickled at the same time.
-    """
-
-    def __init__(self) -> None:
-        self._origins: BoundedDict[tuple[int, str], _Origin] = BoundedDict(VARIABLES_MAX)
-        self._fixed: dict[tuple[int, str], Any] = {}
-        self.turn = 0
-
-    def admits(self, holder: Any, name: str, value: Any, parcel: bytes) -> bool:
-        """Whether the variable is to get this value."""
-        place = id(holder), name
-        if place in self._fixed:
-            return False
-        last = self._origins.use(place)
-        if last is not None and (
-            last.turn == self.turn or last.parcel == parcel or _is_same_constant(last.value, value)
-        ):
-            last.turn = self.turn
-            return False
-        self._origins[place] = _Origin(holder, value, parcel, self.turn)
-        return True
-
-    def fix(self, modules: list[ModuleType]) -> None:
-        """After the initializer: keep all variables, but for definitions that it has not set."""
-        holders = {id(one.holder): one.holder for one in self._origins.values()}
-        for holder in (*modules, *holders.values()):
-            for name, value in vars(holder).items():
-                origin = self._origins.get((id(holder), name))
-                is_sent = origin is not None and origin.value is value
-                is_own_name = origin is None and getattr(value, "__qualname__", None) == name
-                is_definition = isinstance(value, type | FunctionType | ModuleType)
-                if not (is_definition and (is_sent or is_own_name)):
-                    self._fixed[id(holder), name] = holder
-
-
-def _is_same_constant(one: object, other: object) -> bool:
-    kind = type(one)
-    if kind is not type(other) or not (kind in SCALARS or kind in (str, bytes)):
-        return False
-    return one == other if kind not in (float, complex) else repr(one) == repr(other)

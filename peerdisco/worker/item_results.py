@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 import cloudpickle
 import zstandard
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.dataflow.record_stream import (
     BATCH_BYTES_MAX,
     BATCH_BYTES_TARGET,
@@ -26,7 +27,7 @@ from peerdisco.dataflow.record_stream import (
 from peerdisco.dataflow.values.exceptions import builtin_base, rebuilt
 from peerdisco.dataflow.values.item_results import Raised
 from peerdisco.dataflow.values.program_values import find_loaded
-from peerdisco.items.sharing import SCALARS
+from peerdisco.items.splitting import SCALARS
 from peerdisco.program.pickling import Call
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line
 
@@ -183,7 +184,7 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
 
     def _reduce_class(self, kind: type) -> Any:
         reduced = super().reducer_override(kind)
-        if not isinstance(reduced, tuple) or not reduced[0].__name__.startswith("_make_skeleton"):
+        if not isinstance(reduced, tuple) or reduced[0].__name__ not in internals.MAKE_TYPES:
             return reduced
         key, name = reduced[1][-2], kind.__qualname__
         if find_loaded(kind.__module__, name) is not kind:
@@ -192,7 +193,7 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
         with suppress(Exception):  # the program that has submitted the job does not need it
             cloudpickle.dump(kind, whole := LimitedBuffer(CLASS_BYTES_MAX), 5)
             self._classes[key] = whole.getvalue()
-        make = cloudpickle.cloudpickle._make_skeleton_class  # noqa: SLF001 - as its pickles do
+        make = internals.function(internals.MAKE_CLASS)
         return make, (None, name, (), {"__module__": kind.__module__}, key, None)
 
 

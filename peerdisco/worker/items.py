@@ -23,7 +23,8 @@ from peerdisco.error_groups import (
     with_group,
 )
 from peerdisco.items.blocks import Entry
-from peerdisco.items.sharing import SCALARS
+from peerdisco.items.splitting import SCALARS
+from peerdisco.program import memmaps
 from peerdisco.program.per_process import built
 from peerdisco.worker.failure import (
     add_note,
@@ -125,6 +126,8 @@ class ItemsTask(Task):
                 if left := self._files_here() - before:
                     loader.has_left_files = True
                     self.entries.warnings[left_warning(min(left))] = None
+                if loader.warning:
+                    self.entries.warnings[loader.warning], loader.warning = None, ""
                 self.failed_items = results.failed()
                 return [Segment(0, path, results.finish(), self._done)]
         finally:
@@ -166,12 +169,16 @@ class ItemsTask(Task):
         except InputError as error:
             return _Raised(error, fails_task=True)
         except BaseException as error:
+            self._loader.restore()
             add_note(error, "The item cannot be unpickled on the node.")
             raise
         began = self._clock.now()
         function = built(function)
         self._loader.loading_s += self._clock.now() - began
-        return function(*arguments, **keywords) if keywords else function(*arguments)
+        try:
+            return function(*arguments, **keywords) if keywords else function(*arguments)
+        finally:
+            self._loader.restore()
 
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
         """Add any outcome of a call to the results; whether their frame is full."""
@@ -180,6 +187,8 @@ class ItemsTask(Task):
         if type(value) is _Raised:
             if isinstance(value.error, FileNotFoundError):
                 add_note(value.error, missing_note(self._request.node))
+            if memmaps.is_refused_write(value.error):
+                add_note(value.error, memmaps.NOTE)
             note_missing_module(value.error, self._job_functions, self._request.node)
             if value.fails_task:
                 raise value.error

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import cloudpickle
 from msgspec.structs import replace
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
@@ -33,9 +34,7 @@ MAP, REDUCE = "map", "reduce"
 
 Function = Callable[..., Any]
 
-# There is no public interface. With a cloudpickle that lacks it, tasks may share classes.
-CLASSES: dict[str, type] = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {})
-"""cloudpickle's registry of classes pickled by value: the same id unpickles to the same class."""
+CLASSES = internals.classes()
 
 
 class Loader(Protocol):

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
+from typing import Any
 
 import ray
 from common_parts.clusters import ray_cluster
@@ -17,7 +18,9 @@ BATCH = 1000
 
 
 @contextmanager
-def session(data: Path) -> Iterator[Mapping[str, Work]]:
+def session(
+    data: Path, cluster: Callable[[int], Any] = ray_cluster
+) -> Iterator[Mapping[str, Work]]:
     """The workloads of this system, for `common_parts.session`."""
     items = Items(data)
     one, slow, part = map(ray.remote, (nothing, compute, sum_part))
@@ -31,7 +34,7 @@ def session(data: Path) -> Iterator[Mapping[str, Work]]:
         array = ray.put(items.array())
         return summary(ray.get([part.remote(array, number) for number in items.shared]))
 
-    with ray_cluster(STORE_BYTES):
+    with cluster(STORE_BYTES):
         yield {
             "tiny": tiny,
             "submit": lambda: summary(ray.get([one.remote(item) for item in items.submit])),

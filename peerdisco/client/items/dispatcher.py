@@ -17,13 +17,15 @@ from collections.abc import Callable, Hashable, Iterable
 from concurrent.futures import BrokenExecutor, InvalidStateError
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Any, Protocol
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import JobError, NoCluster, PeerdiscoError, Unavailable
 from peerdisco.client.items.item_job import Closed, Failure, ItemJob
-from peerdisco.client.items.window import Window, kind_of
+from peerdisco.client.items.window import Window
 from peerdisco.client.transport.forking import ModuleLock, at_exit, renew_in_children
+from peerdisco.items.blocks import Call
 from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches
 
 logger = logging.getLogger("concurrent.futures")  # where Python's executors report, too
@@ -57,7 +59,6 @@ class Promise(Protocol):
     def set_exception(self, exception: BaseException, /) -> None: ...
 
 
-Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 _Waiting = tuple[Promise, Hashable, Call]
 """With the kind of its function."""
 
@@ -123,9 +124,8 @@ class Dispatcher:
         self._window = Window()
         self._counted_at = -math.inf
 
-    def put(self, promise: Promise, call: Call) -> None:
+    def put(self, promise: Promise, kind: Hashable, call: Call) -> None:
         """Queue a call. Raises BrokenExecutor, and RuntimeError after `close`."""
-        kind = kind_of(call[0])
         with self._changed:
             self.check()
             is_first = self._sender is None
@@ -243,7 +243,7 @@ class Dispatcher:
                 self._begin()
                 job = self._open
                 assert job is not None
-                job.adding = self._take()
+                job.adding = self._of_one_generation(self._take())
                 age_s = time.monotonic() - self._counted_at
                 if not job.adding and self._has_waiting() and age_s < SLOTS_AGE_MAX_S:
                     self._changed.wait(SLOTS_AGE_MAX_S - age_s)
@@ -276,9 +276,15 @@ class Dispatcher:
                 taken.append(waiting)
         return taken
 
+    def _of_one_generation(self, taken: list[_Waiting]) -> list[_Waiting]:
+        """The first of these calls; those that need other processes stay due."""
+        first = list(takewhile(lambda one: one[2].generation == taken[0][2].generation, taken))
+        self._due.extendleft(reversed(taken[len(first) :]))
+        return first
+
     def _send(self, job: _Job) -> None:
         calls = job.adding
-        numbers: list[int | Exception] = []
+        numbers = range(0)
         with self._changed:
             is_short = self._window.is_short
             alone = {position for position, (_, kind, _) in enumerate(calls) if not is_short(kind)}
@@ -290,12 +296,7 @@ class Dispatcher:
                 job.first_bytes = job.items.bytes_sent
         except Exception as error:
             self._not_sent(job, error)
-        accepted = {}
-        for (promise, kind, _), number in zip(calls, numbers, strict=False):
-            if isinstance(number, int):
-                accepted[number] = (promise, kind)
-            else:
-                _fail([promise], number)
+        accepted = {number: one[:2] for number, one in zip(numbers, calls, strict=False)}
         with self._changed:
             job.owed.update(accepted)
             self._has_had_job |= bool(accepted)

@@ -19,6 +19,7 @@ from typing import Any, Literal, ParamSpec, TypeVar
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.items.dispatcher import Dispatcher
 from peerdisco.client.items.item_job import ItemJob
+from peerdisco.client.items.snapshots import Pinned, Snapshots
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.submitting.stages import RESOURCES, checked_resources
 from peerdisco.messages import Capacity, Resources
@@ -67,17 +68,18 @@ class Executor(futures.Executor):
         self._cluster = cluster = connect(peer)
         options["show_output"] = show_output
         new_job = partial(
-            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options, {}
+            ItemJob.for_calls, initializer, tuple(initargs), JOB_PREFIX, cluster, options
         )
-        new_job()  # refuses bad options now; a job is submitted only with its first calls
+        calls = new_job().calls  # refuses bad options; a job is submitted only with its first calls
         self._need = _need(options)
         self._dispatcher = Dispatcher(
             cluster,
-            new_job,
+            partial(new_job, calls),
             partial(_workers, cluster, self._limit, self._need),
             max_workers=self._limit,
             has_initializer=initializer is not None,
         )
+        self._snapshots = Snapshots(calls, self._dispatcher)
         weakref.finalize(self, self._dispatcher.close).atexit = False
 
     @property
@@ -90,12 +92,12 @@ class Executor(futures.Executor):
         return self._dispatcher.broken
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> futures.Future[T]:
-        """The future of `fn(*args, **kwargs)`. Arguments are pickled later: do not change them.
+        """The future of `fn(*args, **kwargs)`. The call sees its arguments as they are now.
 
         Raises RuntimeError after `shutdown`, and BrokenExecutor if the initializer has failed.
         """
         future: futures.Future[T] = futures.Future()
-        self._dispatcher.put(future, (fn, args, kwargs))
+        self._snapshots.submit(future, fn, args, kwargs)
         return future
 
     def map(
@@ -123,7 +125,7 @@ class Executor(futures.Executor):
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
         self._dispatcher.check()
-        results = _Results(fn, zip(*iterables, strict=False), timeout)
+        results = _Results(self._snapshots.pinned(fn), zip(*iterables, strict=False), timeout)
         results.submit(self, buffersize)
         return results.in_order(self if buffersize else None)
 
@@ -179,7 +181,7 @@ class _Results:
     """The calls of one `map`. They have no futures, which cost more than a short call does."""
 
     def __init__(
-        self, function: Callable[..., Any], items: Iterator[tuple[Any, ...]], timeout: float | None
+        self, function: Pinned, items: Iterator[tuple[Any, ...]], timeout: float | None
     ) -> None:
         self.is_cancelled = False
         self.ended: SimpleQueue[tuple[int, Any, BaseException | None]] = SimpleQueue()
@@ -188,15 +190,16 @@ class _Results:
 
     def submit(self, executor: Executor, limit: int | None) -> None:
         """Submit the next items."""
-        put = executor._dispatcher.put  # noqa: SLF001 - this is a part of the executor
-        no_keywords: dict[str, Any] = {}
+        snapshots = executor._snapshots  # noqa: SLF001 - this is a part of the executor
         try:
-            for arguments in islice(self._items, limit):
-                put(_Item(self, self._count), (self._function, arguments, no_keywords))
-                self._count += 1
+            snapshots.submit_all(self._function, islice(self._items, limit), self._new_item)
         except BaseException:
             self.is_cancelled = True
             raise
+
+    def _new_item(self) -> _Item:
+        self._count += 1
+        return _Item(self, self._count - 1)
 
     def in_order(self, executor: Executor | None) -> Iterator[Any]:
         """The results; with an executor, a further item is submitted for each."""

@@ -42,15 +42,16 @@ from peerdisco.client.warnings import did_you_mean, warn
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure as Failure
-from peerdisco.items.blocks import BlockMaker, Call, Function
+from peerdisco.items.blocks import BlockMaker, Call, CallMaker, Function
 from peerdisco.items.parcels import Part
 from peerdisco.items.resuming import Resumed
-from peerdisco.items.sharing import Changed, Sharer
+from peerdisco.items.sharing import Sharer
 from peerdisco.job_options import OPTIONS, BadOption, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
 from peerdisco.limits import OverLimit
 from peerdisco.messages import Block, Library
 from peerdisco.option_checks import check_not_async
+from peerdisco.program.by_value import ByValue
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
 from peerdisco.worker.process.main_shim import is_in_task
@@ -102,6 +103,7 @@ class ItemJob:
         count: The items that this object has submitted.
         is_patient: Whether its requests wait through an outage, as they do once the job exists.
         echo: Shows what its calls say.
+        calls: Of an open job: it pickles what `add` takes.
         resumed: What it has taken over, if this object has resumed a map.
         bytes_sent, bytes_read: Of the blobs that it has stored, and of the results it has read.
     """
@@ -116,12 +118,14 @@ class ItemJob:
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
         """None unless it may be given items."""
+        self.calls: CallMaker
         self._packages: Packages
         self._libraries: Callable[[], Sequence[Library]]
         """Those of the function and of the items so far. Both are set with the maker."""
         self._exists = self._may_exist = self._has_tag = self._has_warned = False
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
+        self._generation = 0
         self._after = 0
         self._imports: Imports = {}
 
@@ -160,17 +164,16 @@ class ItemJob:
         name: str | None,
         peer: Peer,
         options: Mapping[str, Any],
-        imports: Imports | None = None,
+        calls: CallMaker | None = None,
     ) -> ItemJob:
         """An open job, which is submitted with its first calls. Raises TypeError and BadJob.
 
-        `imports` has those of an Executor's earlier calls, and gets those of this job's.
+        `calls` is that of an Executor's earlier jobs.
         """
         if initializer is not None:
             _check_function("initializer", initializer)
-        self, maker = cls._new(name or "calls", peer, options)
-        maker.prepare(initializer, initargs)
-        maker.other_imports = {} if imports is None else imports
+        self, maker = cls._new(name or "calls", peer, options, calls=calls, is_open=True)
+        self.calls = calls or CallMaker(maker.sharer, maker.values, initializer, initargs)
         self._maker = maker
         return self
 
@@ -181,21 +184,32 @@ class ItemJob:
 
     @classmethod
     def _new(
-        cls, name: str, peer: Peer, options: Mapping[str, Any], *, resumes: bool = False
+        cls,
+        name: str,
+        peer: Peer,
+        options: Mapping[str, Any],
+        *,
+        resumes: bool = False,
+        is_open: bool = False,
+        calls: CallMaker | None = None,
     ) -> tuple[ItemJob, BlockMaker]:
         values = checked_options({k: v for k, v in options.items() if k != "show_output"})
         self = cls(unique_job_name(name), peer, trusted=True)
         self.echo = Echo(self.job.name, options.get("show_output"))
         self._packages = Packages(self.job.cluster, values)
-        provided = self._packages.provided
-        sharer = Sharer(self._warnings.setdefault, PICKLING, resumes=resumes, provided=provided)
+        if calls is None:
+            by_value = ByValue(PICKLING, resumes=resumes, provided=self._packages.provided)
+            sharer = Sharer(by_value, copies=is_open, tell=lambda text: sys.stderr.write(text))
+        else:
+            sharer = calls.sharer
+        self._warnings = sharer.by_value.warnings
         maker = BlockMaker(self._store, values, sharer)
         known = weakref.proxy(maker)  # a map keeps this object, and not what it has pickled
         self._libraries = lambda: libraries_of(known.imports(), values)
         return self, maker
 
-    def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[int | Exception]:
-        """Add calls; for each its number, or why it cannot be pickled.
+    def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> range:
+        """Add calls of one generation; their numbers.
 
         Those at the positions in `alone` share their task with no other. Raises Closed, and what
         `of_items` does. After any of these it takes no more calls, since their numbers would be
@@ -203,26 +217,28 @@ class ItemJob:
         """
         if (maker := self._maker) is None:
             raise Closed(f"job {self.job.name} takes no more calls")
+        if self._exists and calls[0].generation != self._generation:
+            raise Closed(f"the processes of job {self.job.name} have code that was redefined")
+        first, self._generation = self.count, calls[0].generation
         with self._submitting():
             try:
-                blocks, numbers = maker.of_calls(calls, alone)
+                blocks = maker.of_calls(calls, alone)
             finally:
                 self._maker = None
             self._check_libraries(maker)
             if blocks and self._exists:
                 self._add(maker, blocks)
             elif blocks:
-                self._function_name = function_name(calls[0][0])
+                self._function_name = calls[0].function
                 self._submit(maker, blocks)
         self._maker = maker
-        return numbers
+        return range(first, self.count)
 
     def _check_libraries(self, maker: BlockMaker) -> None:
         """Raises Closed if the last calls import a new library: nodes check a job's only once."""
         before, self._imports = self._imports, maker.imports()
         if self._imports == before:
             return
-        maker.other_imports.update(self._imports)
         if self._exists and not set(libraries_of(self._imports)) <= set(libraries_of(before)):
             raise Closed(f"job {self.job.name} does not have the libraries of these calls")
 
@@ -299,7 +315,7 @@ class ItemJob:
             if self._has_tag and not self._may_exist:
                 with suppress(PeerdiscoError):
                     self.job.cluster.delete_tag(input_tag(self.job.name), now=True)
-            if isinstance(error, Unpicklable | BadPack | OverLimit | Changed):
+            if isinstance(error, Unpicklable | BadPack | OverLimit):
                 raise BadJob(str(error)) from error.__cause__
             raise
 
@@ -348,9 +364,9 @@ class ItemJob:
         self.count = maker.count
 
     def _show_warnings(self) -> None:
-        for message in self._warnings:
+        for message in list(self._warnings):  # another thread may add some
+            del self._warnings[message]
             warn(message)
-        self._warnings.clear()
 
     def _store(self, parts: Sequence[Part]) -> str:
         if self._maker is not None and self._exists:  # or the next job would be sent it again

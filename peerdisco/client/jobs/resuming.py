@@ -26,6 +26,9 @@ from peerdisco_common.urls import blob_id
 from peerdisco_webui.present import moment
 from peerdisco_webui.rest.jobs import JobState, JobView
 
+RESUMABLE_WIRE = 3
+"""From this version on, tasks partition and order their outputs as they do today."""
+
 AFRESH = "Run it without resume"
 
 
@@ -91,7 +94,7 @@ class Resumed:
 def _check_kept(view: JobView, spec: JobSpec) -> None:
     if spec.blocks is not None:
         why = "it is a job over items. Pass it as resume to peerdisco.map"
-    elif view.wire != WIRE:
+    elif not RESUMABLE_WIRE <= view.wire <= WIRE:
         theirs = f"wire version {view.wire}" if view.wire else "an earlier wire version"
         why = f"it ran with {theirs}, and this job needs version {WIRE}. {AFRESH}"
         if view.wire < WIRE:

@@ -12,6 +12,8 @@ none of them is left, the job starts again with its coordinator's version (`JobR
   results are in the log.
 - 3: outputs have checksums, and what has read one version of an output runs again when its task
   makes another; a job whose results cannot be stored can be killed.
+- 4: a call of a map or an Executor gets its own copy of its arguments, and the variables that were
+  sent with it.
 
 A node that has not announced its versions yet is excluded from jobs above version 1. The first
 release announces none, and knows no version 2. So above version 1 a group is formed by another

@@ -24,6 +24,7 @@ from fractions import Fraction
 from importlib import import_module
 from typing import Any, NamedTuple
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 
 SAFE_CLASSES = frozenset(
@@ -269,7 +270,9 @@ _STANDARD: dict[tuple[str, str], Constructor] = {
     ("_operator", "getitem"): Constructor(_generic, takes_objects=True),
     ("array", "_array_reconstructor"): Constructor(_make_array),
     ("array", "array"): Constructor(array.array, array.array),
-    ("cloudpickle", "_builtin_type"): Constructor(lambda name: find_constructor("types", name)),
+    ("cloudpickle", internals.FIND_BUILTIN_TYPE): Constructor(
+        lambda name: find_constructor("types", name)
+    ),
     ("collections", "ChainMap"): _holder(collections.ChainMap, "maps"),
     ("collections", "UserDict"): _holder(collections.UserDict, "data"),
     ("collections", "UserList"): _holder(collections.UserList, "data"),

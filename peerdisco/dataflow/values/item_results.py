@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import io
 import pickle
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -19,6 +18,7 @@ from typing import Any
 import msgspec
 
 from peerdisco import class_ids
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.dataflow.errors import TRUST_HINT, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.exceptions import exception_in
 from peerdisco.dataflow.values.trust import loads_untrusted
@@ -33,8 +33,6 @@ Results = tuple[int, list[Any], dict[int, bytes], dict[int, Raised], dict[str, b
 list; pickled values; exceptions; and whole classes by their ids."""
 
 MAP_TRUST_HINT = "open the map with Map(name, trusted=True) if you trust every node of this cluster"
-
-_CLOUDPICKLE = "cloudpickle.cloudpickle"
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -116,12 +114,8 @@ class _Classes:
     """The classes of a trusted frame. Those that this program has are never changed by it."""
 
     def __init__(self, whole: dict[str, bytes]) -> None:
-        import cloudpickle  # noqa: F401 - its registry is used below
-
         self._whole = whole
-        self.known: dict[str, type] = getattr(
-            sys.modules[_CLOUDPICKLE], "_DYNAMIC_CLASS_TRACKER_BY_ID", {}
-        )
+        self.known = internals.classes()
         self._found: dict[str, Any] = {}
 
     def loads(self, data: bytes) -> Any:
@@ -150,7 +144,7 @@ class _ResultUnpickler(class_ids.Unpickler):
     classes: _Classes
 
     def find_class(self, module: str, name: str, /) -> Any:
-        if name == "_make_skeleton_class" and module == _CLOUDPICKLE:
+        if (module, name) == (internals.MODULE, internals.MAKE_CLASS):
             return self.classes.find
         return super().find_class(module, name)
 
@@ -158,12 +152,12 @@ class _ResultUnpickler(class_ids.Unpickler):
 class _ClassUnpickler(pickle.Unpickler):
     """cloudpickle would replace the methods of known classes by copies with other globals."""
 
-    def __init__(self, data: bytes, known: dict[str, type]) -> None:
+    def __init__(self, data: bytes, known: Mapping[str, type]) -> None:
         super().__init__(io.BytesIO(data))
         self._known = {id(kind): kind for kind in list(known.values())}
 
     def find_class(self, module: str, name: str, /) -> Any:
         found = super().find_class(module, name)
-        if (module, name) != (_CLOUDPICKLE, "_class_setstate"):
+        if (module, name) != (internals.MODULE, internals.FILL_CLASS):
             return found
         return lambda kind, state: kind if id(kind) in self._known else found(kind, state)

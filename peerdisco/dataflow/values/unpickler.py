@@ -19,6 +19,7 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import Any, ClassVar
 
+from peerdisco import cloudpickle_internals as internals
 from peerdisco.class_ids import known_class
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.values.constructors import Constructor, find_constructor, known_name
@@ -28,7 +29,7 @@ from peerdisco.dataflow.values.program_values import constructor_for, find_loade
 _LISTS, _SETS, _DICTS = (list, deque), (set,), (dict, OrderedDict, defaultdict)
 _COLLECTIONS = (*_LISTS, *_SETS, *_DICTS, tuple, frozenset)
 
-_DEFINITIONS = ("_make_skeleton_class", "_make_skeleton_enum", "_class_setstate")
+_DEFINITIONS = (*internals.MAKE_TYPES, internals.FILL_CLASS)
 """What cloudpickle calls to make a class and to give it its methods."""
 
 
@@ -208,10 +209,10 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         if not self._open_definitions:
             start, self._uncalled = self._before_definition
             self._from_definitions.update(dict.fromkeys(range(start, len(self.memo))))
-        if name == "_make_skeleton_class":
+        if name == internals.MAKE_CLASS:
             _, class_name, _, attributes, tracker = arguments[:5]
             module = attributes.get("__module__")
-        elif name == "_make_skeleton_enum":
+        elif name == internals.MAKE_ENUM:
             _, _, class_name, _, module, tracker = arguments[:6]
         else:
             return None
@@ -219,7 +220,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         sent = known_class(tracker) if type(tracker) is str else None
         found = sent or find_loaded(module, class_name)
         constructor = self._find_in_program(found)
-        if constructor is None and self._placeholders and name == "_make_skeleton_enum":
+        if constructor is None and self._placeholders and name == internals.MAKE_ENUM:
             constructor = _enum_placeholder(module, class_name, arguments[3])
         return Named(module, class_name) if constructor is None else self._known(constructor)
 

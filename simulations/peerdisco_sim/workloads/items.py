@@ -21,9 +21,10 @@ from peerdisco.client.names import input_tag
 from peerdisco.coordination.state.batches import IDLE_S
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure
-from peerdisco.items.blocks import BlockMaker
+from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.items.parcels import Part
 from peerdisco.items.resuming import Resumption
+from peerdisco.items.sharing import Sharer
 from peerdisco.job_options import checked
 from peerdisco.messages import Block, RunOptions
 from peerdisco_common.urls import blob_url
@@ -298,7 +299,8 @@ class _Job:
         items = draw_items(self._draws, self._work.tokens, self._shared)
         self.items += items
         if is_open:
-            return self._maker.of_calls([(perform, tuple(item), {}) for item in items])[0]
+            calls = CallMaker(Sharer(copies=True), {})
+            return self._maker.of_calls([calls.pickled(perform, tuple(one), {}) for one in items])
         return self._maker.of_items(perform, [tuple(item) for item in items])
 
     def _store(self, parts: Sequence[Part]) -> str:

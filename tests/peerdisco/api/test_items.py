@@ -32,7 +32,7 @@ def cluster(whole_node):
 def calls(cluster, whole_node):
     """An open job, whose first call is done."""
     job = ItemJob.for_calls(None, (), None, whole_node.address, {})
-    job.add([(abs, (-1,), {})])
+    job.add([job.calls.pickled(abs, (-1,), {})])
     while not cluster.done_batches(job.job.name, wait_s=20).batches:
         pass
     return job
@@ -79,7 +79,7 @@ async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster
     for query in ({"after": "-1"}, {"after": "x"}, {"wait_s": "nan"}):
         async with web.get(f"{path}/batches", params=query) as response:
             assert 400 == response.status, query
-    assert [1] == await asyncio.to_thread(calls.add, [(abs, (-2,), {})])
+    assert [1] == [*await asyncio.to_thread(calls.add, [calls.calls.pickled(abs, (-2,), {})])]
     calls.close()
     assert [1, 2] == all_done(cluster, calls.job.name)[1]
 
@@ -109,7 +109,7 @@ def test_the_archive_gives_the_same_responses(cluster, whole_node, calls):
 
 def test_a_killed_job_keeps_what_is_done_and_takes_no_more(cluster, whole_node, calls):
     name = calls.job.name
-    calls.add([(time.sleep, (600,), {})])
+    calls.add([calls.calls.pickled(time.sleep, (600,), {})])
     calls.job.kill()
     for _ in ("as it ends", "from the archive"):
         page, values = all_done(cluster, name)
@@ -146,7 +146,7 @@ async def test_a_map_runs_again_after_the_first_is_purged_and_calls_do_not(
 def test_a_purge_leaves_no_blobs(cluster, whole_node, calls, monkeypatch, is_killed):
     urls, store = [], calls._store
     monkeypatch.setattr(calls._maker, "_store", lambda parts: urls.append(store(parts)) or urls[-1])
-    calls.add([(len, (os.urandom(size),), {}) for size in (10_000, 1 << 20)])
+    calls.add([calls.calls.pickled(len, (os.urandom(size),), {}) for size in (10_000, 1 << 20)])
     assert 2 == len(urls)
     while sum(one.count for one in cluster.done_batches(calls.job.name).batches) < 3:
         calls.poll(20)

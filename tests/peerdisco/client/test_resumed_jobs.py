@@ -26,6 +26,7 @@ from peerdisco.coordination import leftovers
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
+from peerdisco.messages import WIRE
 from peerdisco.reuse.names import cache_tag, resume_tag
 
 LINES = ["a b", "b c", "c d a", "d e", "e a f", "f g"]
@@ -253,8 +254,8 @@ def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, mo
     monkeypatch.setattr("peerdisco.jobpack.PYTHON", "3.99")
     with pytest.raises(BadJob, match=r"and this job has Python 3\.99"):
         run(resume=plain, input=[file])
-    monkeypatch.setattr("peerdisco.client.jobs.resuming.WIRE", 4)
-    with pytest.raises(BadJob, match="it ran with wire version 3"):
+    monkeypatch.setattr("peerdisco.client.jobs.resuming.RESUMABLE_WIRE", WIRE + 1)
+    with pytest.raises(BadJob, match=f"it ran with wire version {WIRE}"):
         run(resume=plain, input=[file])
     assert not puts.asked
 

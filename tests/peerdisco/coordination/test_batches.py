@@ -67,7 +67,7 @@ class Cluster:
         for node in NODES:
             running, reports = tuple(self.running[node]), tuple(self.reports[node])
             beat = Heartbeat(
-                "j", "s", next(self.numbers), SLOTS - len(running), running, reports, 3
+                "j", "s", next(self.numbers), SLOTS - len(running), running, reports, WIRE
             )
             self.core.heartbeat(node, beat, self.now)
         turn = self.core.turn(NODES, self.now, self.now)

@@ -97,9 +97,16 @@ def calls(cluster, jobs):
         jobs.append(job)
 
         def run(*given):
-            numbers = job.add([(function, tuple(rest), {}) for function, *rest in given])
-            values = iter(results(job, sum(isinstance(one, int) for one in numbers)))
-            return [next(values) if isinstance(one, int) else one for one in numbers]
+            made = []
+            job.calls.sharer.next_epoch()
+            for function, *rest in given:
+                try:
+                    made.append(job.calls.pickled(function, tuple(rest), {}))
+                except Exception as error:
+                    made.append(error)
+            sent = [one for one in made if isinstance(one, blocks.Call)]
+            values = iter(results(job, len(job.add(sent))))
+            return [next(values) if isinstance(one, blocks.Call) else one for one in made]
 
         return run
 
@@ -212,16 +219,19 @@ def test_a_closed_job_takes_no_calls(calls, jobs):
         run((abs, -2))
 
 
-def test_what_the_initializer_has_set_stays(calls, monkeypatch):
+def test_what_the_initializer_has_set_stays_until_the_program_changes_it(calls, monkeypatch):
     def initialize(model):
         global MODEL
         MODEL = model
         STATE["loads"] = STATE.get("loads", 0) + 1
 
     run = calls(initialize, ("loaded",))
-    for _ in range(3):
-        assert run(*[(lambda: (MODEL, dict(STATE)),)] * 20) == [("loaded", {"loads": 1})] * 20
-        monkeypatch.setitem(globals(), "MODEL", object.__name__)
+    look = (lambda: (MODEL, dict(STATE), SCALE),)
+    for scale in (2, 3):
+        monkeypatch.setitem(globals(), "SCALE", scale)
+        assert run(*[look] * 20) == [("loaded", {"loads": 1}, scale)] * 20
+    monkeypatch.setitem(globals(), "MODEL", "another")
+    assert run(*[look] * 20) == [("another", {"loads": 1}, 3)] * 20
 
 
 def test_calls_see_the_globals_of_their_own_time(calls, monkeypatch):
@@ -321,17 +331,10 @@ def test_objects_that_the_parts_of_an_item_have_in_common_stay_one(cluster, mapp
 
 
 def test_nothing_is_left_of_a_map_that_is_refused(cluster, mapped, monkeypatch):
-    def changing():
-        buffer = bytearray(2 << 20)
-        for number in range(6):
-            buffer[0] = number == 5
-            yield buffer
-
     monkeypatch.setattr(blocks, "ITEMS_MAX", 10_000)
     monkeypatch.setattr("peerdisco.client.items.item_job.UNLISTED_BLOBS_MAX", 1)
     before = cluster.tags().names, cluster.jobs().jobs
     for items, message in (
-        (changing(), "bytearray that several items share was changed"),
         ([bytes(2 << 20), threading.Lock()], "item 1 cannot be sent"),
         (itertools.count(), "at most 10,000 items .* endless"),
     ):
@@ -380,7 +383,7 @@ def word(number):
 
 job = ItemJob.for_calls(load, (), None, None, {})
 for number in range(2):
-    job.add([(word, (number,), {})])
+    job.add([job.calls.pickled(word, (number,), {})])
     (batch,) = job.poll(30).batches
     assert job.read(batch) == [Word(["reuse", "retry"][number])], job.read(batch)
 job.close()

@@ -70,7 +70,7 @@ def value(rng, shared, depth=0):
 def test_any_range_of_items_comes_back_as_it_was(seed, monkeypatch):
     monkeypatch.setattr(blocks, "BLOCK_BYTES_MAX", 100_000)
     monkeypatch.setattr(blocks, "GROUP_ITEMS_MAX", 7)
-    monkeypatch.setattr(sharing, "HELD_BYTES_MAX", 500_000)
+    monkeypatch.setattr(sharing, "SEEN_BYTES_MAX", 500_000)
     rng = random.Random(seed)
     rows = [[number] for number in range(300)]
     large = [rng.randbytes(300_000), list(range(11_000)), {"rows": rows, "text": "y" * 20_000}]
@@ -102,7 +102,7 @@ class Image(bytearray):
 
 
 def test_a_long_iterable_of_large_items_is_not_kept_and_fills_several_blocks(monkeypatch):
-    monkeypatch.setattr(sharing, "HELD_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(sharing, "SEEN_BYTES_MAX", 4 << 20)
     monkeypatch.setattr(blocks, "BLOCK_BLOB_BYTES_MAX", 8 << 20)
     made, alive = [], []
 
@@ -177,15 +177,14 @@ def test_a_generator_may_change_and_restore_what_it_yields(size, padding):
 
 
 @pytest.mark.parametrize("changed", [range(5, 10), range(18, 20)])
-def test_a_change_that_items_may_have_missed_refuses_the_map(changed):
+def test_a_late_change_of_a_large_value_reaches_its_items(changed):
     def steps():
         point = bytearray(2 << 20)
         for number in range(20):
             point[0] = number in changed
             yield point
 
-    with pytest.raises(sharing.Changed, match="yield a copy"):
-        results(len, steps())
+    assert results(lambda point: point[0], steps()) == [number in changed for number in range(20)]
 
 
 def test_items_may_share_a_deep_structure():

@@ -1,0 +1,111 @@
+"""`Snapshots`: pickles the calls of an Executor at once, in the threads that make them."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from peerdisco.client.errors import BadJob
+from peerdisco.client.items.dispatcher import Dispatcher, Promise
+from peerdisco.client.items.function_names import function_name
+from peerdisco.client.items.window import kind_of
+from peerdisco.client.transport.forking import renew_in_children
+from peerdisco.items.blocks import CallMaker, Function, runs_code
+from peerdisco.items.splitting import Taken
+from peerdisco.jobpack import Unpicklable
+
+
+class Pinned(NamedTuple):
+    """The function of a `map` as it was then; or the function itself, if it cannot be pickled."""
+
+    function: Function | Taken
+    kind: Hashable
+    name: str
+
+
+class Snapshots:
+    """Hands pickled calls to a dispatcher. One that cannot be pickled fails alone."""
+
+    def __init__(self, calls: CallMaker, dispatcher: Dispatcher) -> None:
+        self._calls, self._dispatcher = calls, dispatcher
+        self.renew()
+        renew_in_children(self)
+
+    def renew(self) -> None:
+        """In a forked child, no other thread is pickling."""
+        self._lock = threading.RLock()
+
+    def pinned(self, function: Function) -> Pinned:
+        """For `submit_all`."""
+        with self._lock:
+            self._calls.sharer.next_epoch()
+            try:
+                return _named(self._calls.sharer.pinned(function), function)
+            except Exception:  # each call will say why
+                return _named(function, function)
+
+    def submit(
+        self,
+        promise: Promise,
+        function: Function,
+        arguments: tuple[Any, ...],
+        keywords: Mapping[str, Any],
+    ) -> None:
+        """Raises what `Dispatcher.put` does."""
+        self._submit(promise, _named(function, function), arguments, keywords, is_alone=True)
+
+    def submit_all(
+        self, function: Pinned, items: Iterator[tuple[Any, ...]], promise: Callable[[], Promise]
+    ) -> None:
+        """The same for each tuple of arguments; also raises what `items` does."""
+        is_alone = runs_code(items)
+        self._next_epoch()
+        try:
+            for arguments in items:
+                self._submit(promise(), function, arguments, {}, is_alone=is_alone)
+        finally:
+            self._next_epoch()
+
+    def _submit(
+        self,
+        promise: Promise,
+        pinned: Pinned,
+        arguments: tuple[Any, ...],
+        keywords: Mapping[str, Any],
+        *,
+        is_alone: bool,
+    ) -> None:
+        """`is_alone` if the program runs before and after it."""
+        self._dispatcher.check()
+        try:
+            with self._lock:
+                if is_alone:
+                    self._calls.sharer.next_epoch()
+                try:
+                    call = self._calls.pickled(pinned.function, arguments, keywords, pinned.name)
+                finally:
+                    if is_alone:
+                        self._calls.sharer.next_epoch()
+        except Exception as error:
+            if promise.set_running_or_notify_cancel():
+                promise.set_exception(_for_future(error))
+        else:
+            self._dispatcher.put(promise, pinned.kind, call)
+
+    def _next_epoch(self) -> None:
+        with self._lock:
+            self._calls.sharer.next_epoch()
+
+
+def _named(sent: Function | Taken, function: Function) -> Pinned:
+    return Pinned(sent, kind_of(function), function_name(function))
+
+
+def _for_future(error: Exception) -> Exception:
+    """Without the frames, which hold the arguments."""
+    if not isinstance(error, Unpicklable):
+        return error.with_traceback(None)
+    refusal = BadJob(str(error))
+    refusal.__cause__ = error.__cause__
+    return refusal

@@ -1,0 +1,67 @@
+"""All that peerdisco uses of cloudpickle beyond its public interface.
+
+Without any of it, classes would silently lose their identity between tasks. So `load` checks for
+all of it, and refuses a cloudpickle that lacks some. Importing this file does not load cloudpickle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, MutableMapping
+from functools import cache
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+MODULE = "cloudpickle.cloudpickle"
+"""Pickles name the following functions of it."""
+
+MAKE_FUNCTION = "_make_function"
+"""Takes the code, and then a dictionary that all functions of one module share as globals."""
+FILL_FUNCTION = "_function_setstate"
+MAKE_CLASS = "_make_skeleton_class"
+MAKE_ENUM = "_make_skeleton_enum"
+MAKE_TYPE_VARIABLE = "_make_typevar"
+FILL_CLASS = "_class_setstate"
+MAKE_MODULE = "dynamic_subimport"
+FIND_BUILTIN_TYPE = "_builtin_type"
+MAKE_TYPES = (MAKE_CLASS, MAKE_ENUM)
+"""Their last argument but one is the id of the class."""
+
+SUBMODULES = "_cloudpickle_submodules"
+"""In the state of a function."""
+
+_CLASSES, _IDS = "_DYNAMIC_CLASS_TRACKER_BY_ID", "_DYNAMIC_CLASS_TRACKER_BY_CLASS"
+_ALL = (
+    *(MAKE_FUNCTION, FILL_FUNCTION, *MAKE_TYPES, MAKE_TYPE_VARIABLE, FILL_CLASS, MAKE_MODULE),
+    *(FIND_BUILTIN_TYPE, _CLASSES, _IDS),
+)
+
+
+@cache
+def load() -> ModuleType:
+    """The module. Raises ImportError if it lacks any of the names here."""
+    module = import_module(MODULE)
+    if missing := [name for name in _ALL if not hasattr(module, name)]:
+        raise ImportError(
+            f"cloudpickle {import_module('cloudpickle').__version__} lacks {', '.join(missing)}, "
+            "which peerdisco needs: install 'cloudpickle==3.1.*', or a newer peerdisco"
+        )
+    return module
+
+
+def function(name: str) -> Callable[..., Any]:
+    """One of those that pickles name."""
+    found: Callable[..., Any] = getattr(load(), name)
+    return found
+
+
+def classes() -> MutableMapping[str, type]:
+    """The classes that were pickled by value, by their ids: one id unpickles to one class."""
+    found: MutableMapping[str, type] = getattr(load(), _CLASSES)
+    return found
+
+
+def class_ids() -> MutableMapping[type, str]:
+    """The reverse of `classes`."""
+    found: MutableMapping[type, str] = getattr(load(), _IDS)
+    return found

@@ -1,0 +1,103 @@
+"""`ByValue`: pickles the program's definitions repeatedly, with all that they need."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from types import FunctionType, ModuleType
+from typing import Any, TypeVar
+
+from peerdisco.program.extras import dumped_with_extras
+from peerdisco.program.files import Package, needed_packages
+from peerdisco.program.libraries import Imports, imports_of, merged, named_imports
+from peerdisco.program.modules import as_libraries, find_own_modules, own_modules_by_value
+from peerdisco.program.pickling import Contents, Namespaces, home_of
+from peerdisco.program.survey import code_digest
+from peerdisco_common.bounded import BoundedDict
+
+T = TypeVar("T")
+
+FUNCTIONS_MAX = 10_000
+"""Names whose earlier definitions are remembered."""
+
+
+class ByValue:
+    """That of one map or Executor.
+
+    Args:
+        lock: Held while the program's modules are registered with cloudpickle.
+        resumes: Whether the job has values of an earlier run, which are to be of today's classes.
+        provided: The top-level modules of the job's packages, which are not sent.
+
+    Attributes:
+        warnings: Of what will differ in the tasks, for the client to show and remove.
+        recent_imports: Those of the definitions since it was last emptied.
+        redefinitions: How often it has met new code under a name that it had pickled before.
+    """
+
+    def __init__(
+        self,
+        lock: AbstractContextManager[object] | None = None,
+        *,
+        resumes: bool = False,
+        provided: Collection[str] = (),
+    ) -> None:
+        self._lock, self._resumes, self._provided = lock or nullcontext(), resumes, provided
+        self._loaded: list[ModuleType] = []
+        self._own: list[ModuleType] = []
+        self._packages: dict[str, Package] = {}
+        self._imports: Imports = {}
+        self._named: dict[str, bool] = {}
+        self._codes: BoundedDict[str, set[bytes]] = BoundedDict(FUNCTIONS_MAX)
+        self.namespaces = Namespaces()
+        self.warnings: dict[str, None] = {}
+        self.recent_imports: Imports = {}
+        self.redefinitions = 0
+        self.is_active = False
+
+    def imports(self) -> Imports:
+        """Those of all that was pickled. Any thread may ask."""
+        return merged(self._imports, named_imports(self._named.copy()))
+
+    def contents(self, *, of_data: bool = False) -> Contents:
+        """For a new pickler; `of_data` for one that takes out all definitions."""
+        imports = self._named if of_data else {}
+        return Contents(imports=imports, claims_classes=self._resumes, namespaces=self.namespaces)
+
+    @contextmanager
+    def active(self) -> Iterator[None]:
+        """Never while the program's iterable runs, which may submit a job itself."""
+        if self.is_active:
+            yield
+            return
+        if (loaded := list(sys.modules.values())) != self._loaded:  # finding them takes long
+            with as_libraries(self._provided):
+                self._loaded, self._own = loaded, find_own_modules()
+        with self._lock, as_libraries(self._provided), own_modules_by_value(self._own):
+            self.is_active = True
+            try:
+                yield
+            finally:
+                self.is_active = False
+
+    def dumped(
+        self, named: Mapping[str, Any], contents: Contents, dump: Callable[[object], T]
+    ) -> tuple[T, tuple[Package, ...]]:
+        """Within `active`: what a `dump` that adds to `contents` gives, and the packages for it."""
+        dumped = dumped_with_extras(named, contents, self.warnings.setdefault, dump)
+        if contents.generators:
+            self.warnings[contents.about_generators()] = None
+        self.recent_imports = merged(self.recent_imports, imports_of(contents))
+        self._imports = merged(self._imports, self.recent_imports)
+        functions = contents.own_functions()
+        self.redefinitions += any([self._is_redefined(one) for one in functions])  # noqa: C419 - all are noted
+        return dumped, needed_packages(functions, self.warnings.setdefault, self._packages)
+
+    def _is_redefined(self, function: FunctionType) -> bool:
+        if not (home := home_of(function)):
+            return False
+        earlier = self._codes.setdefault(f"{home}:{function.__qualname__}", set())
+        is_new = (digest := code_digest(function.__code__)) not in earlier
+        earlier.add(digest)
+        return is_new and len(earlier) > 1

@@ -1,0 +1,35 @@
+"""A `numpy.memmap` that is open for writing arrives read-only: writes would not reach its file."""
+
+from __future__ import annotations
+
+import operator
+import sys
+from typing import Any
+
+ARRAY_CLASS = "numpy.ndarray"
+
+NOTE = (
+    "A numpy.memmap arrives as a read-only copy, and so does a shared value. To fill a file, pass "
+    "its name and open it in the function, or return the values; for a copy to write to, call "
+    ".copy()."
+)
+
+
+def reduced_memmap(array: Any) -> tuple[Any, ...] | None:
+    """How to pickle an array through which a file can be written; None for any other."""
+    numpy = sys.modules["numpy"]
+    owner = array
+    while isinstance(owner.base, numpy.ndarray):
+        owner = owner.base
+    if getattr(owner, "mode", None) not in ("r+", "w+") or not isinstance(owner, numpy.memmap):
+        return None
+    if not array.flags.writeable or type(array) not in (numpy.ndarray, numpy.memmap):
+        return None
+    data = numpy.asarray(array, order="A" if array.flags.forc else "C").view()
+    data.flags.writeable = False
+    return operator.methodcaller("view", type(array)), (data,)
+
+
+def is_refused_write(error: BaseException) -> bool:
+    """Whether numpy may have raised it for such an array."""
+    return type(error) is ValueError and "read-only" in str(error)

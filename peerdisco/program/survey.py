@@ -1,0 +1,254 @@
+"""`Survey`: a version of each variable of the program that a function or a class reaches.
+
+A version is a hash of the variable's pickle, in which other functions and classes stand only for
+themselves. A survey is much quicker than pickling the function, so a client makes one to see
+whether it must; and a worker sees from the versions which variables the program has changed.
+Next: `peerdisco/worker/variables.py`.
+"""
+
+from __future__ import annotations
+
+import marshal
+import sys
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, TypeVar
+
+from blake3 import blake3
+
+from peerdisco.class_ids import id_of
+from peerdisco.program.fingerprint_code import global_uses
+from peerdisco.program.modules import codes
+from peerdisco.program.per_process import PerProcess
+from peerdisco.program.pickling import (
+    CachedFunction,
+    Contents,
+    Namespaces,
+    home_of,
+    is_dispatcher,
+    new_pickler,
+)
+from peerdisco_common.bounded import BoundedDict
+
+VERSION_BYTES = 8
+CODES_MAX = 4096
+"""Code objects whose names are remembered."""
+
+BUFFERS_MAX, BUFFER_BYTES_MIN = 64, 1 << 20
+"""So many arrays of that size are hashed only once until `forget`."""
+
+ABSENT = b""
+"""The version of a global that a function names, and its module lacks."""
+
+WHOLE = ""
+"""Among the names of a module or a class: it has no others."""
+
+DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
+
+Versions = dict[str, dict[str, bytes]]
+"""By the label of a module (`Namespaces`) or the id of a class, and then by name."""
+
+_ATOMS = frozenset({int, float, bool, complex, type(None), str, bytes})
+_INCIDENTAL = frozenset(
+    {"__builtins__", "__loader__", "__spec__", "__warningregistry__", "__dict__", "__weakref__"}
+    | {"__slotnames__", "_abc_impl", "__annotations__", "__annotations_cache__"}
+)
+"""These are not sent, or change when a class is used."""
+
+_ROOT = ""
+
+
+@dataclass(slots=True)
+class Findings:
+    """What a survey has found.
+
+    Attributes:
+        root: The version of the first value itself.
+        objects: The ids of its mutable objects, without those that only its globals have.
+        tied: The variables that have such an object in common with another, or with that value.
+    """
+
+    root: bytes = b""
+    versions: Versions = field(default_factory=dict)
+    objects: frozenset[int] = frozenset()
+    tied: tuple[tuple[str, str], ...] = ()
+
+
+class Survey:
+    """Makes surveys, one at a time.
+
+    Args:
+        version_of: Returns bytes that stand for an object, or None if it has to be pickled.
+
+    Attributes:
+        own: The names of the program's modules.
+    """
+
+    def __init__(self, namespaces: Namespaces, version_of: Callable[[Any], bytes | None]) -> None:
+        self.own: Collection[str] = ()
+        self._namespaces, self._version_of = namespaces, version_of
+        self._codes: BoundedDict[int, _Code] = BoundedDict(CODES_MAX)
+        self._buffers: BoundedDict[int, tuple[object, bytes]] = BoundedDict(BUFFERS_MAX)
+        self._contents = Contents()
+        self._hash = blake3()
+        self._pickler = new_pickler(self, self._contents, None, self._add_buffer, self._reduce)
+        self._versions: Versions = {}
+        self._due: list[tuple[str, str, Any]] = []
+        self._classes: list[type] = []
+        self._seeks_subclasses = False
+
+    def of(self, value: object, others: Iterable[object] = (), *, ties: bool = False) -> Findings:
+        """Survey a value, and what else is sent with it. `ties` also finds `objects` and `tied`."""
+        found = Findings()
+        self._versions, self._classes, self._seeks_subclasses = found.versions, [], False
+        self._due = [*((_ROOT, "others", one) for one in others), (_ROOT, _ROOT, value)]
+        held: dict[tuple[str, str], dict[int, object]] = {}
+        while self._due:
+            label, name, one = self._due.pop()
+            counts_ties = ties and (label or not name)
+            version = self._version(
+                one, held.setdefault((label, name), {}) if counts_ties else None
+            )
+            if label:
+                found.versions[label][name] = version
+            elif name != "bases":
+                found.root += version
+        for kind in self._classes if self._seeks_subclasses else ():
+            if kind is not object and kind is not type:
+                found.root += b"%d," % len(type.__subclasses__(kind))
+        self._classes = []
+        if ties:
+            counts = Counter(key for objects in held.values() for key in objects)
+            found.objects = frozenset(held[_ROOT, _ROOT])
+            tied = (at for at, some in held.items() if any(counts[key] > 1 for key in some))
+            found.tied = tuple(at for at in tied if at[0])
+        return found
+
+    def forget(self) -> None:
+        """The program may change its arrays from now on."""
+        self._buffers.clear()
+
+    def is_fixed(self, value: Any) -> bool:
+        """Whether a definition has nothing of the program in it."""
+        return (
+            not isinstance(value, PerProcess) and self._is_named(value) and not is_dispatcher(value)
+        )
+
+    def _is_named(self, value: Any) -> bool:
+        """Whether a definition is a library's, of which only the name is sent."""
+        if isinstance(value, type):
+            return not id_of(value)
+        home = home_of(value)
+        return bool(home) and home not in self.own and home.partition(".")[0] not in self.own
+
+    def _version(self, value: Any, objects: dict[int, object] | None) -> bytes:
+        kind = type(value)
+        if kind in _ATOMS:
+            return blake3(marshal.dumps(value, 2)).digest(VERSION_BYTES)
+        if kind is FunctionType and not (has_data(value) or vars(value)):  # it is quicker
+            return blake3(self._reduce(value)[1][0]).digest(VERSION_BYTES)
+        self._hash = blake3()
+        try:
+            self._pickler.dump(value)
+            if objects is not None:
+                met = (one for _, one in self._pickler.memo.copy().values())
+                objects.update((id(one), one) for one in met if has_identity(type(one)))
+        except Exception:  # a module is sent without it; else pickling says what is wrong
+            return b"?"
+        finally:
+            self._pickler.memo = {}
+            self._contents.generators.clear()
+        return self._hash.digest(VERSION_BYTES)
+
+    def write(self, data: Any) -> None:
+        """For the pickler."""
+        self._hash.update(data if type(data) is bytes else memoryview(data).cast("B"))
+
+    def _add_buffer(self, buffer: Any) -> None:
+        view = buffer.raw()
+        if (known := self._buffers.use(id(view.obj))) is None:
+            known = view.obj, blake3(view).digest()
+            if len(view) >= BUFFER_BYTES_MIN:
+                self._buffers[id(view.obj)] = known
+        self._hash.update(known[1])
+
+    def _reduce(self, value: Any) -> Any:
+        """A stand-in for a definition, whose variables become due. Nothing unpickles it."""
+        if value is bytes:
+            return NotImplemented
+        if not isinstance(value, DEFINITIONS) or isinstance(value, TypeVar):
+            version = self._version_of(value)
+            return None if version is None else (bytes, (version,))
+        if isinstance(value, PerProcess):
+            return bytes, (b"",), value.__getstate__()
+        state: Any = None
+        if isinstance(value, type):
+            self._classes.append(value)
+        if self._is_named(value):
+            name = f"{home_of(value)} {getattr(value, '__qualname__', '')}".encode()
+            state = tuple(vars(value)["registry"].items()) if is_dispatcher(value) else None
+        elif isinstance(value, FunctionType):
+            name, state = self._function(value)
+        elif isinstance(value, type | ModuleType):
+            label = id_of(value) if isinstance(value, type) else self._namespaces.label(vars(value))
+            name = label.encode()
+            if WHOLE not in self._versions.get(label, ()):
+                self._want(label, vars(value), [WHOLE, *vars(value)])
+                if isinstance(value, type):
+                    self._due.append((_ROOT, "bases", (type(value), *value.__bases__)))
+        else:
+            name, state = b"cached", value.__wrapped__
+        return bytes, (name,), state
+
+    def _function(self, function: FunctionType) -> tuple[bytes, Any]:
+        code, space = function.__code__, function.__globals__
+        if (known := self._codes.get(id(code))) is None:
+            known = self._codes[id(code)] = _Code(code)
+        label = self._namespaces.label(space)
+        self._want(label, space, known.names)
+        self._seeks_subclasses |= known.seeks_subclasses
+        if is_dispatcher(function):  # its closure has a cache
+            return known.digest, tuple(vars(function)["registry"].items())
+        data = function.__closure__, function.__defaults__, function.__kwdefaults__, vars(function)
+        return known.digest + f"{label} {function.__name__}".encode(), data
+
+    def _want(self, label: str, space: Mapping[str, Any], names: Iterable[str]) -> None:
+        versions = self._versions.setdefault(label, {})
+        for name in names:
+            if name not in versions and name not in _INCIDENTAL:
+                versions[name] = ABSENT
+                if name in space:
+                    self._due.append((label, name, space[name]))
+
+
+class _Code:
+    """What a survey needs of a code object; it holds that, for the sake of its id."""
+
+    def __init__(self, code: CodeType) -> None:
+        self._code = code
+        self.names = list(dict.fromkeys(name for name, *_ in global_uses(code)))
+        self.digest = code_digest(code)
+        self.seeks_subclasses = any("__subclasses__" in one.co_names for one in codes(code))
+
+
+def code_digest(code: CodeType) -> bytes:
+    """Equal only for the same steps, at the same lines of the same file."""
+    return blake3(marshal.dumps(code, 2)).digest(VERSION_BYTES)
+
+
+def has_data(value: object) -> bool:
+    """Whether it is a function with a closure or with defaults."""
+    return isinstance(value, FunctionType) and any(
+        (value.__closure__, value.__defaults__, value.__kwdefaults__)
+    )
+
+
+def has_identity(kind: type) -> bool:
+    """Whether its objects are data that a function could tell from equal copies."""
+    if issubclass(kind, DEFINITIONS):
+        return False
+    if isinstance(method := kind.__hash__, FunctionType):  # such an object may still be mutable
+        return str(method.__module__).partition(".")[0] not in sys.stdlib_module_names
+    return method in (None, object.__hash__)

@@ -1,0 +1,158 @@
+"""`Variables`: gives a call the program's globals and class attributes as they were sent with it.
+
+Each parcel of definitions brings the variables that these use, with their versions
+(`program/survey.py`), but a process has only one of each. It keeps its own, with what calls have
+done to it, until a call comes with another version.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import dataclass, field
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from peerdisco.program.survey import ABSENT, WHOLE
+from peerdisco_common.bounded import BoundedDict
+
+HOLDERS_MAX = 10_000
+"""Modules and classes whose variables it remembers."""
+
+MISSING: Any = object()
+
+Place = tuple[int, str]
+"""The id of a module or a class, and a name."""
+
+
+class Assignment(NamedTuple):
+    """What a parcel has for a variable.
+
+    Attributes:
+        holder: A module or a class.
+        value: Or `MISSING`. Under the name `WHOLE`, the names that the holder has.
+        version: None equals any: earlier releases sent none.
+        is_tied: Whether it has objects in common with other parts of its parcel.
+    """
+
+    holder: Any
+    name: str
+    value: Any
+    version: bytes | None
+    is_tied: bool = False
+
+
+Assignments = dict[Place, Assignment]
+
+
+@dataclass(slots=True)
+class _Holder:
+    """The version and the value of each variable: as last assigned, and after the initializer."""
+
+    holder: Any
+    assigned: dict[str, tuple[bytes | None, Any]] = field(default_factory=dict)
+    initial: dict[str, tuple[bytes | None, Any]] = field(default_factory=dict)
+
+
+class Variables:
+    """Those of one process.
+
+    Args:
+        changed: Called when a variable gets another version.
+
+    Attributes:
+        stamp: Changes whenever a variable is assigned.
+    """
+
+    def __init__(self, changed: Callable[[], None]) -> None:
+        self._holders: BoundedDict[int, _Holder] = BoundedDict(HOLDERS_MAX)
+        self._changed = changed
+        self.stamp = 0
+
+    def assign(self, assignments: Assignments, held: Container[Place] = ()) -> None:
+        """Make the assignments, but for those to the places that are `held`."""
+        for place, one in assignments.items():
+            if place in held:
+                continue
+            if one.name == WHOLE:
+                assigned = self._of(one.holder).assigned
+                gone = [name for name, (version, _) in assigned.items() if version]
+                for name in gone:
+                    if name not in one.value and (place[0], name) not in held:
+                        self._set(Assignment(one.holder, name, MISSING, ABSENT))
+            else:
+                self._set(one)
+
+    def admits(self, one: Assignment) -> bool:
+        """While a parcel is unpickled: whether that is to assign its value."""
+        value = self._wanted(one)
+        if value is not one.value:
+            _put(one.holder, one.name, value)
+        return value is one.value
+
+    def keep_initial(self, modules: Iterable[ModuleType]) -> None:
+        """After the initializer: what it has left stands for the versions that it began with."""
+        for module in modules:
+            self._of(module)
+        for known in self._holders.values():
+            for name, value in vars(known.holder).items():
+                if name in known.assigned:
+                    version, sent = known.assigned[name]
+                    if version is not None or sent is not value or not _is_definition(value):
+                        known.initial[name] = version, value
+                elif not (_is_definition(value) or name.startswith("__")):
+                    known.initial[name] = None, value
+
+    def _set(self, one: Assignment) -> None:
+        _put(one.holder, one.name, self._wanted(one))
+
+    def _wanted(self, one: Assignment) -> Any:
+        """The value that the variable is to have."""
+        known, name, value = self._of(one.holder), one.name, one.value
+        if (initial := known.initial.get(name)) is not None:
+            if initial[0] is None:  # the first call says what the program had then
+                initial = known.initial[name] = one.version, initial[1]
+            if one.version in (None, initial[0]):
+                value = initial[1]
+        current = vars(one.holder).get(name, MISSING)
+        if (last := known.assigned.get(name)) is not None:
+            if one.version not in (None, last[0]) and last[0] is not None:
+                self._changed()
+            elif current is not last[1] or not (one.is_tied or one.version is None):
+                return current
+        elif value is MISSING and current is not MISSING:  # a call has made it, by a computed name
+            known.assigned[name] = one.version, MISSING
+            return current
+        known.assigned[name] = one.version, value
+        self.stamp += current is not value
+        return value
+
+    def _of(self, holder: Any) -> _Holder:
+        if (known := self._holders.use(id(holder))) is None:
+            known = self._holders[id(holder)] = _Holder(holder)
+        return known
+
+
+def absences(
+    versions: Mapping[str, Mapping[str, bytes]], holder_of: Callable[[str], Any]
+) -> Assignments:
+    """What a parcel with these versions says is not there."""
+    found: Assignments = {}
+    for label, names in versions.items():
+        if (holder := holder_of(label)) is not None:
+            for name in (name for name, version in names.items() if version == ABSENT):
+                value = names if name == WHOLE else MISSING
+                found[id(holder), name] = Assignment(holder, name, value, ABSENT)
+    return found
+
+
+def _put(holder: Any, name: str, value: Any) -> None:
+    if vars(holder).get(name, MISSING) is value:
+        return
+    if value is MISSING:
+        delattr(holder, name)
+    else:
+        setattr(holder, name, value)
+
+
+def _is_definition(value: object) -> bool:
+    return isinstance(value, type | FunctionType | ModuleType)

@@ -1,0 +1,262 @@
+"""What `tests/differential/test_calls.py` cannot see of the rule: processes, and what is sent."""
+
+import importlib.util
+import itertools
+import os
+import sys
+from functools import lru_cache, partial
+
+import pytest
+
+import peerdisco
+from peerdisco import cloudpickle_internals
+from peerdisco.items import sharing
+from peerdisco.items.blocks import BlockMaker, CallMaker
+from peerdisco.messages import Batch
+from peerdisco.worker import item_loading
+from tests.peerdisco.items.test_blocks import Store, mapped, results
+
+RATE = THRESHOLD = 1
+UNSET = object()
+
+
+@pytest.fixture
+def call(whole_node):
+    """Calls a function in the one process of an Executor."""
+    with peerdisco.Executor(1, peer=whole_node.address) as executor:
+        yield lambda *given: executor.submit(*given).result(60)
+
+
+@pytest.fixture
+def change(monkeypatch):
+    return partial(monkeypatch.setitem, globals())
+
+
+class Counted:
+    """Counts how often it is pickled, and has a new mark each time it is loaded."""
+
+    pickled = 0
+
+    def __init__(self, rows):
+        self.rows = rows
+
+    def __getstate__(self):
+        Counted.pickled += 1
+        return self.rows
+
+    def __setstate__(self, rows):
+        self.rows, self.mark = rows, os.urandom(8)
+
+
+@lru_cache
+def model():
+    return os.urandom(8)
+
+
+def stored(items):
+    store = Store()
+    made = BlockMaker(store, {}).of_items(id, items)
+    return sum(map(len, store.values())) + sum(len(block.data) for block in made)
+
+
+@pytest.mark.parametrize("wrap", [list, lambda items: (one for one in items)])
+@pytest.mark.parametrize(
+    ("kind", "copies"),
+    [(list, 1), (b"".join, 1), (Counted, 1), (lambda rows: [rows[::2], rows[1::2]], 2)],
+)
+def test_a_large_value_is_sent_once(wrap, kind, copies):
+    value = kind([os.urandom(1000) for _ in range(1500)])
+    items = [({"number": number, "value": value},) for number in range(9)]
+    assert stored(wrap(items)) < (copies + 0.1) * 1_500_000
+
+
+def test_a_buffer_that_is_filled_anew_does_not_send_the_large_value_in_it_again():
+    def items():
+        item = {"value": [os.urandom(100) for _ in range(8000)]}
+        for item["number"] in range(9):
+            yield (item,)
+
+    assert stored(items()) < 2.2 * 800_000
+
+
+def test_only_what_runs_code_has_values_compared_again():
+    value = Counted([os.urandom(100) for _ in range(500)])
+    counts = []
+    for second in (range(50), [0] * 50, (number for number in range(50))):
+        Counted.pickled = 0
+        stored(zip(itertools.repeat(value), second))
+        counts.append(Counted.pickled)
+    assert counts == [2, 2, 50]
+
+
+def test_an_executor_sends_a_large_value_once_and_what_it_has_taken_cannot_change():
+    store, calls = Store(), CallMaker(sharing.Sharer(copies=True), {})
+    buffer, made = bytearray(2 << 20), []
+    for buffer[0] in (1, 1, 2, 1):
+        calls.sharer.next_epoch()
+        made.append(calls.pickled(max, (buffer,), {}))
+    buffer.clear()
+    BlockMaker(store, {}).of_calls(made)
+    assert [blob.count(b"\2\0\0\0" + bytes(99)) for blob in store.values()] == [0, 1]
+
+
+def test_slow_comparing_and_copying_are_told_once(monkeypatch):
+    for module, name in ((sharing, "COMPARING"), (item_loading, "COPYING")):
+        monkeypatch.setattr(module, f"{name}_S_MIN", 0)
+        monkeypatch.setattr(module, f"{name}_S_MAX", 1e-9)
+    told, rows = [], list(range(20_000))
+    BlockMaker(Store(), {}, sharing.Sharer(tell=told.append)).of_items(
+        len, ((rows,) for _ in "abc")
+    )
+    (block,), batch = mapped(len, [(rows,)] * 3, partial(next, itertools.count()))
+    outcome, _ = batch(Batch(0, 3, 0, 1000.0, block))
+    told += outcome.warnings
+    assert ["a large list" in one and "peerdisco.shared" in one for one in told] == [True] * 2
+
+
+def test_a_shared_value_is_one_snapshot_that_a_process_loads_once(call, change):
+    value = Counted([1])
+    handle = peerdisco.shared(value)
+    value.rows.append(2)
+    change("RATE", {"within": handle})
+    seen = [call(lambda one: (one.rows, one.mark), handle) for _ in range(2)]
+    seen.append(call(lambda: (RATE["within"].rows, RATE["within"].mark)))
+    assert seen == [([1], seen[0][1])] * 3
+    assert call(isinstance, handle, Counted)
+
+
+def test_shared_objects_of_different_classes_stay_different():
+    kinds = [type(name, (), {}) for name in "AB"]
+    handles = [peerdisco.shared(kind()) for kind in kinds]
+    assert results(lambda one: type(one).__name__, handles) == ["A", "B"]
+
+
+def test_a_shared_value_serves_a_job_and_a_resumed_map(whole_node):
+    peer, handle = whole_node.address, peerdisco.shared({"a": 5})
+    job = peerdisco.Job("shared", peer).run(
+        input=["raw://a"], map=lambda line, params: [(line, params[line])], params=handle
+    )
+    assert list(job.result(timeout=60)) == [("a", 5)]
+    first = peerdisco.map(len, [handle], peer=peer)
+    second = peerdisco.map(sum, [peerdisco.shared({"a": 5}), peerdisco.shared([7])], resume=first)
+    assert list(second) == [1, 7]
+
+
+@pytest.mark.parametrize("size", [4, 300_000])
+def test_writes_that_would_be_lost_are_refused(call, tmp_path, size):
+    numpy = pytest.importorskip("numpy")
+    output = numpy.memmap(tmp_path / "output", "i8", "w+", shape=size)
+    output[0] = 7
+    views = (output, output[::2], numpy.asarray(output), peerdisco.shared(numpy.array(output)))
+    for view in views:
+        assert call(lambda array: int(array[0]), view) == 7
+        with pytest.raises(ValueError, match=r"(?s)read-only.*memmap"):
+            call(lambda array: array.fill(1), view)
+    assert call(type, output) is numpy.memmap
+
+
+def test_changed_data_keeps_the_process_and_what_it_has_loaded(call, change):
+    seen = []
+    for rate in (1, 2, 1):
+        change("RATE", rate)
+        seen.append(call(lambda: (RATE, os.getpid(), model())))
+    assert seen == [(rate, *seen[0][1:]) for rate in (1, 2, 1)]
+
+
+def test_a_redefined_function_gets_a_new_process(call, change):
+    seen = []
+    for number in (1, 2):
+        change("redefined", None)
+        exec(f"def redefined(): return {number}, os.getpid()", globals())
+        seen.append(call(globals()["redefined"]))
+    assert [number for number, _ in seen] == [1, 2]
+    assert seen[0][1] != seen[1][1]
+
+
+def test_a_name_that_a_call_has_assigned_stays_until_the_program_changes_it(call, change):
+    def count():
+        global RATE
+        RATE += 1
+        return RATE, THRESHOLD
+
+    assert call(count) == (2, 1)
+    change("THRESHOLD", 5)
+    assert call(count) == (3, 5)
+    change("RATE", 10)
+    assert call(count) == (11, 5)
+    call(lambda: globals().update(MADE=4))
+    assert call(lambda: MADE) == 4  # noqa: F821
+
+
+def test_what_the_program_has_deleted_is_gone(call, monkeypatch):
+    class Options:
+        fast = True
+
+    assert call(lambda: (RATE, hasattr(Options, "fast"))) == (1, True)
+    del Options.fast
+    monkeypatch.delitem(globals(), "RATE")
+    assert not call(lambda: hasattr(Options, "fast"))
+    with pytest.raises(NameError, match="RATE"):
+        call(lambda: RATE)
+
+
+def test_a_default_is_the_global_that_it_was_made_of(call):
+    first, second = (lambda one=UNSET: one is UNSET), (lambda *, one=UNSET: one is UNSET)
+    assert [call(one) for one in (first, second, first)] == [True] * 3
+
+
+class Scaler:
+    def __init__(self, options):
+        self.factor, self.mark = options["factor"] * RATE, os.urandom(8)
+
+    def __call__(self):
+        return self.factor + THRESHOLD, self.mark
+
+
+def test_an_object_is_built_again_when_what_built_it_has_changed(call, change):
+    options = {"factor": 1}
+    change("scale", peerdisco.per_process(Scaler, options))
+    use = lambda: scale()  # noqa: E731, F821
+    _, mark = call(use)
+    change("THRESHOLD", 2)
+    assert call(use) == (3, mark)
+    options["factor"] = 5
+    assert call(use)[0] == 7
+    change("RATE", 2)
+    assert call(use)[0] == 12
+    for rate in (3, 4):
+        change("RATE", rate)
+        assert call(lambda: peerdisco.per_process(Scaler, {"factor": 1})())[0] == rate + 2
+
+
+def test_modules_of_one_name_have_their_own_globals(call, tmp_path, monkeypatch):
+    modules = []
+    for rate in (2, 3):
+        (path := tmp_path / f"{rate}.py").write_text(f"RATE = {rate}\nrun = lambda: RATE")
+        spec = importlib.util.spec_from_file_location("namesake", path)
+        modules.append(importlib.util.module_from_spec(spec))
+        monkeypatch.setitem(sys.modules, "namesake", modules[-1])
+        spec.loader.exec_module(modules[-1])
+    runs = [one.run for one in modules]
+    assert call(lambda: [run() for run in runs] + [one.RATE for one in modules]) == [2, 3, 2, 3]
+    assert call(lambda *given: [run() for run in given], *runs) == [2, 3]
+
+
+def test_an_item_may_be_a_part_of_what_is_bound_to_the_function():
+    def place(rows, row):
+        return [one is row for one in rows].index(True), row[0]
+
+    def changing():
+        for rows[1][0] in (0, 5):
+            yield rows[1]
+
+    rows = [[0], [0]]
+    assert results(partial(place, rows), rows) == [(0, 0), (1, 0)]
+    assert results(partial(place, rows), changing()) == [(1, 0), (1, 5)]
+
+
+def test_a_cloudpickle_without_what_we_use_of_it_is_refused(monkeypatch):
+    monkeypatch.delattr(cloudpickle_internals.load(), "_DYNAMIC_CLASS_TRACKER_BY_CLASS")
+    cloudpickle_internals.load.cache_clear()
+    with pytest.raises(ImportError, match="lacks _DYNAMIC_CLASS_TRACKER_BY_CLASS"):
+        peerdisco.shared(1)
