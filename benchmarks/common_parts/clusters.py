@@ -86,25 +86,23 @@ def ray_nodes(count: int, store_bytes: int) -> Iterator[None]:
     import ray
     from ray.cluster_utils import Cluster
 
-    with TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as directory:
-        node = {"num_cpus": 1, "object_store_memory": store_bytes, "node_ip_address": "127.0.0.1"}
-        head = {**node, "include_dashboard": False, "temp_dir": directory}
-        cluster = Cluster(initialize_head=True, head_node_args=head)
-        try:
-            for _ in range(count - 1):
-                cluster.add_node(**node)
-            ray.init(
-                cluster.address,
-                logging_level=logging.ERROR,
-                log_to_driver=False,
-                _node_ip_address="127.0.0.1",
-            )
-            wait = ray.remote(lambda: time.sleep(0.5))
-            ray.get([wait.remote() for _ in range(2 * count)])
-            yield
-        finally:
-            ray.shutdown()
-            cluster.shutdown()
+    node = {"num_cpus": 1, "object_store_memory": store_bytes, "node_ip_address": "127.0.0.1"}
+    cluster = Cluster(initialize_head=True, head_node_args={**node, "include_dashboard": False})
+    try:
+        for _ in range(count - 1):
+            cluster.add_node(**node)
+        ray.init(
+            cluster.address,
+            logging_level=logging.ERROR,
+            log_to_driver=False,
+            _node_ip_address="127.0.0.1",
+        )
+        wait = ray.remote(lambda: time.sleep(0.5))
+        ray.get([wait.remote() for _ in range(2 * count)])
+        yield
+    finally:
+        ray.shutdown()
+        cluster.shutdown()
 
 
 @contextmanager
