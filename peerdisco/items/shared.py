@@ -19,7 +19,7 @@ def shared(value: T) -> T:
 
     Pass it as an argument, or keep it in a global: on the nodes it is the value itself. It is never
     compared again, so later changes do not reach them. Each process loads it once for all its
-    calls, which must not change it; arrays are read-only.
+    calls, which must not change it; contiguous arrays are read-only.
 
     Raises what pickling the value raises.
     """

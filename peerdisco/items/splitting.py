@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from peerdisco.items.parcels import ROOT, Member, Parcel, Part, Reference, Role
 from peerdisco.items.shared import Snapshot
 from peerdisco.program.libraries import Imports
+from peerdisco.program.modules import installed_among
 from peerdisco.program.pickling import LOCKS, Contents, home_of, new_pickler
 from peerdisco.program.survey import DEFINITIONS, has_identity
 from peerdisco_common.bounded import BoundedDict
@@ -283,7 +284,9 @@ class Splitter:
         elif kind in _TEXTS:
             role, size_of = Role.ARRAY, len
         elif kind is array.array or any("__array__" in vars(one) for one in kind.__mro__):
-            role, size_of = Role.ARRAY, _array_bytes
+            size_of = _array_bytes
+            if installed_among([str(kind.__module__).partition(".")[0]]):
+                role = Role.ARRAY  # the parts of the program's own may be arguments, too
         elif kind in _COLLECTIONS:
             size_of = _collection_bytes
         elif base := next((one for one in _COLLECTIONS if issubclass(kind, one)), None):

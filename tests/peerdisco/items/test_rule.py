@@ -255,6 +255,19 @@ def test_an_item_may_be_a_part_of_what_is_bound_to_the_function():
     assert results(partial(place, rows), changing()) == [(1, 0), (1, 5)]
 
 
+@pytest.mark.parametrize("size", [10, 2 << 20])
+def test_a_part_of_an_own_kind_of_array_is_the_argument_beside_it(size):
+    class Samples:
+        __array__ = None
+
+        def __init__(self):
+            self.data, self.nbytes, self.labels = bytes(size), size, []
+
+    samples = Samples()
+    pairs = [(samples, samples.labels)] * 3
+    assert results(lambda pair: pair[0].labels is pair[1], pairs) == [True] * 3
+
+
 def test_a_cloudpickle_without_what_we_use_of_it_is_refused(monkeypatch):
     monkeypatch.delattr(cloudpickle_internals.load(), "_DYNAMIC_CLASS_TRACKER_BY_CLASS")
     cloudpickle_internals.load.cache_clear()
