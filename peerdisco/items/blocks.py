@@ -312,7 +312,11 @@ class BlockMaker:
         )
         options = sent_to(Destination.WORKER, values)
         options.pop("required_modules", None)  # they are in the preparation
-        return jobpack.build(spec, {**options, "items": tuple(self.setup)}, imports=self.imports())
+        imports = self.imports()
+        # Large values are not in the pack, so nodes would not see which libraries they need.
+        needed = sorted(name for name, need in imports.items() if need >= Need.ITEMS)
+        setup = self.setup._replace(named=pickle.dumps(needed, 5) + self._named)
+        return jobpack.build(spec, {**options, "items": tuple(setup)}, imports=imports)
 
     @property
     def setup(self) -> Setup:

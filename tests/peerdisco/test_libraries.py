@@ -21,6 +21,7 @@ from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Environment, Library, Need
 from peerdisco.program.distributions import find, normalised
 from peerdisco.program.libraries import lacking_in, with_requirements
+from peerdisco.worker.process.libraries import Libraries, libraries_of
 
 STAGES = jobpack.classic_stages(maps=True, reduces=False, partitions=0)
 SOURCE = """
@@ -165,6 +166,14 @@ def test_a_map_needs_the_libraries_of_its_function_more_than_those_of_its_items(
     pack = maker.pack("a", maker.of_items(function, [(1,), (item,)]))
     of_items = Library("cloudy.store", "cloud-store", "2.0", Need.ITEMS)
     assert (of_items, IMAGING(Need.LOAD)) == jobpack.parse(pack).spec.libraries
+
+
+def test_nodes_load_the_library_of_a_large_item_once_for_all_processes(tmp_path):
+    numpy = pytest.importorskip("numpy")
+    maker = BlockMaker(lambda _: "blob:b3-" + "0" * 64, {})
+    pack = tmp_path / "pack"
+    pack.write_bytes(maker.pack("a", maker.of_items(len, [(numpy.zeros(1 << 20),)])))
+    assert Libraries(("numpy",), are_shared=True) == libraries_of(pack)
 
 
 def test_requirements_are_followed_but_not_extras(site):
