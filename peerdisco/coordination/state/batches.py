@@ -6,6 +6,9 @@ Kuck, 1987). A wrong guess costs little: a task stops when its slice of time is 
 of its batch is cut into many. So is a batch whose worker is lost, until the item at fault is alone.
 A block whose values are all taken over from an earlier map is one batch, and is not measured.
 
+Very many items begin with a *trial* instead: one batch that runs alone, for a moment. If they are
+quick, that saves a task for each slot; if not, the job is so long that the moment does not count.
+
 Only the batches are in the log. A new coordinator derives what is left, and measures anew. Part of
 `core.py`.
 """
@@ -45,6 +48,12 @@ NODES_PER_READY = 4
 READY_MAX = 64
 """Some batches wait for a slot, so that nodes are offered work. They are few, since they are cut by
 older measurements: one, and another for every so many nodes, up to this."""
+MANY_ITEMS = 1000
+"""A job with so many for each slot has a trial."""
+TRIAL_ITEMS = 100
+"""The time of a single quick item is mostly that of a cold process."""
+TRIAL_S = 0.2
+"""The slice of a trial, and how long other batches wait for its measurement."""
 ITEM_MIN_S = 1e-8
 IDLE_S = 30.0
 """An open job ends when it has had nothing to do for so long, since its client may be gone."""
@@ -59,7 +68,11 @@ class _Gap(NamedTuple):
 
 
 class BatchCutter:
-    """Decides the batches of one job over items."""
+    """Decides the batches of one job over items.
+
+    Attributes:
+        trial_until: While batches wait for the trial, when they are cut at the latest.
+    """
 
     def __init__(self, draft: JobState) -> None:
         assert draft.items is not None
@@ -71,6 +84,7 @@ class BatchCutter:
         self._backlog = 0
         """How many items were uncut when the last ones were added."""
         self._item_s: float | None = None
+        self.trial_until: float | None = None
         self._slots: dict[str, int] = {}
         self._idle_since: float | None = None
         self._take_blocks(self._covered())
@@ -118,6 +132,9 @@ class BatchCutter:
         first, count = self._draft.item_range(task)
         done = self._draft.task((0, task)).records_in
         is_measured = not self._items.is_taken(first)
+        if self._is_trial(task) and isinstance(outcome, Finished):  # it is meant to stop early
+            self._add(_Gap(first + done, count - done))
+            count = done
         if done < count:
             pieces = max(PIECES_MIN, self._width(able))
             self._add(_Gap(first + done, count - done, -(-(count - done) // pieces)))
@@ -134,12 +151,18 @@ class BatchCutter:
             return None
         self._take_blocks([])
         stage = draft.stages[0]
+        if not stage.tasks and self._uncut >= MANY_ITEMS * self._width(able):
+            self.trial_until = now + TRIAL_S
+            return _listed((self._cut(TRIAL_ITEMS),), wall)
+        if self.trial_until is not None and now < self.trial_until and not stage.done:
+            return None
+        self.trial_until = None
         if self._gaps or stage.done < len(stage.tasks):
             self._idle_since = None
             batches: list[Input] = []
             wanted = min(1 + len(able) // NODES_PER_READY, READY_MAX) - len(draft.idle[0].untried)
             while self._gaps and len(batches) < wanted:
-                batches.append(self._cut(able))
+                batches.append(self._cut(self._size(self._width(able))))
             return _listed(tuple(batches), wall) if batches else None
         self._idle_since = now if self._idle_since is None else self._idle_since
         is_over = not self._items.is_open or now >= self._idle_since + IDLE_S
@@ -148,15 +171,18 @@ class BatchCutter:
     def batch(self, task: int) -> Batch:
         """What an attempt of a task is to do."""
         assert self._draft.spec is not None
-        slice_s = SLICE_FACTOR * self._batch_s
+        slice_s = TRIAL_S if self._is_trial(task) else SLICE_FACTOR * self._batch_s
         if timeout_s := self._draft.spec.options.timeout_s:
             slice_s = min(slice_s, timeout_s / 2)
         return self._items.batch(*self._draft.item_range(task), slice_s)
 
-    def _cut(self, able: Collection[str]) -> Input:
+    def _is_trial(self, task: int) -> bool:
+        first, count = self._draft.item_range(task)
+        return task == 0 and count > 1 and not self._items.is_taken(first)
+
+    def _cut(self, wanted: int) -> Input:
         gap = heappop(self._gaps)
-        wanted = self._size(self._width(able)) if self._work(gap) else gap.items
-        size = min(wanted, gap.items, gap.size_max or gap.items)
+        size = min(wanted if self._work(gap) else gap.items, gap.items, gap.size_max or gap.items)
         self._uncut -= self._work(gap)
         self._add(gap._replace(first=gap.first + size, items=gap.items - size))
         return Input((), items=(gap.first, size))

@@ -398,10 +398,10 @@ class CoordinatorCore:
         if self._heartbeats:
             again_at = now
         elif not self._draft.ended:
-            dues = (again_at, retry_at, self._check_dead_at, self._batcher.due_at)
+            cut_at = None if self._cutter is None else self._cutter.trial_until
+            dues = (again_at, retry_at, cut_at, self._check_dead_at, self._batcher.due_at)
             again_at = min(due for due in dues if due is not None)
-        faulty = tuple(self._faulty)[known_faulty:]
-        responses = tuple(map(self._respond, pulls))
+        faulty, responses = tuple(self._faulty)[known_faulty:], tuple(map(self._respond, pulls))
         return Turn(events, responses, offers, again_at, faulty, self._batcher.is_first)
 
     def _check_readiness(

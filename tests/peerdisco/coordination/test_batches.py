@@ -82,6 +82,8 @@ class Cluster:
         if self.state.ended:
             return
         self.now = self.ends[0][0] if self.ends else self.now + 0.5
+        if len(self.begun) == 1 and turn.again_at is not None:
+            self.now = min(self.now, turn.again_at)
         while self.ends and self.ends[0][0] <= self.now:
             _, attempt, node, outcome = heappop(self.ends)
             self.running[node].remove(attempt)
@@ -120,6 +122,27 @@ def test_a_million_items_of_a_microsecond_take_few_tasks():
     cluster = Cluster([250_000] * 4, lambda _: 1e-6).run()
     cluster.check(1_000_000)
     assert len(cluster.begun) < 40
+
+
+def test_very_many_quick_items_take_one_task_for_each_slot_and_a_trial():
+    cluster = Cluster([100_000], lambda _: 1e-7).run()
+    cluster.check(100_000)
+    assert len(cluster.begun) == 1 + WIDTH
+
+
+def test_very_many_slow_items_leave_the_slots_idle_only_for_a_moment():
+    cluster = Cluster([100_000], lambda _: 3600)
+    cluster.run(lambda: len(cluster.begun) > 1)
+    assert cluster.widest == WIDTH
+    assert max(end for end, *_ in cluster.ends) < 3600.5
+    cluster.run(lambda: cluster.now > 3 * 3600)
+    assert {0, 1, 2} <= {one.first for one in cluster.state.items.done}
+
+
+def test_what_a_trial_leaves_is_one_batch_if_its_items_fit():
+    cluster = Cluster([10_000], lambda _: 0.005).run()
+    cluster.check(10_000)
+    assert sum(one.first < batches.TRIAL_ITEMS for one in cluster.begun) == 2
 
 
 def test_items_of_an_hour_run_side_by_side_and_once():
@@ -173,8 +196,10 @@ def test_a_job_whose_items_all_crash_ends_early():
     assert cluster.now < 30
 
 
+@pytest.mark.parametrize("many", [1, batches.MANY_ITEMS])
 @pytest.mark.parametrize("seed", range(6))
-def test_each_item_has_one_result_whoever_coordinates(seed):
+def test_each_item_has_one_result_whoever_coordinates(seed, many, monkeypatch):
+    monkeypatch.setattr(batches, "MANY_ITEMS", many)
     draws = random.Random(seed)
     sizes = [draws.choice((1, 7, 300)) for _ in range(draws.randint(1, 6))]
     seconds = [draws.choice((1e-4,) * 20 + (0.3, 5)) for _ in range(sum(sizes))]
