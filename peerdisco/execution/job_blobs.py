@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Container, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
@@ -43,14 +43,20 @@ class JobBlobs:
         self._fetches = 0
 
     @asynccontextmanager
-    async def held(self, job: str, urls: Sequence[str]) -> AsyncIterator[dict[str, str]]:
-        """The path of each blob, valid within the block. Raises what blobs raise, and OSError."""
+    async def held(
+        self, job: str, urls: Sequence[str], hashed: Container[str] = ()
+    ) -> AsyncIterator[dict[str, str]]:
+        """The path of each blob, valid within the block. Raises what blobs raise, and OSError.
+
+        Replicas of those that are `hashed` by their reader are not read first; see `damaged`.
+        """
         paths: dict[str, str] = {}
         used: list[_Copy] = []
 
         async def find(url: str) -> None:
             is_here = (job, url) in self._copies and self._copies[job, url].size
-            if not is_here and (path := await self._blobs.local_path(blob_id(url))):
+            path_of = self._blobs.unverified_path if url in hashed else self._blobs.local_path
+            if not is_here and (path := await path_of(blob_id(url))):
                 paths[url] = path
                 return
             copy = self._copies[job, url] = self._copies.pop((job, url), _Copy())
@@ -69,6 +75,12 @@ class JobBlobs:
         finally:
             for copy in used:
                 copy.users -= 1
+
+    async def damaged(self, job: str, urls: Iterable[str]) -> str | None:
+        """One of the held blobs whose replica proves corrupt; all such are set aside."""
+        replicas = [url for url in urls if (job, url) not in self._copies]
+        bad = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]
+        return next(iter(bad), None)
 
     def forget(self, job: str) -> None:
         """The job is over; its directory is removed with the copies."""

@@ -520,7 +520,10 @@ class Runner:
                     blob_id(assignment.ranges), staging.spool, "ranges"
                 )
             if assignment.batch is not None:
-                held = self._job_blobs.held(assignment.job, assignment.batch.block.urls)
+                block = assignment.batch.block
+                # A worker hashes large values before it uses them, but not earlier results.
+                hashed = () if block.taken else frozenset(block.values)
+                held = self._job_blobs.held(assignment.job, block.urls, hashed)
                 running.blob_paths = await running.held.enter_async_context(held)
         except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
@@ -533,6 +536,8 @@ class Runner:
             outcome = await self._work(running, pack, inputs, staging, target, work)
             if isinstance(outcome, Finished):
                 outcome = await self._publisher.publish(assignment, outcome)
+            elif url := await self._job_blobs.damaged(assignment.job, running.blob_paths):
+                outcome = self._failed(ErrorKind.NODE, f"this node's copy of {url} was damaged")
             return self._with_log(running, outcome)
         except PublishFailed as error:
             return self._with_log(running, self._failed(ErrorKind.NODE, str(error)))

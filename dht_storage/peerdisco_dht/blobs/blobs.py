@@ -187,6 +187,16 @@ class Blobs:
             return None
         return await self._blob_store.path(blob)
 
+    async def unverified_path(self, blob: str) -> str | None:
+        """As `local_path`, for a process that verifies the bytes itself: only the size is checked.
+
+        If that process fails, `local_path` finds out whether the copy must be replaced.
+        """
+        row, path = self._blob_store.row(check_id(blob)), await self._blob_store.path(blob)
+        if row is None or path is None or not self._blob_store.has_good(blob):
+            return None
+        return path if await self._site.disk.size(path) == row.size else await self.local_path(blob)
+
     def replica_set(self, blob: str) -> tuple[NodeId, ...]:
         """The nodes where the blob belongs now; computed, no I/O."""
         return self._site.layouts.replica_set(partition_of_blob(check_id(blob)))

@@ -8,15 +8,17 @@ import random
 import shutil
 import subprocess
 import time
+import zlib
 from collections.abc import Callable
 
 import pytest
 
 from peerdisco import DDFS, Job, PeerdiscoError
+from peerdisco import map as cluster_map
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
-from peerdisco.demo.nodes import DaemonProcess
+from peerdisco.demo.nodes import DaemonProcess, join_token_of
 
 Connect = Callable[[DaemonProcess], Cluster]
 SIZE_MB = 24
@@ -135,3 +137,23 @@ def test_damaged_metadata_is_reported_and_not_replaced(nodes, peerdisco):
     done = peerdisco("--data", str(node.root), "--http", node.http, code=1)
     assert f"cannot open {log}: file is not a database" in done.stderr
     assert log.read_bytes().startswith(b"scribble ")
+
+
+def test_calls_get_their_large_values_although_the_replicas_on_their_node_are_damaged(
+    nodes, connect_to
+):
+    first = nodes("first")
+    working = nodes("working", "--labels", "working", join=join_token_of(first))
+    first.wait_ready(2)
+    values = [random.randbytes(size) for size in (1 << 20, 2 << 20)]
+
+    def items():
+        yield from values
+        smaller, larger = sorted(working.root.glob("dht/blobs/*/*"), key=os.path.getsize)
+        smaller.write_bytes(b"")
+        with larger.open("r+b") as file:
+            file.seek(5000)
+            file.write(bytes(100))
+
+    found = cluster_map(zlib.crc32, items(), peer=connect_to(first), labels="working", retries=0)
+    assert [*map(zlib.crc32, values)] == list(found)

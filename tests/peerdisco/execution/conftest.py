@@ -79,6 +79,8 @@ class MemoryBlobs:
     async def local_path(self, blob_id, /):
         return self.paths.get(blob_id)
 
+    unverified_path = local_path
+
 
 def _id_of(data):
     return f"b3-{hashlib.sha256(data).hexdigest()}"
