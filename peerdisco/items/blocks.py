@@ -157,7 +157,7 @@ class CallMaker:
 
 
 class Plan(NamedTuple):
-    """Items of which some take over the values of an earlier map; see `resuming.py`.
+    """Items of which some take over the values of an earlier map; see `resumption.py`.
 
     Attributes:
         source: The URL of the block that has these items, after its first `skip`.

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from blake3 import blake3
@@ -43,6 +43,10 @@ Member = tuple[tuple[Reference, ...], int]
 
 ROOT = -1
 """In place of such an index: the parcel's value itself."""
+
+Alias = list[Any]
+"""A persistent id for an object that is also a variable of the program, as a default may be: the
+object, and the (label, name, version) of each such variable. A process that has one uses that."""
 
 Table = dict[bytes, bytes | str]
 """Parcels by their keys: the bytes of a small one, and the URL of a blob."""
@@ -129,6 +133,34 @@ class Parcel:
         if not self.is_copied:
             self.parts, self.is_copied = [b"".join(self.parts)], True
         return self
+
+
+@dataclass(slots=True, eq=False)
+class Loaded:
+    """A parcel or an item that is unpickled.
+
+    Attributes:
+        named: Its value, and extras that must stay alive.
+        inner: The parcels that it refers to.
+        memo: That of its unpickler, for `Member`s.
+    """
+
+    named: Any = None
+    inner: dict[Reference, Loaded] = field(default_factory=dict)
+    memo: Any = None
+
+    def object_for(self, given: Any, load: Callable[[Reference], Loaded]) -> Any:
+        """What a `Reference` or a `Member` in its pickle stands for. A parcel is loaded once."""
+        (reference, *way), index = ((given,), ROOT) if len(given) == 3 else given
+        if (parcel := self.inner.get(reference)) is None:
+            parcel = self.inner[reference] = load(reference)
+        for step in way:
+            parcel = parcel.inner[step]
+        if index == ROOT:
+            return parcel.named[VALUE]
+        if not isinstance(parcel.memo, dict):
+            parcel.memo = parcel.memo.copy()
+        return parcel.memo[index]
 
 
 def key_of(parts: Iterable[Part]) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import operator
 import pickle
+import sys
 from typing import Any, TypeVar, cast
 
 from peerdisco.items.parcels import Parcel, Part, Trailer, trailer_of
@@ -19,7 +20,7 @@ def shared(value: T) -> T:
 
     Pass it as an argument, or keep it in a global: on the nodes it is the value itself. It is never
     compared again, so later changes do not reach them. Each process loads it once for all its
-    calls, which must not change it; contiguous arrays are read-only.
+    calls, which must not change it; arrays of numbers are read-only.
 
     Raises what pickling the value raises.
     """
@@ -82,6 +83,10 @@ def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
         )
         unpickler.definitions = definitions
         snapshot.loaded = definitions, unpickler.load()
+        array = getattr(sys.modules.get("numpy"), "ndarray", ())
+        for one in unpickler.memo.copy().values() if array else ():
+            if isinstance(one, array) and not one.dtype.hasobject:
+                one.flags.writeable = False  # strided ones are copies
     return snapshot.loaded[1]
 
 

@@ -95,6 +95,8 @@ class Sharer:
         self._previous: dict[int, Taken] = {}
         """Of this item and the last. They may be temporary: only those that recur stay."""
         self._seen: dict[int, object] = {}
+        self._small: set[int] = set()
+        """The parts of this item's wrong guesses. In a graph, each would have all of it again."""
         self._open: set[int] = set()
         self._splitter: Splitter | None = None
         self._epoch = self._since = self._guesses = self._seen_bytes = 0
@@ -136,6 +138,7 @@ class Sharer:
         pinned = function if type(function) is Taken else None
         self._since = pinned.epoch if pinned else self._epoch
         self._guesses, self._previous, self._new = 0, self._new, {}
+        self._small.clear()
         splitter, self._splitter = self._splitter or self._data_splitter(is_item=True), None
         call = function, arguments, keywords
         dumped = splitter.dump(call)
@@ -174,7 +177,8 @@ class Sharer:
             self.by_value.is_active and taken.has_definitions
         ):
             may_guess = self._guesses < GUESSES_MAX and len(self._open) < GUESS_DEPTH_MAX
-            if not (is_large or (may_guess and key in self._seen)):
+            is_small = self._open and key in self._small
+            if not (is_large or (may_guess and key in self._seen and not is_small)):
                 return None
             taken = self._new[key] = self._value(value, role, is_plain_first=is_large)
             self._guesses += not self._is_worth(taken)
@@ -229,6 +233,8 @@ class Sharer:
                 taken = self._whole(value, role)[0]
             else:
                 taken = self._taken(value, role, dumped, Trailer())
+                if not self._is_worth(taken):
+                    self._small.update(dumped.objects, dumped.others)
         if (earlier := self._made.get(taken.parcel.key)) is not None:
             self._known.pop(earlier, None)
             self._known[id(value)] = taken
@@ -252,15 +258,24 @@ class Sharer:
                 others = [*imported_modules(definitions, required), *definitions]
                 sources = source_lines(contents.own_functions())
                 self._survey.own = own = own_names()
+                others = [
+                    one for one in others if one is not value and not self._survey.is_fixed(one)
+                ]
+                frames = tuple(
+                    one for one in dumped.parts if type(one) is bytes and len(one) < 1 << 20
+                )
+                modules = tuple(name for name in sorted(own) if is_named(name, frames))
+                found = Findings()
+                if modules or role & Role.DEFINITION:
+                    found = self._survey.of(value, others, ties=True)
+                if found.aliases and role & Role.DEFINITION:
+                    splitter.aliases = found.aliases
+                    dumped, _ = self.by_value.dumped(named, contents, splitter.dump)
                 contents.definitions.clear()  # the pickler's class holds it until it is collected
         finally:
             self._open.discard(id(value))
-        frames = tuple(one for one in dumped.parts if type(one) is bytes and len(one) < 1 << 20)
-        modules = tuple(name for name in sorted(own) if is_named(name, frames))
-        others = [one for one in others if one is not value and not self._survey.is_fixed(one)]
-        found = Findings()
-        if modules or role & Role.DEFINITION:
-            found = self._survey.of(value, others, ties=True)
+        if role is Role.ARRAY and dumped.has_mutable_cells():
+            return self._value(value, Role.COMPOSITE), found, others
         trailer = Trailer(modules, sources, packages, versions=found.versions, tied=found.tied)
         taken = self._taken(value, role, dumped, trailer)
         if role & Role.DEFINITION:

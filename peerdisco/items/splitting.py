@@ -10,14 +10,15 @@ from __future__ import annotations
 import array
 import math
 import pickle
+import sys
 from collections import deque
-from collections.abc import Callable, Iterator, KeysView, Sequence
+from collections.abc import Callable, Iterator, KeysView, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import FunctionType, NoneType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.items.parcels import ROOT, Member, Parcel, Part, Reference, Role
+from peerdisco.items.parcels import ROOT, Alias, Member, Parcel, Part, Reference, Role
 from peerdisco.items.shared import Snapshot
 from peerdisco.program.libraries import Imports
 from peerdisco.program.modules import installed_among
@@ -143,6 +144,11 @@ class Dumped:
         others = self._objects_beside(None)
         return len(ids) < sum(map(len, self.closures)) or any(some & ids for some in others)
 
+    def has_mutable_cells(self) -> bool:
+        """Whether it has an array of objects that the program may hold beside it, too."""
+        arrays = (one for one in self.objects.values() if _has_cells(one))
+        return any(has_identity(kind) for one in arrays for kind in set(map(type, one.flat)))  # type: ignore[attr-defined]
+
     def taken(self, value: object, role: Role, parcel: Parcel) -> Taken:
         """What stands for the value of which it is the parcel."""
         taken = Taken(value, role, parcel)
@@ -168,6 +174,9 @@ class Splitter:
     Args:
         by_value: Whether definitions stay in the pickle.
         splits: Whether values are taken out.
+
+    Attributes:
+        aliases: The objects that are written as an `Alias`; see `Findings.aliases`.
     """
 
     def __init__(
@@ -186,6 +195,8 @@ class Splitter:
         self._holders: Sequence[Taken] = ()
         self._function: object = None
         self._previous: type | None = None
+        self.aliases: Mapping[int, Sequence[object]] = {}
+        self._is_in_alias = False
         buffers = None if is_item else self._is_in_band
         self._pickler = new_pickler(self, contents, self._reference, buffers)
 
@@ -226,7 +237,7 @@ class Splitter:
             self._dumped.buffers.append(view)
         return len(view) < BUFFER_BYTES_MIN
 
-    def _reference(self, value: Any) -> Reference | Member | None:
+    def _reference(self, value: Any) -> Reference | Member | Alias | None:
         """The persistent id of an object. This is called for each one, also for numbers."""
         kind = type(value)
         if kind in SCALARS or ((kind is str or kind is bytes) and len(value) < SHARED_BYTES_MIN):
@@ -234,6 +245,10 @@ class Splitter:
         key, dumped, previous, self._previous = id(value), self._dumped, self._previous, kind
         if kind is Taken:
             return dumped.refer_to(key, value)
+        if key in self.aliases:
+            self._is_in_alias = not self._is_in_alias  # the pickler asks for its first element next
+            if self._is_in_alias:
+                return [value, *self.aliases[key]]
         role, is_object, size_of = self._kinds.get(kind) or self._classify(kind)
         if role is Role.DEFINITION:
             return None if self._by_value else self._definition(value, previous)
@@ -256,7 +271,7 @@ class Splitter:
     def _value(self, value: Any, role: Role, size: int) -> Taken | None:
         if role is Role.ARRAY and size < SHARED_BYTES_MIN:
             return None
-        if role is Role.ARRAY and getattr(getattr(value, "dtype", None), "hasobject", None) is True:
+        if role is Role.ARRAY and _has_cells(value):
             role = Role.COMPOSITE
         if role is Role.COMPOSITE and self._holders:
             return None
@@ -325,6 +340,11 @@ def _has_own_variables(value: object) -> bool:
         return not home_of(value)
     defaults = (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values())
     return not {*SCALARS, str, bytes}.issuperset(map(type, defaults))
+
+
+def _has_cells(value: Any) -> bool:
+    numpy = sys.modules.get("numpy")
+    return bool(numpy and isinstance(value, numpy.ndarray) and value.dtype.hasobject)
 
 
 def _as_part(part: Any) -> Part:

@@ -13,18 +13,16 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import io
-import marshal
 import os
 import pickle
 import re
 import sys
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec, resolve_name
-from itertools import chain, count, islice
 from pathlib import Path, PurePath
-from types import CodeType, EllipsisType, FunctionType, ModuleType, NoneType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, TypeVar
 from weakref import WeakSet
 
@@ -44,18 +42,8 @@ from peerdisco.program.modules import (
     variables,
 )
 from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
+from peerdisco.program.value_hash import Parts, ValueHash
 
-DEPTH_MAX = 100_000
-"""Pickling gives up long before. An object may reduce to new objects without end."""
-ORDER_DEPTH = 8
-"""How deep the members of a set are compared to order them. A tie can only cause a miss."""
-RUN_ITEMS, RUN_DEPTH = 1024, 5
-"""So many items are encoded at once, if they are atoms in at most so many levels of containers."""
-
-ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
-_PLAIN = ATOMS | {tuple, list, dict}
-_IMMUTABLE = frozenset({tuple, frozenset, slice, CodeType})
-"""Whether two equal ones are the same object is up to the compiler."""
 _REDUCERS_OF_SETS: tuple[object, ...] = (set.__reduce__, frozenset.__reduce__)
 
 _OF_CLASSES = INCIDENTAL | {
@@ -81,8 +69,6 @@ _FINDS_ATTRIBUTES = frozenset(
 _FIELD = re.compile(r"\.(\w+)")
 """An attribute that a format string may read."""
 
-Parts = Iterable[Any]
-
 
 class Unkeyable(TypeError):
     """A value has no fingerprint. The message says which, and why."""
@@ -95,16 +81,7 @@ class Spare(NamedTuple):
     names: Collection[str] = ()
 
 
-class _Frame(NamedTuple):
-    """A value whose parts are being hashed; `numbered` objects were met before it."""
-
-    value: Any
-    parts: Iterator[Any]
-    hash: blake3
-    numbered: int
-
-
-class Fingerprint:
+class Fingerprint(ValueHash):
     """That of one value. Make it within `own_modules_by_value`. Raises Unkeyable.
 
     Args:
@@ -119,9 +96,7 @@ class Fingerprint:
         unloaded: The program's modules that it imports, and whose import fails here.
         is_open: Whether its code looks up other code by computed names, so that it may find
             whatever else the process has loaded.
-        numbers: The mutable objects in it, by their ids, numbered as they were met.
         globals: The variables of modules that its code reads, by the names that it uses.
-        found: Those of `sought` that it contains.
     """
 
     def __init__(
@@ -132,21 +107,16 @@ class Fingerprint:
         spare: Spare | None = None,
         sought: Collection[bytes] = (),
     ) -> None:
+        super().__init__(sought=sought)
         self.contents = Contents()
         self.modules: set[str] = set()
         self.unloaded: list[str] = []
         self.is_open = False
-        self.numbers: dict[int, int] = {}
         self.globals: dict[str, object] = {}
-        self.found: set[bytes] = set()
-        self._sought = sought
         self._refs: dict[str, int] = {}
         self._with_code = with_code
         self._spare = spare or Spare()
         self._pickler = _pickler()
-        self._known: dict[int, bytes] = {}
-        self._sketches: dict[tuple[int, int], bytes] = {}
-        self._alive: list[object] = []  # so that no id is used twice
         self._names: set[str] = set()
         self._put_off: list[tuple[str, object]] = []
         self._whole_modules: list[ModuleType] = []
@@ -174,63 +144,15 @@ class Fingerprint:
             *(vars(one).get("__file__") for one in self._whole_modules if is_located),
         ]
 
-    def _digest(self, root: object) -> bytes:
-        """Depth first, without recursion. An object that is met again counts by its number."""
-        frames, known = [_Frame(None, iter([root]), blake3(), 0)], self._known
+    def _digest(self, value: object) -> bytes:
         try:
-            while True:
-                frame = frames[-1]
-                for value in frame.parts:
-                    if type(value) in ATOMS:
-                        frame.hash.update(encoded := _encoded(value))
-                        if self._sought:
-                            self._seek(encoded)
-                    elif id(value) in self.numbers:
-                        frame.hash.update(b"@%d;" % self.numbers[id(value)])
-                    elif id(value) in known:
-                        frame.hash.update(known[id(value)])
-                    else:
-                        frames.append(self._enter(value, len(frames)))
-                        break
-                else:
-                    digest = b"#" + frames.pop().hash.digest()
-                    if not frames:
-                        return digest
-                    frames[-1].hash.update(digest)
-                    if frame.numbered == len(self.numbers):  # it would be the same again
-                        known[id(frame.value)] = digest
+            return b"#" + blake3(self.of(value)).digest()
         except Exception as error:
-            raise Unkeyable(_explained([one.value for one in frames[1:]], error)) from error
+            raise Unkeyable(_explained(self.path, error)) from error
 
-    def _seek(self, text: bytes) -> None:
-        self.found.update(one for one in self._sought if one in text)
-
-    def _enter(self, value: object, depth: int) -> _Frame:
-        if depth > DEPTH_MAX:
-            raise RecursionError("it is nested without end")
-        numbered = len(self.numbers)
-        self._alive.append(value)
-        if type(value) not in _IMMUTABLE:
-            self.numbers[id(value)] = numbered
-        return _Frame(value, self._parts(value), blake3(), numbered)
-
-    def _parts(self, value: Any) -> Iterator[Any]:
-        """What a value consists of, after a word for its kind."""
+    def _consists_of(self, value: Any) -> Iterator[Any]:
         kind = type(value)
-        if kind is tuple or kind is list:
-            yield kind.__name__
-            yield from self._in_runs(value)
-        elif kind is dict:
-            yield from ("dict", len(value))
-            yield from self._in_runs([*value, *value.values()])
-        elif kind is set or kind is frozenset:
-            yield kind.__name__
-            yield (is_plain := _plain_containers(value) == [])
-            if is_plain:
-                yield b"".join(sorted(map(_encoded, value)))
-            else:
-                yield from sorted(value, key=self._sketch)
-        elif kind is CodeType:
+        if kind is CodeType:
             self._names.update(value.co_names)
             self._names.update(
                 *(_FIELD.findall(one) for one in value.co_consts if type(one) is str)
@@ -245,42 +167,17 @@ class Fingerprint:
         else:
             yield from self._object(value)
 
-    def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
-        """Plain data is encoded many items at once, unless some of it is shared."""
-        for start in range(0, len(items), RUN_ITEMS):
-            run = items[start : start + RUN_ITEMS]
-            inner = _plain_containers(run)
-            new = dict(zip(map(id, inner or ()), count(len(self.numbers))))
-            if inner is not None and len(new) == len(inner) and self.numbers.keys().isdisjoint(new):
-                self.numbers |= new
-                yield from (True, _encoded(run))
-            else:
-                yield from (False, *run)
-
-    def _sketch(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
-        """A key for sorting, which depends neither on addresses nor on the order of calls."""
+    def _outline(self, value: Any) -> Parts:
         kind = type(value)
-        if kind in ATOMS:
-            return _encoded(value)
-        if (sketch := self._sketches.get((id(value), depth))) is not None:
-            return sketch
-        parts: Parts = ()
         if kind is FunctionType:
-            parts = (value.__qualname__, value.__code__, value.__defaults__, value.__closure__)
-        elif kind is CodeType:
-            parts = code_parts(value)
-        elif issubclass(kind, type | ModuleType):
-            parts = (str(getattr(value, "__module__", "")), value.__name__)
-        elif kind in (tuple, list, dict):
-            parts = islice(chain(value, value.values()) if kind is dict else value, RUN_ITEMS)
-        else:
-            with suppress(Exception):  # the walk reports it
-                parts = value if kind in (set, frozenset) else list(self._object(value))
-        below = [self._sketch(one, depth - 1) for one in parts] if depth else []
-        self._alive.append(value)
-        ordered = sorted(below) if kind in (set, frozenset) else below
-        sketch = blake3(_encoded([kind.__name__, *ordered])).digest()
-        return self._sketches.setdefault((id(value), depth), sketch)
+            return value.__qualname__, value.__code__, value.__defaults__, value.__closure__
+        if kind is CodeType:
+            return code_parts(value)
+        if issubclass(kind, type | ModuleType):
+            return str(getattr(value, "__module__", "")), value.__name__
+        with suppress(Exception):  # the walk reports it
+            return list(self._object(value))
+        return ()
 
     def _object(self, value: Any) -> Parts:
         kind = type(value)
@@ -343,7 +240,7 @@ class Fingerprint:
 
     def _globals(self, function: FunctionType) -> Iterator[Any]:
         space = function.__globals__
-        yield self.numbers.setdefault(-id(space), len(self.numbers))  # shared, but not walked
+        yield self._number(-id(space))  # shared, but not walked
         uses = global_uses(function.__code__)
         for name, *attributes in uses:
             if name in space:
@@ -438,28 +335,6 @@ def _cannot_be_loaded(module: str) -> bool:
 
 def _pickler() -> Any:
     return new_pickler(io.BytesIO(), Contents())
-
-
-def _encoded(plain: Any) -> bytes:
-    """Version 2 is the last that ignores identity. No encoding begins with `#` or `@`."""
-    return marshal.dumps(plain, 2)
-
-
-def _plain_containers(items: Collection[Any]) -> list[Any] | None:
-    """The lists and dicts in these items; None if they hold anything but atoms, or lie too deep."""
-    found: list[Any] = []
-    for _ in range(RUN_DEPTH):
-        kinds = set(map(type, items))
-        if kinds <= ATOMS or not kinds <= _PLAIN:
-            return found if kinds <= ATOMS else None
-        inner = [one for one in items if type(one) not in ATOMS]
-        mutable = [one for one in inner if type(one) is not tuple]
-        if len(set(map(id, mutable))) < len(mutable):  # else cycles would multiply
-            return None
-        found += mutable
-        values = (one.values() for one in mutable if type(one) is dict)
-        items = list(chain.from_iterable(chain(inner, values)))
-    return None
 
 
 def _annotations(kind: type) -> object:

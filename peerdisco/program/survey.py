@@ -68,12 +68,14 @@ class Findings:
         root: The version of the first value itself.
         objects: The ids of its mutable objects, without those that only its globals have.
         tied: The variables that have such an object in common with another, or with that value.
+        aliases: The (label, name, version) of those whose value itself is that object, by its id.
     """
 
     root: bytes = b""
     versions: Versions = field(default_factory=dict)
     objects: frozenset[int] = frozenset()
     tied: tuple[tuple[str, str], ...] = ()
+    aliases: dict[int, list[tuple[str, str, bytes]]] = field(default_factory=dict)
 
 
 class Survey:
@@ -100,11 +102,12 @@ class Survey:
         self._seeks_subclasses = False
 
     def of(self, value: object, others: Iterable[object] = (), *, ties: bool = False) -> Findings:
-        """Survey a value, and what else is sent with it. `ties` also finds `objects` and `tied`."""
+        """Survey a value, and what else is sent with it. `ties` also finds who shares objects."""
         found = Findings()
         self._versions, self._classes, self._seeks_subclasses = found.versions, [], False
         self._due = [*((_ROOT, "others", one) for one in others), (_ROOT, _ROOT, value)]
         held: dict[tuple[str, str], dict[int, object]] = {}
+        values: list[tuple[int, tuple[str, str, bytes]]] = []
         while self._due:
             label, name, one = self._due.pop()
             counts_ties = ties and (label or not name)
@@ -113,6 +116,7 @@ class Survey:
             )
             if label:
                 found.versions[label][name] = version
+                values.append((id(one), (label, name, version)))
             elif name != "bases":
                 found.root += version
         for kind in self._classes if self._seeks_subclasses else ():
@@ -124,6 +128,9 @@ class Survey:
             found.objects = frozenset(held[_ROOT, _ROOT])
             tied = (at for at, some in held.items() if any(counts[key] > 1 for key in some))
             found.tied = tuple(at for at in tied if at[0])
+            for key, variable in values:
+                if counts[key] > 1:
+                    found.aliases.setdefault(key, []).append(variable)
         return found
 
     def forget(self) -> None:

@@ -21,7 +21,16 @@ from zstandard import ZstdError
 from peerdisco.class_ids import id_of
 from peerdisco.dataflow.files import Files
 from peerdisco.items.blocks import Content, Entry, Setup
-from peerdisco.items.parcels import ROOT, VALUE, Reference, Role, Table, Trailer, key_of, trailer_of
+from peerdisco.items.parcels import (
+    VALUE,
+    Loaded,
+    Reference,
+    Role,
+    Table,
+    Trailer,
+    key_of,
+    trailer_of,
+)
 from peerdisco.items.shared import Mapped
 from peerdisco.library_notes import UNLOADABLE
 from peerdisco.messages import Batch
@@ -32,7 +41,7 @@ from peerdisco.worker.item_taking import OldResults, Taken
 from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.ranged_file import InputError
-from peerdisco.worker.variables import Assignment, Assignments, Variables, absences
+from peerdisco.worker.variables import MISSING, Assignment, Assignments, Variables, absences
 from peerdisco_common.bounded import BoundedDict
 
 DEFINITIONS_MAX = 256
@@ -53,29 +62,12 @@ SLOW_COPYING = (
 )
 
 
-@dataclass(slots=True)
-class _Loaded:
-    """A parcel, with all those in it.
+@dataclass(slots=True, eq=False)
+class _Loaded(Loaded):
+    """With the assignments of the parcels in it, and the `Variables.stamp` when all were made."""
 
-    Attributes:
-        named: Its value, and extras that must stay alive.
-        stamp: That of the `Variables` when all its assignments were last made.
-        inner: The parcels that it refers to.
-        memo: That of its unpickler, for `Member`s.
-    """
-
-    named: Any = None
     assignments: Assignments = field(default_factory=dict)
     stamp: object = None
-    inner: dict[Reference, _Loaded] = field(default_factory=dict)
-    memo: Any = None
-
-    def member(self, index: int) -> Any:
-        if index == ROOT:
-            return self.named[VALUE]
-        if not isinstance(self.memo, dict):
-            self.memo = self.memo.copy()
-        return self.memo[index]
 
 
 class ItemLoader:
@@ -175,7 +167,7 @@ class ItemLoader:
         """The function, the arguments and the keywords of an item. Raises anything."""
         self._classes = []
         unpickler = _ItemUnpickler(io.BytesIO(data))
-        unpickler.resolve, unpickler.resolved = self._resolved, {}
+        unpickler.outside = partial(Loaded().object_for, load=self._resolved)
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
         for loaded in self._classes:
             bases = set(map(id, loaded.named[VALUE].__mro__))
@@ -229,6 +221,18 @@ class ItemLoader:
                 self.warning = SLOW_COPYING.format(type(value).__name__)
         return loaded
 
+    def _outside(self, outer: _Loaded, given: Any) -> Any:
+        if type(given) is not list:
+            return outer.object_for(given, partial(self._within, outer))
+        value, *variables = given  # an `Alias`
+        for label, name, version in variables:
+            if (own := self._variables.sent(self._holder(label), name, version)) is not MISSING:
+                return own
+        return value
+
+    def _holder(self, label: str) -> Any:
+        return (self._definitions and self._definitions.get(label)) or CLASSES.get(label)
+
     def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
         inner = self._resolved(reference)
         outer.assignments = inner.assignments | outer.assignments
@@ -267,7 +271,7 @@ class ItemLoader:
             admits = partial(self._admits, trailer, loaded)
             buffers = trailer.views(view)
             unpickler = _ParcelUnpickler(file, definitions, trailer.modules, buffers, admits)
-        unpickler.resolve, unpickler.resolved = partial(self._within, loaded), loaded.inner
+        unpickler.outside = partial(self._outside, loaded)
         try:
             loaded.named = unpickler.load()
         finally:
@@ -275,9 +279,7 @@ class ItemLoader:
         if reference[1] == Role.COMPOSITE:
             loaded.memo = unpickler.memo
         if definitions and trailer.versions:
-            absent = absences(
-                trailer.versions, lambda one: definitions.get(one) or CLASSES.get(one)
-            )
+            absent = absences(trailer.versions, self._holder)
             loaded.assignments = absent | loaded.assignments
             self._variables.assign(absent, self._leader.assignments if self._leader else ())
         return loaded
@@ -314,19 +316,11 @@ def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearr
 
 
 class _Resolving:
-    """Loads each parcel once for a pickle."""
-
-    resolve: Callable[[Reference], _Loaded]
-    resolved: dict[Reference, _Loaded]
+    outside: Callable[[Any], Any]
 
     def persistent_load(self, given: Any, /) -> Any:
-        """The object for a `Reference` or a `Member`."""
-        (reference, *way), index = ((given,), ROOT) if len(given) == 3 else given
-        if (loaded := self.resolved.get(reference)) is None:
-            loaded = self.resolved[reference] = self.resolve(reference)
-        for step in way:
-            loaded = loaded.inner[step]
-        return loaded.member(index)
+        """The object for a `Reference`, a `Member` or an `Alias`."""
+        return self.outside(given)
 
 
 class _ItemUnpickler(_Resolving, pickle.Unpickler):

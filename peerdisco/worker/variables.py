@@ -89,6 +89,12 @@ class Variables:
             _put(one.holder, one.name, value)
         return value is one.value
 
+    def sent(self, holder: Any, name: str, version: bytes) -> Any:
+        """The object that a variable has got with that version, or `MISSING`."""
+        known = self._holders.get(id(holder))
+        last, value = known.assigned.get(name, (None, None)) if known else (None, None)
+        return value if last == version else MISSING
+
     def keep_initial(self, modules: Iterable[ModuleType]) -> None:
         """After the initializer: what it has left stands for the versions that it began with."""
         for module in modules:

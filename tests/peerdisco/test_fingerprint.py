@@ -15,8 +15,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.program.fingerprint import RUN_ITEMS, Fingerprint, Unkeyable
+from peerdisco.program.fingerprint import Fingerprint, Unkeyable
 from peerdisco.program.modules import own_modules_by_value
+from peerdisco.program.value_hash import RUN_ITEMS
 
 ATOMS = [None, ..., 0, 1, 1.0, True, False, 0.0, -0.0, 1j, 2**70, "", "1", "#", "\udc80", b"", b"1"]
 ATOMS += ["list", "tuple", float("nan"), float("inf"), decimal.Decimal(1), decimal.Decimal("1.0")]
@@ -173,7 +174,7 @@ class Endless:
 
 
 def test_what_cannot_be_pickled_is_refused(monkeypatch):
-    monkeypatch.setattr("peerdisco.program.fingerprint.DEPTH_MAX", 500)
+    monkeypatch.setattr("peerdisco.program.value_hash.DEPTH_MAX", 500)
     for value in (threading.current_thread(), (one for one in ()), Endless()):
         with pytest.raises(Unkeyable, match=type(value).__name__):
             digest({"a": [value]})

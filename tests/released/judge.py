@@ -43,6 +43,7 @@ SELECTING = (
 class Listed(NamedTuple):
     reason: str
     raises: list[str]
+    is_certain: bool
 
 
 def main():
@@ -88,7 +89,7 @@ def exceptions(version):
     reasons = [(one, f"corrected: {one['wrong']}") for one in listed.get("corrected", ())]
     reasons += [(one, f"changed by {one['by']}: {one['what']}") for one in listed["changed"]]
     return {
-        test: Listed(reason, one.get("raises", ["AssertionError"]))
+        test: Listed(reason, one.get("raises", ["AssertionError"]), not one.get("sometimes"))
         for one, reason in reasons
         for test in one["tests"].get(version, ())
     }
@@ -125,7 +126,7 @@ class Judge:
     def pytest_collection_modifyitems(self, items):
         for item in items:
             if entry := self._entry(item):
-                item.add_marker(pytest.mark.xfail(reason=entry.reason, strict=True))
+                item.add_marker(pytest.mark.xfail(reason=entry.reason, strict=entry.is_certain))
         if self._option.sample:
             items[:] = [item for item in items if zlib.crc32(item.nodeid.encode()) % SAMPLE == 0]
 

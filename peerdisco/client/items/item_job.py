@@ -31,6 +31,7 @@ from peerdisco.client.errors import (
 from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.resuming import resumption_of
+from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job, warn_within_task
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.progress import show_new
@@ -44,7 +45,6 @@ from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure as Failure
 from peerdisco.items.blocks import BlockMaker, Call, CallMaker, Function
 from peerdisco.items.parcels import Part
-from peerdisco.items.resuming import Resumed
 from peerdisco.items.sharing import Sharer
 from peerdisco.job_options import OPTIONS, BadOption, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable

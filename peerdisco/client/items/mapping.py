@@ -28,12 +28,12 @@ from peerdisco.client.errors import (
 )
 from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.item_job import Failure, ItemJob
+from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import NOT_FOUND, Job
 from peerdisco.client.jobs.future import VERSION_NEVER
 from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
-from peerdisco.items.resuming import Resumed
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_webui.rest.jobs import DoneBatch, JobView

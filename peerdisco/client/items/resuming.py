@@ -8,8 +8,8 @@ from functools import partial
 from peerdisco import jobpack
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
+from peerdisco.client.items.resumption import Resumption
 from peerdisco.client.jobs.plain_names import instead_of_shorthand
-from peerdisco.items.resuming import Resumption
 from peerdisco_common.urls import blob_id
 from peerdisco_webui.rest.jobs import DoneBatch
 

@@ -17,13 +17,13 @@ from typing import Any
 
 import msgspec
 
+from peerdisco.client.items.resumption import Resumption
 from peerdisco.client.names import input_tag
 from peerdisco.coordination.state.batches import IDLE_S
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure
 from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.items.parcels import Part
-from peerdisco.items.resuming import Resumption
 from peerdisco.items.sharing import Sharer
 from peerdisco.job_options import checked
 from peerdisco.messages import Block, RunOptions

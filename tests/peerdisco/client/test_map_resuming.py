@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 import peerdisco
 from peerdisco import BadJob, Job, Map, Refused, jobpack
-from peerdisco.items import resuming
+from peerdisco.client.items import resumption
 from peerdisco_common.urls import blob_id
 from peerdisco_webui.rest.jobs import JobResults
 
@@ -118,8 +118,8 @@ def test_a_killed_map_is_resumed_and_so_is_one_that_has_copied_nothing_yet(clust
 
 @pytest.mark.parametrize("listed_max", [100_000, 1])
 def test_many_shuffled_items_get_their_own_values(cluster, monkeypatch, listed_max):
-    monkeypatch.setattr(resuming, "PIECE_BYTES", 5000 if listed_max == 1 else 50_000)
-    monkeypatch.setattr(resuming, "LISTED_MAX", listed_max)
+    monkeypatch.setattr(resumption, "PIECE_BYTES", 5000 if listed_max == 1 else 50_000)
+    monkeypatch.setattr(resumption, "LISTED_MAX", listed_max)
     count = 4000 if listed_max == 1 else 300
 
     def flawed(number):

@@ -63,13 +63,16 @@ class Nodes:
     """Starts nodes for a single test."""
 
     def __init__(self, root):
-        self.root = root
+        self.root = self._logs = root
         self._started: list[DaemonProcess] = []
 
     def __call__(self, name, *options, join=None, wait=True, fork=True):
         """Start a node; with `wait`, until it is ready; without `fork`, in a new interpreter."""
         node = (ForkedDaemon if fork else DaemonProcess)(self.root, name, options)
         self._started.append(node)
+        if self.root != self._logs and not node.log.is_symlink():
+            # A test has moved the nodes to a disk that it fills, where a log would lose its end.
+            node.log.symlink_to(self._logs / node.log.name)
         node.start(join)
         if wait:
             node.wait_ready()

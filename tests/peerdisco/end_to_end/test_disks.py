@@ -65,8 +65,6 @@ def test_a_full_disk_loses_no_acknowledged_data(
     small_disk, nodes, connect_to, until, peerdisco, tmp_path
 ):
     """First a file is too big, then the disk is full, then even the reserve is gone."""
-    # Elsewhere: on the full disk the log would end with its last page, perhaps within a line.
-    (small_disk / "full.log").symlink_to(tmp_path / "full.log")
     node = nodes("full")
     rng = random.Random(3)
     kept = rng.randbytes(1 << 20)

@@ -147,8 +147,8 @@ def test_writes_that_would_be_lost_are_refused(call, tmp_path, size):
     numpy = pytest.importorskip("numpy")
     output = numpy.memmap(tmp_path / "output", "i8", "w+", shape=size)
     output[0] = 7
-    views = (output, output[::2], numpy.asarray(output), peerdisco.shared(numpy.array(output)))
-    for view in views:
+    shared = map(peerdisco.shared, (numpy.array(output), numpy.array(output)[::2]))
+    for view in (output, output[::2], numpy.asarray(output), *shared):
         assert call(lambda array: int(array[0]), view) == 7
         with pytest.raises(ValueError, match=r"(?s)read-only.*memmap"):
             call(lambda array: array.fill(1), view)
@@ -266,6 +266,44 @@ def test_a_part_of_an_own_kind_of_array_is_the_argument_beside_it(size):
     samples = Samples()
     pairs = [(samples, samples.labels)] * 3
     assert results(lambda pair: pair[0].labels is pair[1], pairs) == [True] * 3
+
+
+class Absent:
+    pass
+
+
+ABSENT = Absent()
+
+
+class Row:
+    def get(self, default=UNSET, *, others=(ABSENT,)):
+        return default is UNSET and others[0] is ABSENT
+
+
+class Column:
+    get = lambda self, default=UNSET: default is UNSET  # noqa: E731
+
+
+def test_defaults_among_the_arguments_are_the_globals_that_the_function_has_too(call):
+    def named(getters):
+        return [get() for get in getters], UNSET is not ABSENT
+
+    def with_default(getters, own=UNSET):
+        return [get() for get in getters], own is UNSET
+
+    getters = Row().get, Column().get, lambda one=UNSET: one is UNSET
+    for function in (named, with_default, lambda some: ([get() for get in some], True)):
+        expected = [function(getters)] * 2
+        assert expected == results(function, [getters] * 2)
+        assert expected == [call(function, getters) for _ in range(2)]
+
+
+@pytest.mark.parametrize("size", [3, 200_000])
+def test_a_cell_of_a_table_is_the_argument_beside_it(size):
+    pandas = pytest.importorskip("pandas")
+    table = pandas.DataFrame({"number": range(size), "tags": [["a"], *[None] * (size - 1)]})
+    pairs = [(table, table.at[0, "tags"])] * 3
+    assert results(lambda pair: pair[0].at[0, "tags"] is pair[1], pairs) == [True] * 3
 
 
 def test_a_cloudpickle_without_what_we_use_of_it_is_refused(monkeypatch):

@@ -17,8 +17,8 @@ from itertools import groupby
 from typing import Any, NamedTuple, Protocol
 
 from peerdisco import jobpack
+from peerdisco.client.items.item_keys import ItemKeys, Read
 from peerdisco.items.blocks import LOGGED_BYTES_MAX, RUN, Content, Plan, Setup, Store, located
-from peerdisco.items.item_keys import ItemKeys, Read
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block
 
 PIECE_BLOBS = 256
@@ -124,11 +124,11 @@ class Resumption:
         for block in blocks:
             data = block.data or self._read(block.url)
             if (plan := Content.of(data, self._item_keys.plain).plan) is None:
-                keys += keys_of(data, setup.table)
+                keys += keys_of(data, setup)
                 places += [_UNFINISHED] * block.count
                 continue
             if plan.source != source:
-                source, found = plan.source, keys_of(self._read(plan.source), setup.table)
+                source, found = plan.source, keys_of(self._read(plan.source), setup)
             keys += found[plan.skip : plan.skip + block.count]
             bases = [self._base(url, size) for url, size in plan.results]
             for place in plan.places:

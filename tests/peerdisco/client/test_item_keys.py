@@ -1,6 +1,7 @@
 """Items have the same key only if their arguments are the same, and then in every process."""
 
 import copy
+import itertools
 import os
 import pickle
 import subprocess
@@ -13,8 +14,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from peerdisco.client.items.item_keys import ItemKeys
 from peerdisco.items.blocks import BlockMaker
-from peerdisco.items.item_keys import ItemKeys
+from peerdisco.program.value_hash import ValueHash
 
 ATOMS = st.sampled_from(
     [0, 1, 0.0, -0.0, 1.0, True, False, None, 1j, "", "a", b"a", "\udcff", 2**70, Decimal(1)]
@@ -42,7 +44,7 @@ def keys(values, function=print):
     maker = BlockMaker(store, {})
     blocks = maker.of_items(function, [(value,) for value in values])
     of_block = ItemKeys(blobs.__getitem__).of_block
-    found = [key for b in blocks for key in of_block(b.data or blobs[b.url], maker.setup.table)]
+    found = [key for b in blocks for key in of_block(b.data or blobs[b.url], maker.setup)]
     assert None not in found
     return found
 
@@ -82,6 +84,40 @@ def test_a_value_has_one_key_whether_items_share_it_or_not():
         assert 2 == len(set(keys([table, table, changed, changed])))
 
 
+def test_equal_copies_within_large_values_are_not_one_object():
+    large, padding = [[0]] + [0.5] * 40_000, [0.25] * 40_000
+    first, second = [large, *padding], [copy.deepcopy(large), *padding, 1]
+    assert are_distinct((first, second), (first, [large, *padding, 1]))
+
+
+def test_an_object_that_comes_again_is_told_from_its_neighbours():
+    first, second = [], []
+    pair = (first,)
+    assert are_distinct([first, pair, second, pair], [first, pair, second, (second,)])
+
+
+class Late:
+    """Its state is set by a call whose result the pickle drops."""
+
+    def __init__(self, state):
+        self.state = state
+
+    def __reduce__(self):
+        return Late, (0,), self.state, None, None, Late.__init__
+
+
+def test_what_a_setter_of_state_gets_counts():
+    assert are_distinct(Late(1), Late(2), [Late(1), Late(2)], [Late(2), Late(1)])
+
+
+def test_a_large_value_is_hashed_once_wherever_the_items_have_it(monkeypatch):
+    entered, enter = itertools.count(), ValueHash._enter
+    monkeypatch.setattr(ValueHash, "_enter", lambda *given: (next(entered), enter(*given))[1])
+    rows = [[number] for number in range(12_000)]
+    assert are_distinct(*({"before": [[]] * n, "rows": rows, "row": rows[n]} for n in range(50)))
+    assert next(entered) < 2 * len(rows)
+
+
 def test_arrays_differ_by_any_element_their_type_and_their_shape():
     numpy = pytest.importorskip("numpy")
     for size in (10, 10_000, 300_000):
@@ -98,6 +134,8 @@ def test_closures_differ_by_their_variables_and_their_code():
 
     one = adder(1)
     assert are_distinct(one, adder(2), adder(1.0), lambda n: n + 1, (one, one), (one, adder(1)))
+    rows, others = [1], [2]
+    assert are_distinct((rows, adder(rows)), (others, adder(others)), (rows, adder([1])))
     assert keys([adder(1)]) == keys([adder(1)], partial(print, end=""))
 
 
@@ -113,7 +151,7 @@ def test_nothing_that_a_pickle_names_is_called():
 
 PROGRAM = """
 import dataclasses, enum, collections
-from tests.peerdisco.items.test_item_keys import keys
+from tests.peerdisco.client.test_item_keys import keys
 LIMIT = 3
 def helper(x): return x in {"a", "b", "c"} or x < LIMIT
 class Colour(enum.Enum):

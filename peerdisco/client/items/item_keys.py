@@ -1,0 +1,238 @@
+"""The *key* of an item: a hash of its arguments, by which a resumed map finds its earlier result.
+
+It is the `ValueHash` of the item as `stand_ins.py` loads it, so an ordinary map need not record it.
+Two items have the same key only if a worker would build them in the same way, whatever has become a
+parcel. Next: `resumption.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import product
+from typing import Any
+
+from blake3 import blake3
+
+from peerdisco.client.items.stand_ins import Built, Named, StandIns
+from peerdisco.items.blocks import Content, Setup
+from peerdisco.items.parcels import KEY_BYTES, VALUE, Loaded, Reference, Role, Table, trailer_of
+from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN
+from peerdisco.program.value_hash import Parts, ValueHash, encoded
+
+Read = Callable[[str], bytes]
+"""The content of a blob."""
+
+_DEFINITION = "definition"
+
+
+class _Unreadable(Exception):
+    """Reading a blob has failed, which says nothing about an item."""
+
+
+@dataclass(slots=True, eq=False)
+class _Parcel(Loaded):
+    """One whose value is of stand-ins.
+
+    Attributes:
+        within: Itself and all in it, by the ids of their values.
+        walked: Its hash, and the walk that has made it.
+    """
+
+    within: dict[int, _Parcel] = field(default_factory=dict)
+    walked: tuple[bytes, _Walk] | None = None
+
+
+_Cache = dict[Reference, _Parcel | None]
+
+
+class ItemKeys:
+    """Computes keys, also of the items of several jobs.
+
+    A parcel is read and hashed once for all blocks in a row that have it.
+
+    Args:
+        ignored: How many of each item's first arguments do not count.
+    """
+
+    def __init__(self, read: Read, ignored: int = 0) -> None:
+        self._read = read
+        self._ignored = ignored
+        self._stand_ins = StandIns()
+        self.plain = self._stand_ins.plain
+        self._table: Table = {}
+        self._function: Reference | None = None
+        self._cache: _Cache = {}
+
+    def of_block(self, data: bytes, setup: Setup) -> list[bytes | None]:
+        """The key of each item; None if it has none. Raises what `read` raises, and ZstdError."""
+        content = Content.of(data, self.plain)
+        self._table, self._function = setup.table | content.table, setup.function
+        self._cache = {at: one for at, one in self._cache.items() if at[0] in self._table}
+        try:
+            return [self._key(one) for _, group in content.groups for one in self.plain(group)]
+        except _Unreadable as error:
+            raise error.args[0] from None
+
+    def _key(self, entry: Any) -> bytes | None:
+        if type(entry) is tuple:
+            with suppress(ValueError):  # unless it has numbers of numpy
+                return blake3(encoded(entry[self._ignored :])).digest(KEY_BYTES)
+        item, holders = _Parcel(), list[Any]()
+        try:
+            arguments = entry
+            if type(entry) is bytearray:
+                arguments = self.plain(bytes(entry))
+            elif type(entry) is bytes:
+                _, arguments, _ = self._stand_ins.load(entry, self._of_call(item, holders))[0]
+            arguments = tuple(arguments[self._ignored :])
+            if not holders and all(map(_is_small, arguments)):
+                return blake3(encoded(arguments)).digest(KEY_BYTES)
+            return _Walk(item.within).of((holders, arguments))[-KEY_BYTES:]
+        except (_Unreadable, MemoryError):
+            raise
+        except Exception:  # it needs more than a stand-in
+            return None
+
+    def _of_call(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
+        """Skips the map's function. A part of a parcel counts with the whole, put in `holders`."""
+        reached: set[Reference] = set()
+        is_function = True
+
+        def outside(given: Any) -> Any:
+            nonlocal is_function
+            is_first, is_function = is_function, False
+            if is_first and given == self._function:
+                return None
+            if len(given) == 2 and (holder := given[0][0]) not in reached:
+                holders.append(self._outside(item, self._cache, holder))
+                reached.add(holder)
+            elif not is_first:
+                reached.add(given)
+            return self._outside(item, self._cache, given)
+
+        return outside
+
+    def _outside(self, outer: _Parcel, cache: _Cache, given: Any) -> Any:
+        if type(given) is int:  # within a shared value
+            return self._stand_ins.new("shared", given)
+        if type(given) is list:  # an `Alias`
+            return given[0]
+        return outer.object_for(given, partial(self._inner, outer, cache))
+
+    def _inner(self, outer: _Parcel, cache: _Cache, reference: Reference) -> _Parcel:
+        if reference not in cache:
+            cache[reference] = None  # so a failure is not repeated for each item
+            cache[reference] = self._load(reference, cache)
+        if (parcel := cache[reference]) is None:
+            raise ValueError("the parcel has no key")
+        if not outer.within.keys().isdisjoint(parcel.within):  # a worker would load two copies
+            parcel = self._load(reference, {})
+        outer.within |= parcel.within
+        return parcel
+
+    def _load(self, reference: Reference, cache: _Cache) -> _Parcel:
+        key, role, _ = reference
+        place, parcel = self._table[key], _Parcel()
+        try:
+            content = memoryview(bytearray(self._read(place) if isinstance(place, str) else place))
+        except Exception as error:
+            raise _Unreadable(error) from None
+        trailer = trailer_of(content)
+        named, parcel.memo = self._stand_ins.load(
+            content[: trailer.pickle_bytes],
+            partial(self._outside, parcel, cache),
+            trailer.views(content),
+        )
+        value = named if role == Role.SHARED else _without_long_text(named[VALUE])
+        is_library = type(value) is Named and value.parts[0] == "name" and len(named) == 1
+        if role & (Role.DEFINITION | Role.SHARED) and not is_library:
+            if role & Role.ARGUMENT and type(value) is tuple:  # a whole call
+                return _Parcel({VALUE: value}, within=parcel.within)
+            digest = _Walk(parcel.within).of(named)
+            return _Parcel({VALUE: self._stand_ins.new(_DEFINITION, digest)})
+        parcel.named = {VALUE: value}
+        if type(value) not in (Named, *SCALARS, str, bytes):
+            parcel.within[id(value)] = parcel
+        return parcel
+
+
+class _Walk(ValueHash):
+    """The hash of a value is the same wherever it stands, so that of a parcel is made only once.
+
+    For that, an object that comes again counts by its distance from the last new one.
+    """
+
+    def __init__(self, parcels: Mapping[int, _Parcel]) -> None:
+        super().__init__()
+        self._parcels = parcels
+        self._equals: dict[bytes, list[Named]] = {}
+        self.layers = [(0, self.numbers)]
+        """The objects so far, with those of parcels: what to add to their numbers, and these."""
+
+    def _token(self, value: Any) -> bytes | None:
+        if type(value) is Named and value.parts[0] == _DEFINITION:
+            # Equal closures have variables of their own, so they are numbered.
+            if value not in (equals := self._equals.setdefault(digest := value.parts[1], [])):
+                equals.append(value)
+            return b"=%b%d;" % (digest, equals.index(value))
+        for first, numbers in self.layers:
+            if id(value) in numbers:
+                self.count += 1  # so what contains it is not taken for the same elsewhere
+                return b"@%d;" % (self.count - first - numbers[id(value)])
+        if (parcel := self._parcels.get(id(value))) is not None:
+            return self._of_parcel(parcel, value)
+        return self._known.get(id(value))
+
+    def _of_parcel(self, parcel: _Parcel, value: object) -> bytes | None:
+        """None if some of its objects have been met."""
+        if parcel.walked is None:
+            walk = _Walk({at: one for at, one in parcel.within.items() if one is not parcel})
+            parcel.walked = walk.of(value), walk
+        digest, walk = parcel.walked
+        pairs = product(self.layers, walk.layers)
+        if not all(ours.keys().isdisjoint(its.keys()) for (_, ours), (_, its) in pairs):
+            return None
+        self.layers += ((self.count + first, some) for first, some in walk.layers if some)
+        self.count += walk.count
+        return digest
+
+    def _is_mutable(self, value: Any) -> bool:
+        return not value.is_value if type(value) in (Built, Named) else super()._is_mutable(value)
+
+    def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
+        """Each container has its own hash, since it might be a parcel."""
+        if SCALARS.issuperset(map(type, items)) or all(map(_is_small, items)):
+            yield from (True, encoded(items))
+        else:
+            yield from (False, *map(_without_long_text, items))
+
+    def _consists_of(self, value: Any) -> Parts:
+        if type(value) in (Built, Named):
+            return "built", *self._in_runs(value.parts)
+        return "buffer", blake3(value).digest()
+
+    def _outline(self, value: Any) -> Parts:
+        return value.parts if type(value) in (Built, Named) else ()
+
+
+def _is_small(value: Any) -> bool:
+    kind = type(value)
+    if kind is memoryview:  # within a pickle it would be bytes, and `marshal` takes it for that
+        return bool(value.readonly and len(value) < SHARED_BYTES_MIN)
+    return kind in SCALARS or (kind in (str, bytes) and len(value) < SHARED_BYTES_MIN)
+
+
+def _without_long_text(value: Any) -> Any:
+    """A stand-in with the hash of a long text; else the value."""
+    kind = type(value)
+    if kind not in (str, bytes) and not (kind is memoryview and value.readonly):
+        return value
+    if _is_small(value):
+        return bytes(value) if kind is memoryview else value
+    data = value.encode(errors="surrogatepass") if kind is str else value
+    text = Built("str" if kind is str else "bytes", blake3(data).digest())
+    text.is_value = True
+    return text

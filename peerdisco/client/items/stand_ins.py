@@ -1,0 +1,151 @@
+"""Unpickles items without importing or calling anything, since anybody may have pickled them.
+
+Whatever a pickle names or builds gets an inert *stand-in*, which notes how it was built. That
+leaves out what varies between runs of a program: file names, line numbers and the ids of classes.
+Next: `item_keys.py`.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+import weakref
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from peerdisco import cloudpickle_internals as internals
+from peerdisco.program.pickling import LABEL
+from peerdisco_common.bounded import BoundedDict
+
+NAMES_MAX = 4096
+"""Names whose stand-ins are not made again."""
+
+_VALUE_MODULES = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
+_VALUE_NAMES = frozenset({"builtins.complex", "builtins.range", "numpy.dtype", "numpy.scalar"})
+"""What these build is no more than its value, so it does not matter who shares it."""
+
+_CODE_ARGUMENTS = 18
+_CODE_PLACES = (10, 13, 14)
+"""Among the arguments of a code object: its file, its first line, and its table of lines."""
+
+
+class Built:
+    """Stands for an object: what was called to make it, and what was done to it afterwards."""
+
+    __slots__ = ("__weakref__", "is_value", "parts")
+
+    def __init__(self, *parts: Any) -> None:
+        self.parts = list(parts)
+        self.is_value = getattr(parts[0], "makes_values", False)
+
+    def __call__(self, *arguments: Any) -> Built:
+        """What calling the object gives."""
+        if self.parts[1:] == [("CodeType",)] and len(arguments) == _CODE_ARGUMENTS:
+            arguments = tuple(one for n, one in enumerate(arguments) if n not in _CODE_PLACES)
+        return Built(self, arguments)
+
+    def __setstate__(self, state: Any) -> None:
+        self.parts += "state", state
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        self.parts += "item", key, value
+
+    def extend(self, values: Iterable[Any]) -> None:
+        """For the unpickler."""
+        for value in values:
+            self.parts += "append", value
+
+
+class Named(type):
+    """Stands for whatever a pickle may use as a class: a name, a definition, a new class."""
+
+    parts: list[Any]
+    called: Callable[[Any, tuple[Any, ...]], Any]
+    is_value = True
+    makes_values = False
+    internal = ""
+    """Its name, if it is one of cloudpickle's."""
+
+    def __call__(cls, *arguments: Any) -> Any:
+        """What calling it gives."""
+        return cls.called(cls, arguments)
+
+
+class StandIns:
+    """Loads pickles, also while it loads another."""
+
+    def __init__(self) -> None:
+        self._names: BoundedDict[tuple[str, str], Named] = BoundedDict(NAMES_MAX)
+        self._pairs: list[tuple[weakref.ref[Built], Named, tuple[Any, ...]]] = []
+
+    def load(
+        self, data: Any, outside: Callable[[Any], Any] = repr, buffers: Any = None
+    ) -> tuple[Any, Any]:
+        """The value of a pickle, and its memo. `outside` loads persistent ids."""
+        unpickler = _Unpickler(io.BytesIO(data), buffers=buffers)
+        unpickler.named, unpickler.outside = self._named, outside
+        outer, self._pairs = self._pairs, []
+        try:
+            value = unpickler.load()
+            for result, called, (first, state) in self._pairs:
+                # A pickle drops the result of a call that sets the state of its first argument.
+                if result() is None and type(first) in (Built, Named):
+                    first.parts += "set", called, state
+            return value, unpickler.memo
+        finally:
+            self._pairs = outer
+
+    def plain(self, data: bytes) -> Any:
+        """The value of a pickle that refers to no parcel."""
+        return self.load(data)[0]
+
+    def new(self, *parts: Any) -> Named:
+        """A stand-in that consists of these."""
+        return Named("", (), {"parts": list(parts), "called": self._call, "__new__": _new})
+
+    def _named(self, module: str, name: str) -> Named:
+        if (found := self._names.use((module, name))) is None:
+            found = self._names[module, name] = self.new("name", module, name)
+            top = module.partition(".")[0]
+            found.makes_values = top in _VALUE_MODULES or f"{top}.{name}" in _VALUE_NAMES
+            found.internal = name if module == internals.MODULE else ""
+        return found
+
+    def _call(self, called: Named, arguments: tuple[Any, ...]) -> Any:
+        match called.internal, arguments:
+            case internals.MAKE_CLASS | internals.MAKE_ENUM, (*others, _, extra):
+                made = self.new("class", called, *others, extra)
+                made.is_value = False
+                return made
+            case internals.MAKE_TYPE_VARIABLE, (*others, _):
+                arguments = tuple(others)
+            case internals.MAKE_FUNCTION, (_, dict(module), *_):
+                _drop(module, "__file__", "__path__", LABEL)  # those that it uses are in its state
+            case internals.FILL_FUNCTION, (_, (_, dict(slots))):
+                _drop(slots, internals.SUBMODULES)
+            case internals.FILL_CLASS, (_, (dict(attributes), _)):
+                _drop(attributes, "__firstlineno__", "__slotnames__")
+        built = Built(called, arguments)
+        if len(arguments) == 2:
+            self._pairs.append((weakref.ref(built), called, arguments))
+        return built
+
+
+class _Unpickler(pickle.Unpickler):
+    named: Callable[[str, str], Named]
+    outside: Callable[[Any], Any]
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        return self.named(module, name)
+
+    def persistent_load(self, given: Any, /) -> Any:
+        return self.outside(given)
+
+
+def _new(kind: type, /, *arguments: Any, **keywords: Any) -> Built:
+    return Built(kind, "new", arguments, *keywords.items())
+
+
+def _drop(mapping: dict[str, Any], *names: str) -> None:
+    for name in names:
+        mapping.pop(name, None)

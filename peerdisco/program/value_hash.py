@@ -1,0 +1,201 @@
+"""`ValueHash`: the one hash by which values of different runs are compared.
+
+It does not depend on addresses, on hash seeds or on which equal texts are one object. It does on
+which mutable objects are. Jobs store such hashes, so their encoding must stay as it is.
+Next: `fingerprint.py` for a program's objects, `client/items/item_keys.py` for pickled ones.
+"""
+
+from __future__ import annotations
+
+import marshal
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, count, islice
+from types import CodeType, EllipsisType, NoneType
+from typing import Any, NamedTuple
+
+from blake3 import blake3
+
+DEPTH_MAX = 100_000
+"""Pickling gives up long before. An object may reduce to new objects without end."""
+ORDER_DEPTH = 8
+"""How deep the members of a set are compared to order them. A tie can only cause a miss."""
+RUN_ITEMS, RUN_DEPTH = 1024, 5
+"""So many items are encoded at once, if they are atoms in at most so many levels of containers."""
+
+ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
+_PLAIN = ATOMS | {tuple, list, dict}
+_IMMUTABLE = frozenset({tuple, frozenset, slice, CodeType})
+"""Whether two equal ones are the same object is up to the compiler."""
+
+Parts = Iterable[Any]
+
+
+class _Frame(NamedTuple):
+    """A value whose parts are being hashed; `numbered` objects were met before it."""
+
+    value: Any
+    parts: Iterator[Any]
+    hash: blake3
+    numbered: int
+
+
+class ValueHash(ABC):
+    """Walks through atoms and built-in containers; a subclass says what other objects consist of.
+
+    Args:
+        sought: Bytes to look for in the texts.
+
+    Attributes:
+        numbers: The mutable objects so far, by their ids, numbered as they were met.
+        count: The number of the next one.
+        found: Those of `sought` that it has met.
+        path: After an error, the values that led to it, each a part of the one before.
+    """
+
+    def __init__(self, *, sought: Collection[bytes] = ()) -> None:
+        self.numbers: dict[int, int] = {}
+        self.count = 0
+        self.found: set[bytes] = set()
+        self.path: list[Any] = []
+        self._sought = sought
+        self._known: dict[int, bytes] = {}
+        self._sketches: dict[tuple[int, int], bytes] = {}
+        self._alive: list[object] = []  # so that no id is used twice
+
+    def of(self, root: object) -> bytes:
+        """What stands for a further value, as a part of another: depth first, without recursion."""
+        if token := self._atom(root) or self._token(root):
+            return token
+        frames = [self._enter(root, 1)]
+        try:
+            while True:
+                frame = frames[-1]
+                for value in frame.parts:
+                    if token := self._atom(value) or self._token(value):
+                        frame.hash.update(token)
+                    else:
+                        frames.append(self._enter(value, len(frames) + 1))
+                        break
+                else:
+                    digest = b"#" + frames.pop().hash.digest()
+                    if frame.numbered == self.count:  # it would be the same again
+                        self._known[id(frame.value)] = digest
+                    if not frames:
+                        return digest
+                    frames[-1].hash.update(digest)
+        except Exception:
+            self.path = [one.value for one in frames]
+            raise
+
+    @abstractmethod
+    def _consists_of(self, value: Any) -> Parts:
+        """The parts of any other object, after a word for its kind."""
+
+    @abstractmethod
+    def _outline(self, value: Any) -> Parts:
+        """Those by which it is sorted in a set. This must have no effects."""
+
+    def _atom(self, value: object) -> bytes | None:
+        if type(value) not in ATOMS:
+            return None
+        atom = encoded(value)
+        if self._sought:
+            self._seek(atom)
+        return atom
+
+    def _token(self, value: object) -> bytes | None:
+        """What stands for a value that need not be walked: one met before counts by its number."""
+        number = self.numbers.get(id(value))
+        return self._known.get(id(value)) if number is None else b"@%d;" % number
+
+    def _is_mutable(self, value: Any) -> bool:
+        return type(value) not in _IMMUTABLE
+
+    def _number(self, key: int) -> int:
+        if key not in self.numbers:
+            self.numbers[key], self.count = self.count, self.count + 1
+        return self.numbers[key]
+
+    def _seek(self, text: bytes) -> None:
+        self.found.update(one for one in self._sought if one in text)
+
+    def _enter(self, value: object, depth: int) -> _Frame:
+        if depth > DEPTH_MAX:
+            raise RecursionError("it is nested without end")
+        numbered = self.count
+        self._alive.append(value)
+        if self._is_mutable(value):
+            self._number(id(value))
+        return _Frame(value, self._parts(value), blake3(), numbered)
+
+    def _parts(self, value: Any) -> Iterator[Any]:
+        kind = type(value)
+        if kind is tuple or kind is list:
+            yield kind.__name__
+            yield from self._in_runs(value)
+        elif kind is dict:
+            yield from ("dict", len(value))
+            yield from self._in_runs([*value, *value.values()])
+        elif kind is set or kind is frozenset:
+            yield kind.__name__
+            yield (is_plain := _plain_containers(value) == [])
+            if is_plain:
+                yield b"".join(sorted(map(encoded, value)))
+            else:
+                yield from sorted(value, key=self._sketch)
+        else:
+            yield from self._consists_of(value)
+
+    def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
+        """Plain data is encoded many items at once, unless some of it is shared."""
+        for start in range(0, len(items), RUN_ITEMS):
+            run = items[start : start + RUN_ITEMS]
+            inner = _plain_containers(run)
+            new = dict(zip(map(id, inner or ()), count(self.count)))
+            if inner is not None and len(new) == len(inner) and self.numbers.keys().isdisjoint(new):
+                self.numbers |= new
+                self.count += len(new)
+                yield from (True, encoded(run))
+            else:
+                yield from (False, *run)
+
+    def _sketch(self, value: Any, depth: int = ORDER_DEPTH) -> bytes:
+        """A key for sorting, which depends neither on addresses nor on the order of calls."""
+        kind = type(value)
+        if kind in ATOMS:
+            return encoded(value)
+        if (sketch := self._sketches.get((id(value), depth))) is not None:
+            return sketch
+        parts: Parts
+        if kind in (tuple, list, dict):
+            parts = islice(chain(value, value.values()) if kind is dict else value, RUN_ITEMS)
+        else:
+            parts = value if kind in (set, frozenset) else self._outline(value)
+        below = [self._sketch(one, depth - 1) for one in parts] if depth else []
+        self._alive.append(value)
+        ordered = sorted(below) if kind in (set, frozenset) else below
+        sketch = blake3(encoded([kind.__name__, *ordered])).digest()
+        return self._sketches.setdefault((id(value), depth), sketch)
+
+
+def encoded(plain: Any) -> bytes:
+    """Version 2 is the last that ignores identity. No encoding begins with `#`, `@` or `=`."""
+    return marshal.dumps(plain, 2)
+
+
+def _plain_containers(items: Collection[Any]) -> list[Any] | None:
+    """The lists and dicts in these items; None if they hold anything but atoms, or lie too deep."""
+    found: list[Any] = []
+    for _ in range(RUN_DEPTH):
+        kinds = set(map(type, items))
+        if kinds <= ATOMS or not kinds <= _PLAIN:
+            return found if kinds <= ATOMS else None
+        inner = [one for one in items if type(one) not in ATOMS]
+        mutable = [one for one in inner if type(one) is not tuple]
+        if len(set(map(id, mutable))) < len(mutable):  # else cycles would multiply
+            return None
+        found += mutable
+        values = (one.values() for one in mutable if type(one) is dict)
+        items = list(chain.from_iterable(chain(inner, values)))
+    return None
