@@ -1,10 +1,12 @@
 """Unauthenticated connections: the oldest are closed when there are too many."""
 
 import asyncio
+import socket
 from contextlib import asynccontextmanager
 
 import aiohttp
 import pytest
+from aiohttp import web
 
 from peerdisco_webui.http import listener
 from peerdisco_webui.http.listener import UNAUTHENTICATED_MAX
@@ -71,3 +73,18 @@ async def test_one_address_cannot_use_up_all_connections(address, monkeypatch):
     async with idle(address, 3) as (first, second, _):
         await until_closed(first)
         assert not second.at_eof()
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_connection_that_comes_as_the_port_closes_is_closed(turns):
+    runner = web.AppRunner(web.Application(), shutdown_timeout=0.05)
+    await runner.setup()
+    waiting = listener.UnauthenticatedConnections()
+    async with listener.listening(runner, waiting, "127.0.0.1", 0, None) as address:
+        client = socket.create_connection(address)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+    await runner.cleanup()
+    reader, writer = await asyncio.open_connection(sock=client)
+    await until_closed(reader)
+    writer.close()

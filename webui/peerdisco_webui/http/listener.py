@@ -125,6 +125,17 @@ async def listening(
         bound = server.sockets[0].getsockname()
         yield bound[0], bound[1]
     finally:
+        await _close(server)
+
+
+async def _close(server: asyncio.Server) -> None:
+    """`close` alone would leave open a connection that was accepted a moment before."""
+    try:
+        if isinstance(loop := server.get_loop(), asyncio.SelectorEventLoop):
+            for listener in server.sockets:
+                loop.remove_reader(listener.fileno())
+            await asyncio.sleep(0)
+    finally:
         server.close()
 
 
