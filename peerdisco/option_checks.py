@@ -16,7 +16,8 @@ from peerdisco.written_output import FORMATS, shown
 from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
 
 NOT_ASYNC = (
-    "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run"
+    "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run "
+    "(checked everywhere since 0.3.0)"
 )
 
 BYTES = "bytes"

@@ -23,7 +23,7 @@ def check_has_run(name: str, returned: Any, remedy: str) -> None:
     if iscoroutine(returned):
         returned.close()  # or Python would warn that it was never awaited
     if iscoroutine(returned) or isasyncgen(returned):
-        raise BadFunctions(f"{name} {NOT_ASYNC} {_SINCE}")
+        raise BadFunctions(f"{name} {NOT_ASYNC}")
     if isgenerator(returned):
         raise BadFunctions(f"{name} yields records, which would be lost: {remedy} {_SINCE}")
 
