@@ -151,7 +151,11 @@ class CallMaker:
             raise
         preparation = self._last.preparation
         if self._last.generation != self.sharer.by_value.redefinitions:
-            preparation = self._prepare()
+            # Else the initializer would seem to come after the program's changes, and undo them.
+            new = self._prepare()
+            preparation = (
+                preparation if preparation and new and new.codes == preparation.codes else new
+            )
         self._last = Call(data, parcels, preparation, self.sharer.by_value.redefinitions, name)
         return self._last
 

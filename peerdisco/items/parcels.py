@@ -46,7 +46,8 @@ ROOT = -1
 
 Alias = list[Any]
 """A persistent id for an object that is also a variable of the program, as a default may be: the
-object, and the (label, name, version) of each such variable. A process that has one uses that."""
+object, and the (label, name, version) of each such variable. A process that has one uses that.
+Or for a function without state: itself and its version. A process uses the first that it loads."""
 
 Table = dict[bytes, bytes | str]
 """Parcels by their keys: the bytes of a small one, and the URL of a blob."""

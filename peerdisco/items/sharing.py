@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import count
+from types import FunctionType
 from typing import Any
 
 from peerdisco.items.parcels import BLOB_BYTES_MIN, VALUE, Parcel, Role, Trailer
@@ -22,7 +23,7 @@ from peerdisco.jobpack import is_named
 from peerdisco.program.by_value import ByValue
 from peerdisco.program.files import source_lines
 from peerdisco.program.modules import imported_modules, own_names
-from peerdisco.program.survey import DEFINITIONS, Findings, Survey, has_data
+from peerdisco.program.survey import DEFINITIONS, Findings, Survey, code_digest, has_data
 from peerdisco_common.bounded import BoundedDict
 
 GUESSES_MAX = 64
@@ -168,6 +169,10 @@ class Sharer:
             taken.number = known.serial
         return taken
 
+    def constant(self, value: object) -> bytes | None:
+        """See `Survey.constant`."""
+        return self._survey.constant(value) if type(value) is FunctionType else None
+
     def value(self, value: object, role: Role, *, is_large: bool) -> Taken | None:
         """What stands for any other object, if it is worth a parcel."""
         key = id(value)
@@ -252,11 +257,12 @@ class Sharer:
         try:
             with self.by_value.active():
                 contents = self.by_value.contents()
+                self._survey.own = own_names()
                 splitter = Splitter(self, contents, by_value=True, splits=role is not Role.ARRAY)
                 dumped, packages = self.by_value.dumped(named, contents, splitter.dump)
                 definitions = list(contents.definitions.values())
                 others = [*imported_modules(definitions, required), *definitions]
-                sources = source_lines(contents.own_functions())
+                sources = source_lines(functions := contents.own_functions())
                 self._survey.own = own = own_names()
                 others = [
                     one for one in others if one is not value and not self._survey.is_fixed(one)
@@ -269,7 +275,7 @@ class Sharer:
                 if modules or role & Role.DEFINITION:
                     found = self._survey.of(value, others, ties=True)
                 if found.aliases and role & Role.DEFINITION:
-                    splitter.aliases = found.aliases
+                    splitter.aliases |= found.aliases
                     dumped, _ = self.by_value.dumped(named, contents, splitter.dump)
                 contents.definitions.clear()  # the pickler's class holds it until it is collected
         finally:
@@ -278,6 +284,7 @@ class Sharer:
             return self._value(value, Role.COMPOSITE), found, others
         trailer = Trailer(modules, sources, packages, versions=found.versions, tied=found.tied)
         taken = self._taken(value, role, dumped, trailer)
+        taken.codes = frozenset(code_digest(one.__code__) for one in functions)
         if role & Role.DEFINITION:
             self._note(dumped, taken.parcel.size)
         return taken, found, others

@@ -12,7 +12,7 @@ import math
 import pickle
 import sys
 from collections import deque
-from collections.abc import Callable, Iterator, KeysView, Mapping, Sequence
+from collections.abc import Callable, Iterator, KeysView, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import FunctionType, NoneType, SimpleNamespace
@@ -60,6 +60,7 @@ class Taken:
         closure: The ids of those in a function's own variables.
         has_definitions: Whether it refers to the parcel of any.
         epoch, imports: When it was pinned, and what that has added to the imports.
+        codes: The digests of the program's code in its own pickle.
     """
 
     value: object
@@ -69,6 +70,7 @@ class Taken:
     members: dict[int, tuple[tuple[Reference, ...], int, object]] = field(default_factory=dict)
     closure: frozenset[int] | None = None
     has_definitions: bool = False
+    codes: frozenset[bytes] = frozenset()
     epoch: int = 0
     imports: Imports = field(default_factory=dict)
 
@@ -195,7 +197,7 @@ class Splitter:
         self._holders: Sequence[Taken] = ()
         self._function: object = None
         self._previous: type | None = None
-        self.aliases: Mapping[int, Sequence[object]] = {}
+        self.aliases: dict[int, Sequence[object]] = {}
         self._is_in_alias = False
         buffers = None if is_item else self._is_in_band
         self._pickler = new_pickler(self, contents, self._reference, buffers)
@@ -245,7 +247,10 @@ class Splitter:
         key, dumped, previous, self._previous = id(value), self._dumped, self._previous, kind
         if kind is Taken:
             return dumped.refer_to(key, value)
-        if key in self.aliases:
+        if kind is FunctionType and self._by_value and key not in self.aliases:
+            version = self._sharer.constant(value)
+            self.aliases[key] = [version] if version else []
+        if self.aliases.get(key):
             self._is_in_alias = not self._is_in_alias  # the pickler asks for its first element next
             if self._is_in_alias:
                 return [value, *self.aliases[key]]

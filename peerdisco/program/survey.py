@@ -13,6 +13,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
@@ -38,6 +39,9 @@ CODES_MAX = 4096
 
 BUFFERS_MAX, BUFFER_BYTES_MIN = 64, 1 << 20
 """So many arrays of that size are hashed only once until `forget`."""
+
+CONSTANT_DEPTH = 6
+"""Of decorators and tuples in a function without state."""
 
 ABSENT = b""
 """The version of a global that a function names, and its module lacks."""
@@ -132,6 +136,14 @@ class Survey:
                 if counts[key] > 1:
                     found.aliases.setdefault(key, []).append(variable)
         return found
+
+    def constant(self, function: FunctionType) -> bytes | None:
+        """The version of a function that a module of the program has, if it has no state."""
+        if not home_of(function) or self._is_named(function) or not _is_constant(function):
+            return None
+        self._versions = {}
+        version, self._due = self._version(function, None), []
+        return version
 
     def forget(self) -> None:
         """The program may change its arrays from now on."""
@@ -250,6 +262,19 @@ def has_data(value: object) -> bool:
     return isinstance(value, FunctionType) and any(
         (value.__closure__, value.__defaults__, value.__kwdefaults__)
     )
+
+
+def _is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
+    if type(value) is FunctionType:
+        try:
+            cells = [one.cell_contents for one in value.__closure__ or ()]
+        except ValueError:  # one is empty
+            return False
+        named = (value.__kwdefaults__ or {}) | vars(value)
+        value = (*cells, *(value.__defaults__ or ()), *named.values())
+    if type(value) in (tuple, frozenset):
+        return depth > 0 and all(_is_constant(one, depth - 1) for one in value)
+    return type(value) in _ATOMS or isinstance(value, type | ModuleType | Enum)
 
 
 def has_identity(kind: type) -> bool:

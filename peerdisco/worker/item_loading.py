@@ -53,6 +53,9 @@ VALUES_MAX = 16
 SHARED_MAX = 256
 """The same for the values of `peerdisco.shared`."""
 
+CONSTANTS_MAX = 100_000
+"""The same for functions without state, of which a process has one object."""
+
 COPYING_S_MIN, COPYING_S_MAX = 0.002, 2.0
 """The program is told when copies of at least the first time have together taken the second."""
 
@@ -64,10 +67,20 @@ SLOW_COPYING = (
 
 @dataclass(slots=True, eq=False)
 class _Loaded(Loaded):
-    """With the assignments of the parcels in it, and the `Variables.stamp` when all were made."""
+    """With the assignments of the parcels in it.
+
+    Attributes:
+        stamp: That of the `Variables` when all its assignments were last made.
+        since: When any of its variables had last changed, as it was loaded.
+        aliases: The object of each `Alias` in it, by the label, name and version of its variable.
+        constants: The functions without state that it is the first to have, by their versions.
+    """
 
     assignments: Assignments = field(default_factory=dict)
     stamp: object = None
+    since: int = 0
+    constants: dict[bytes, Function] = field(default_factory=dict)
+    aliases: dict[tuple[str, str, bytes], Any] = field(default_factory=dict)
 
 
 class ItemLoader:
@@ -94,6 +107,7 @@ class ItemLoader:
         self._texts: BoundedDict[bytes, _Loaded] = BoundedDict(VALUES_MAX)
         self._shared: BoundedDict[bytes, _Loaded] = BoundedDict(SHARED_MAX)
         self._checked: BoundedDict[bytes, bool] = BoundedDict(DEFINITIONS_MAX)
+        self._constants: BoundedDict[bytes, Function] = BoundedDict(CONSTANTS_MAX)
         self._copying_s = 0.0
         self.warning = ""
         self._function: _Loaded | None = None
@@ -166,6 +180,7 @@ class ItemLoader:
     def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
         """The function, the arguments and the keywords of an item. Raises anything."""
         self._classes = []
+        self._variables.now += 1
         unpickler = _ItemUnpickler(io.BytesIO(data))
         unpickler.outside = partial(Loaded().object_for, load=self._resolved)
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
@@ -197,7 +212,7 @@ class ItemLoader:
                 loaded = self._shared[key] = _Loaded({VALUE: Mapped(memoryview(self._read(key)))})
             return loaded
         loaded = self._texts.use(key) or self._kept.use(reference) or self._heavy.use(reference)
-        if loaded is None:
+        if loaded is None or (loaded.aliases and self._has_lost_an_alias(loaded)):
             loaded = self._new(reference)
         self.sources.use(key)
         self._assign(loaded)
@@ -225,10 +240,25 @@ class ItemLoader:
         if type(given) is not list:
             return outer.object_for(given, partial(self._within, outer))
         value, *variables = given  # an `Alias`
+        if type(variables[0]) is bytes:
+            return self._constants.use(variables[0]) or outer.constants.setdefault(
+                variables[0], value
+            )
+        held = self._leader.assignments if self._leader else ()
         for label, name, version in variables:
-            if (own := self._variables.sent(self._holder(label), name, version)) is not MISSING:
-                return own
+            since = 0 if (id(holder := self._holder(label)), name) in held else outer.since
+            if (own := self._variables.sent(holder, name, version, since)) is not MISSING:
+                value = own
+                break
+        outer.aliases.update(dict.fromkeys(variables, value))
         return value
+
+    def _has_lost_an_alias(self, loaded: _Loaded) -> bool:
+        for (label, name, version), value in loaded.aliases.items():
+            own = self._variables.sent(self._holder(label), name, version)
+            if own is not MISSING and own is not value:
+                return True
+        return False
 
     def _holder(self, label: str) -> Any:
         return (self._definitions and self._definitions.get(label)) or CLASSES.get(label)
@@ -250,7 +280,7 @@ class ItemLoader:
         place = self.setup.table.get(key) or self._table[key]
         content = self._open(place) if isinstance(place, str) else bytearray(place)
         if not self._checked.use(key):
-            # The node may not have read its copy for a day.
+            # The only check before its use: the node reads its copy only if the task fails.
             if isinstance(place, str) and key_of([memoryview(content)]) != key:
                 raise InputError(f"this node's copy of {place} is damaged")
             self._checked[key] = True
@@ -268,6 +298,11 @@ class ItemLoader:
             unpickler = _ItemUnpickler(file, buffers=trailer.views(view))
         else:
             definitions.add_packages(trailer.packages)
+            loaded.since = self._variables.last_change(
+                (self._holder(label), name, version)
+                for label, versions in (trailer.versions or {}).items()
+                for name, version in versions.items()
+            )
             admits = partial(self._admits, trailer, loaded)
             buffers = trailer.views(view)
             unpickler = _ParcelUnpickler(file, definitions, trailer.modules, buffers, admits)
@@ -276,6 +311,8 @@ class ItemLoader:
             loaded.named = unpickler.load()
         finally:
             vars(unpickler).clear()  # it would be in a cycle, and keep mappings for too long
+        for version, function in loaded.constants.items():  # only now are they whole
+            self._constants.put(version, function)
         if reference[1] == Role.COMPOSITE:
             loaded.memo = unpickler.memo
         if definitions and trailer.versions:
@@ -293,7 +330,9 @@ class ItemLoader:
             label = vars(holder).get(LABEL) or holder.__name__
         version = (trailer.versions or {}).get(label, {}).get(name)
         place, is_tied = (id(holder), name), (label, name) in trailer.tied
-        one = loaded.assignments[place] = Assignment(holder, name, value, version, is_tied)
+        one = loaded.assignments[place] = Assignment(
+            holder, name, value, version, is_tied, self._variables.now
+        )
         is_held = self._leader is not None and place in self._leader.assignments
         return not is_held and self._variables.admits(one)
 

@@ -1,8 +1,9 @@
 """`Variables`: gives a call the program's globals and class attributes as they were sent with it.
 
 Each parcel of definitions brings the variables that these use, with their versions
-(`program/survey.py`), but a process has only one of each. It keeps its own, with what calls have
-done to it, until a call comes with another version.
+(`program/survey.py`), but a process has only one of each. What a call has assigned to one stays
+until a call comes with another version of it. What it has put into one, as into a cache, may depend
+on all that it has read: so that goes when any variable of a parcel has changed.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ class Assignment(NamedTuple):
         value: Or `MISSING`. Under the name `WHOLE`, the names that the holder has.
         version: None equals any: earlier releases sent none.
         is_tied: Whether it has objects in common with other parts of its parcel.
+        made: The `Variables.now` at which the value was loaded.
     """
 
     holder: Any
@@ -39,6 +41,7 @@ class Assignment(NamedTuple):
     value: Any
     version: bytes | None
     is_tied: bool = False
+    made: int = 0
 
 
 Assignments = dict[Place, Assignment]
@@ -46,11 +49,18 @@ Assignments = dict[Place, Assignment]
 
 @dataclass(slots=True)
 class _Holder:
-    """The version and the value of each variable: as last assigned, and after the initializer."""
+    """By the names of its variables.
+
+    Attributes:
+        assigned, initial: The version and the value, as last assigned and after the initializer.
+        made, changed: When that value was loaded, and when the version was last another.
+    """
 
     holder: Any
     assigned: dict[str, tuple[bytes | None, Any]] = field(default_factory=dict)
     initial: dict[str, tuple[bytes | None, Any]] = field(default_factory=dict)
+    made: dict[str, int] = field(default_factory=dict)
+    changed: dict[str, int] = field(default_factory=dict)
 
 
 class Variables:
@@ -61,15 +71,19 @@ class Variables:
 
     Attributes:
         stamp: Changes whenever a variable is assigned.
+        now: The number of the current call.
     """
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self._holders: BoundedDict[int, _Holder] = BoundedDict(HOLDERS_MAX)
         self._changed = changed
-        self.stamp = 0
+        self.stamp = self.now = 0
 
     def assign(self, assignments: Assignments, held: Container[Place] = ()) -> None:
         """Make the assignments, but for those to the places that are `held`."""
+        since = self.last_change(
+            (one.holder, one.name, one.version) for one in assignments.values()
+        )
         for place, one in assignments.items():
             if place in held:
                 continue
@@ -80,7 +94,7 @@ class Variables:
                     if name not in one.value and (place[0], name) not in held:
                         self._set(Assignment(one.holder, name, MISSING, ABSENT))
             else:
-                self._set(one)
+                self._set(one, since)
 
     def admits(self, one: Assignment) -> bool:
         """While a parcel is unpickled: whether that is to assign its value."""
@@ -89,10 +103,21 @@ class Variables:
             _put(one.holder, one.name, value)
         return value is one.value
 
-    def sent(self, holder: Any, name: str, version: bytes) -> Any:
-        """The object that a variable has got with that version, or `MISSING`."""
-        known = self._holders.get(id(holder))
-        last, value = known.assigned.get(name, (None, None)) if known else (None, None)
+    def last_change(self, variables: Iterable[tuple[Any, str, bytes | None]]) -> int:
+        """When any of these (holder, name, version) has changed; now, if one is about to."""
+        last = 0
+        for holder, name, version in variables:
+            if (known := self._holders.get(id(holder))) and name in known.assigned:
+                if version is not None and known.assigned[name][0] not in (None, version):
+                    return self.now
+                last = max(last, known.changed.get(name, 0))
+        return last
+
+    def sent(self, holder: Any, name: str, version: bytes, since: int = 0) -> Any:
+        """The object that a variable has got with that version, and not earlier; or `MISSING`."""
+        if (known := self._holders.get(id(holder))) is None or known.made.get(name, -1) < since:
+            return MISSING
+        last, value = known.assigned[name]
         return value if last == version else MISSING
 
     def keep_initial(self, modules: Iterable[ModuleType]) -> None:
@@ -108,11 +133,11 @@ class Variables:
                 elif not (_is_definition(value) or name.startswith("__")):
                     known.initial[name] = None, value
 
-    def _set(self, one: Assignment) -> None:
-        _put(one.holder, one.name, self._wanted(one))
+    def _set(self, one: Assignment, since: int = 0) -> None:
+        _put(one.holder, one.name, self._wanted(one, since))
 
-    def _wanted(self, one: Assignment) -> Any:
-        """The value that the variable is to have."""
+    def _wanted(self, one: Assignment, since: int = 0) -> Any:
+        """The value that the variable is to have. One that was made before `since` is replaced."""
         known, name, value = self._of(one.holder), one.name, one.value
         if (initial := known.initial.get(name)) is not None:
             if initial[0] is None:  # the first call says what the program had then
@@ -122,12 +147,17 @@ class Variables:
         current = vars(one.holder).get(name, MISSING)
         if (last := known.assigned.get(name)) is not None:
             if one.version not in (None, last[0]) and last[0] is not None:
+                known.changed[name] = self.now
                 self._changed()
-            elif current is not last[1] or not (one.is_tied or one.version is None):
+            elif current is not last[1] or not (
+                one.is_tied or one.version is None or known.made.get(name, 0) < since
+            ):
                 return current
         elif value is MISSING and current is not MISSING:  # a call has made it, by a computed name
             known.assigned[name] = one.version, MISSING
             return current
+        if last is None or last[1] is not value:
+            known.made[name] = one.made
         known.assigned[name] = one.version, value
         self.stamp += current is not value
         return value

@@ -1,5 +1,6 @@
 """What `tests/differential/test_calls.py` cannot see of the rule: processes, and what is sent."""
 
+import contextlib
 import importlib.util
 import itertools
 import os
@@ -155,12 +156,71 @@ def test_writes_that_would_be_lost_are_refused(call, tmp_path, size):
     assert call(type, output) is numpy.memmap
 
 
-def test_changed_data_keeps_the_process_and_what_it_has_loaded(call, change):
+def test_changed_data_keeps_the_process_and_what_other_functions_have_loaded(call, change):
     seen = []
     for rate in (1, 2, 1):
         change("RATE", rate)
-        seen.append(call(lambda: (RATE, os.getpid(), model())))
+        seen.append((*call(lambda: (RATE, os.getpid())), call(lambda: model())))
     assert seen == [(rate, *seen[0][1:]) for rate in (1, 2, 1)]
+
+
+PRICES = {}
+KNOWN = {"prices": {}}
+KNOWN_PRICES = KNOWN["prices"]
+
+
+@lru_cache
+def cached_price():
+    return RATE
+
+
+def prices():
+    KNOWN_PRICES.setdefault("a", RATE)
+    return PRICES.setdefault("a", RATE), KNOWN["prices"]["a"], cached_price()
+
+
+def test_what_calls_have_cached_goes_when_a_global_that_they_read_changes(call, change):
+    for rate in (1, 2, 3, 1):
+        change("RATE", rate)
+        assert rate == call(lambda: RATE)
+        assert [(rate,) * 3] * 2 == [call(prices), call(prices)]
+        assert {"a": rate} == call(lambda: PRICES)
+
+
+def test_a_redefinition_does_not_let_the_initializer_undo_a_later_change(whole_node, change):
+    def initialize():
+        global THRESHOLD
+        THRESHOLD = 5
+
+    seen = []
+    with peerdisco.Executor(1, peer=whole_node.address, initializer=initialize) as executor:
+        for number in (1, 9, 9):
+            change("THRESHOLD", number)
+            change("redefined", None)
+            exec(f"def redefined(): return THRESHOLD, {len(seen)}", globals())
+            seen.append(executor.submit(globals()["redefined"]).result(60)[0])
+    assert seen == [5, 9, 9]
+
+
+def least(values, default=(0,)):
+    return min(values or default)
+
+
+@contextlib.contextmanager
+def opened():
+    yield
+
+
+WEIGHTS = {least: 5, opened: 7}
+
+
+def test_a_function_among_the_arguments_is_the_one_that_the_globals_have(call):
+    def weight(function):
+        return WEIGHTS.get(function), function is least
+
+    expected = [(5, True), (7, False)]
+    assert expected == results(weight, [least, opened])
+    assert expected == [call(weight, one) for one in (least, opened)]
 
 
 def test_a_redefined_function_gets_a_new_process(call, change):
@@ -284,9 +344,9 @@ class Column:
     get = lambda self, default=UNSET: default is UNSET  # noqa: E731
 
 
-def test_defaults_among_the_arguments_are_the_globals_that_the_function_has_too(call):
+def test_defaults_among_the_arguments_are_the_globals_that_the_function_has_too(call, change):
     def named(getters):
-        return [get() for get in getters], UNSET is not ABSENT
+        return [get() for get in getters], RATE and UNSET is not ABSENT
 
     def with_default(getters, own=UNSET):
         return [get() for get in getters], own is UNSET
@@ -295,7 +355,9 @@ def test_defaults_among_the_arguments_are_the_globals_that_the_function_has_too(
     for function in (named, with_default, lambda some: ([get() for get in some], True)):
         expected = [function(getters)] * 2
         assert expected == results(function, [getters] * 2)
-        assert expected == [call(function, getters) for _ in range(2)]
+        for rate in (1, 2, 1):
+            change("RATE", rate)
+            assert expected == [call(function, getters) for _ in range(2)]
 
 
 @pytest.mark.parametrize("size", [3, 200_000])
