@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster
     from peerdisco_webui.rest.jobs import JobPage, JobSummary
 
+WIDE_COLUMNS = 100
+"""A narrower terminal has no room for the coordinators."""
 WAIT_S = 3.0
 """How long a node may read jobs and their sizes for one page."""
 PAGE_MAX = 1000
@@ -83,6 +86,10 @@ def list_jobs(
         for row, job in zip(rows, page.jobs, strict=True):
             row[0] = listed_name(job)
             row[1] = with_failures(row[1], job)
+        if not long and shutil.get_terminal_size().columns < WIDE_COLUMNS:
+            place = headers.index("Coordinator")
+            for row in (headers, *rows):
+                del row[place]
     output.table(headers, rows, page.jobs)
     if page.incomplete:
         click.echo("Some nodes do not respond, so jobs may be missing.", err=True)

@@ -280,7 +280,10 @@ class Splitter:
             role = Role.COMPOSITE
         if role is Role.COMPOSITE and self._holders:
             return None
-        return self._sharer.value(value, role, is_large=size >= LARGE_BYTES)
+        taken = self._sharer.value(value, role, is_large=size >= LARGE_BYTES)
+        aliased = (key for key in self.aliases if key != id(value))
+        # Its own pickle has no aliases, so it would have other objects than the rest.
+        return None if taken and any(key in taken.members for key in aliased) else taken
 
     def _definition(self, value: Any, previous: type | None) -> Reference:
         """The pickle of an object names its class first; any other class is an argument."""

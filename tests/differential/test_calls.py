@@ -29,6 +29,7 @@ import numpy
 import {settings} as settings
 
 OFFSET, TABLE, UNSET, LATE = 0, {{"a": 0}}, object(), [0]
+MEMO = {{}}
 WEIGHTS = numpy.zeros({size} // 8 + 1)
 
 
@@ -83,7 +84,7 @@ def shown(value, seen):
 
 def look(*arguments):
     variables = OFFSET, dict(TABLE), WEIGHTS[0], settings.RATE, settings.LIMITS[:], Box.scale
-    return variables, helper(), shown(arguments, {{}})
+    return variables, MEMO.setdefault(0, variables), helper(), shown(arguments, {{}})
 
 
 array = numpy.zeros({size} // 8 + 1)
@@ -98,7 +99,12 @@ read = reader(numbers)
 VALUES = (
     *("array", "buffer", "numbers", "rows", "rows[1]", "mixed", "box", "box.content[0]", "Flags"),
     *("read", "reader(array)", "reader(rows[1])", "with_default(buffer)", "Box(numbers)", "7"),
-    *("{'again': mixed}", "list(numbers)", "array.copy()"),
+    *(
+        "{'again': mixed}",
+        "list(numbers)",
+        "array.copy()",
+        "helper",
+    ),
 )
 CHANGES = (
     *("array[0] = {}", "buffer[0] = {}", "numbers[0] = {}", "rows[1][0] = {}", "OFFSET = {}"),

@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
+import peerdisco as package
 from peerdisco import __version__
 from peerdisco.api.jobs import JobsApi
 from peerdisco.cli.lazy import LazyGroup
@@ -66,6 +67,16 @@ def test_a_table_keeps_names_and_addresses_whole_on_a_narrow_terminal(monkeypatc
     assert 2 == shown.count(address)
     assert node[:7] in shown
     assert node not in shown
+
+
+def test_a_narrow_list_of_jobs_leaves_out_the_coordinators(run_there, whole_node, monkeypatch):
+    package.map(abs, [1], peer=whole_node.address).job.wait()
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    for columns, has_all in ((80, False), (140, True)):
+        monkeypatch.setenv("COLUMNS", str(columns))
+        shown = click.unstyle(run_there("job", "list", "map").output)
+        assert ("(abs)" in shown, "Coordinator" in shown) == (True, has_all)
 
 
 def test_tokens(run, nodes):

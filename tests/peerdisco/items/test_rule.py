@@ -360,6 +360,12 @@ def test_defaults_among_the_arguments_are_the_globals_that_the_function_has_too(
             assert expected == [call(function, getters) for _ in range(2)]
 
 
+def test_a_global_within_a_large_default_stays_that_global(call):
+    for size in (1, 200_000, 300_000):
+        getter = lambda rows=[UNSET, *range(size)]: rows[0] is UNSET  # noqa: E731
+        assert call(lambda get: (get(), UNSET is None), getter) == (True, False)
+
+
 @pytest.mark.parametrize("size", [3, 200_000])
 def test_a_cell_of_a_table_is_the_argument_beside_it(size):
     pandas = pytest.importorskip("pandas")
