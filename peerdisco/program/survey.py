@@ -62,6 +62,8 @@ _INCIDENTAL = frozenset(
 """These are not sent, or change when a class is used."""
 
 _ROOT = ""
+_UNKNOWN = b"?"
+"""The version of what cannot be pickled."""
 
 
 @dataclass(slots=True)
@@ -141,9 +143,13 @@ class Survey:
         """The version of a function that a module of the program has, if it has no state."""
         if not home_of(function) or self._is_named(function) or not _is_constant(function):
             return None
+        try:
+            described = function, function.__doc__, function.__annotations__
+        except Exception:  # since Python 3.14 they are evaluated here
+            return None
         self._versions = {}
-        version, self._due = self._version(function, None), []
-        return version
+        version, self._due = self._version(described, None), []
+        return None if version == _UNKNOWN else version
 
     def forget(self) -> None:
         """The program may change its arrays from now on."""
@@ -175,7 +181,7 @@ class Survey:
                 met = (one for _, one in self._pickler.memo.copy().values())
                 objects.update((id(one), one) for one in met if has_identity(type(one)))
         except Exception:  # a module is sent without it; else pickling says what is wrong
-            return b"?"
+            return _UNKNOWN
         finally:
             self._pickler.memo = {}
             self._contents.generators.clear()

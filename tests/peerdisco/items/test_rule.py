@@ -223,6 +223,19 @@ def test_a_function_among_the_arguments_is_the_one_that_the_globals_have(call):
     assert expected == [call(weight, one) for one in (least, opened)]
 
 
+def test_functions_that_differ_only_in_annotations_stay_apart(call, change):
+    def hint(function):
+        return function.__annotations__["x"]
+
+    made = []
+    for kind in ("int", "str"):
+        change("typed", None)
+        exec(f"def typed(x: {kind}): pass", globals())
+        made.append(globals()["typed"])
+        call(hint, made[-1])
+    assert [int, str] == [call(hint, one) for one in made]
+
+
 def test_a_redefined_function_gets_a_new_process(call, change):
     seen = []
     for number in (1, 2):
