@@ -53,12 +53,18 @@ class Platform(NamedTuple):
         return {"MACOSX_DEPLOYMENT_TARGET": version} if is_known else {}
 
 
+def parse_platform(announced: str) -> Platform | None:
+    """The platform that a node's text stands for, if any."""
+    if (found := _PLATFORM.fullmatch(announced)) is None:
+        return None
+    version = tuple(int(part) for part in found[4].split(".") if part)
+    return Platform(found[1], found[2], found[3], version)
+
+
 def platforms_to_serve(announced: Iterable[str]) -> list[Platform]:
     """The oldest of each kind, since its wheels also run on newer ones. Raises BadJob."""
     oldest: dict[tuple[object, ...], Platform] = {}
-    for found in filter(None, map(_PLATFORM.fullmatch, announced)):
-        version = tuple(int(part) for part in found[4].split(".") if part)
-        one = Platform(found[1], found[2], found[3], version)
+    for one in filter(None, map(parse_platform, announced)):
         if one.options is not None:  # other nodes say themselves if the lock does not fit
             oldest[one[:3]] = min(one, oldest.get(one[:3], one))
     if not oldest:
