@@ -232,6 +232,7 @@ class Reuse(Message, frozen=True, array_like=True):
         resumed_stages: Of how many stages, from the first on.
         labels: With `auto_partitions`, a number of labels that does not depend on the inputs.
         ranges: With `by_ranges`, those of the resumed job; None to sample the keys.
+        earlier: The jobs that the resumed one has resumed in turn, newest first.
     """
 
     recipes: tuple[Recipe, ...] = ()
@@ -240,7 +241,11 @@ class Reuse(Message, frozen=True, array_like=True):
     resumed_stages: int = 0
     labels: int = 0
     ranges: str | None = None
+    earlier: tuple[str, ...] = ()
 
+
+EARLIER_MAX = 32
+"""Parts that still older jobs have left in a folder may be removed, and are then written again."""
 
 LIBRARIES_MAX = 200
 """Of one job; those that it needs least are left out."""
@@ -288,16 +293,18 @@ class Wheel(Message, frozen=True, array_like=True):
 class Environment(Message, frozen=True, array_like=True):
     """The Python and the packages in which a job's workers run; see `client/packages/`.
 
-    `python` and `lock` alone say which environment it is. The rest says how to get it.
+    `python`, `lock` and `unasked` say which one it is. The rest says how to get it.
 
     Attributes:
         python: `major.minor`.
         lock: A requirements file to install with `--no-deps --require-hashes`: sorted lines
             `name==version[ ; marker] --hash=sha256:HEX[ --hash=...]`, with normalised names, and
-            without URLs, paths, options or comments. It has what workers need, but never peerdisco.
+            without URLs, paths, options or comments. It never has peerdisco. What workers
+            need and it lacks, a node of that Python takes from its own installation.
         wheels: Files of the lock that no index of a node is expected to have.
         is_complete: Whether `wheels` has all files, so that a node must ask no index.
         instead_of: If the job has it only because no node has its Python, those of the nodes.
+        unasked: Packages of the lock that only workers need, so that a node may take its own.
     """
 
     python: str
@@ -305,6 +312,7 @@ class Environment(Message, frozen=True, array_like=True):
     wheels: tuple[Wheel, ...] = ()
     is_complete: bool = False
     instead_of: str = ""
+    unasked: tuple[str, ...] = ()
 
 
 class Cut(Message, frozen=True, array_like=True):

@@ -96,6 +96,19 @@ def is_tag(output: str) -> bool:
     return output.startswith(TAG)
 
 
+def is_folder(output: str) -> bool:
+    """Whether a job has an output, and that is a folder."""
+    return bool(output) and not is_tag(output)
+
+
+def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
+    """The jobs whose parts in its folder a job may take over."""
+    reuse = spec.reuse
+    if reuse is None or not is_folder(spec.output) or reuse.resumed_stages < len(spec.stages) - 1:
+        return ()
+    return (reuse.resumes, *reuse.earlier)
+
+
 def shown(url: str) -> str:
     """A URL without its login and its query, which may be credentials."""
     return url if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))

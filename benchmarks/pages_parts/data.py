@@ -31,7 +31,7 @@ from peerdisco.joining.identity import load_identity, save_secret
 from peerdisco.machine import Write
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import JOB_TAG, blob_id, blob_url
-from peerdisco_dht import Layout, StorageNode
+from peerdisco_dht import TAG_OWNER, Layout, StorageNode
 from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.identity import chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import BlobRow, Role, Where
@@ -42,7 +42,6 @@ from peerdisco_dht.layout.placement import place
 from peerdisco_dht.registers import rows
 from peerdisco_dht.registers.messages import RegisterValue
 from peerdisco_dht.tags.head import Entry, TagHead
-from peerdisco_dht.tags.tags import TAG_OWNER
 
 MEASURED = "node-1"
 TEXT_TAG, LONG_TAG, SMALL_TAG = "books:text", "books:many", "small"

@@ -8,6 +8,7 @@ elections and no jobs; what it needs of them is declared in `ports.py`. Start wi
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blobs import Blobs
 from peerdisco_dht.blobs.identity import key_of_blob
+from peerdisco_dht.blobs.pins import TAG_OWNER
 from peerdisco_dht.blobs.replica_sets import check_replicas, durability_of
 from peerdisco_dht.capacity.inventory import Inventory, NodeInventory
 from peerdisco_dht.capacity.quotas import Quota, QuotaKind
@@ -54,7 +55,7 @@ from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.scrub import ScrubPass
 from peerdisco_dht.site import Site
 from peerdisco_dht.storage import Storage
-from peerdisco_dht.tags.tags import TAG_OWNER, Tag, TagHistory, TagInfo, TagPage, Tags
+from peerdisco_dht.tags.tags import Tag, TagHistory, TagInfo, TagPage, Tags
 from peerdisco_dht.tags.tokens import Caller, TokenKind
 
 __all__ = [

@@ -16,8 +16,10 @@ from peerdisco_common.codec import BadMessage, decode
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore
 from peerdisco_dht.blobs.blobs import Blobs
+from peerdisco_dht.blobs.disowning import Disowner
 from peerdisco_dht.blobs.leases import Leases
 from peerdisco_dht.blobs.pinning import Pinner
+from peerdisco_dht.blobs.pins import SEGMENT_OWNER, TAG_OWNER
 from peerdisco_dht.blobs.putting import BlobInfo, Putter
 from peerdisco_dht.blobs.replica_sets import (
     RESERVED,
@@ -64,10 +66,7 @@ from peerdisco_dht.tags.compaction import Compactor
 from peerdisco_dht.tags.head import TagHead, TagKind, segments
 from peerdisco_dht.tags.quarantine import Quarantine
 from peerdisco_dht.tags.tags import PREFIX as TAG_PREFIX
-from peerdisco_dht.tags.tags import TAG_OWNER, Tags, ids_in
-
-SEGMENT_OWNER = "tags"
-"""Whose pins hold the segments of tags."""
+from peerdisco_dht.tags.tags import Tags, ids_in
 
 
 class Storage:
@@ -113,9 +112,17 @@ class Storage:
         writable = WritableMembers(site.me, site.members, disk_space)
         putter = Putter(site, self._blob_store, sender, writable, self._repair.check_soon)
         pinner = Pinner(site, self._blob_store, verifier, self._repair.check_soon)
+        disowner = Disowner(site, self._blob_store, self._repair.check_soon)
         self.registers = Registers(router, self._rows)
         self.blobs = Blobs(
-            site, self._blob_store, verifier, putter, pinner, traffic, disk_space.check_put
+            site,
+            self._blob_store,
+            verifier,
+            putter,
+            pinner,
+            disowner,
+            traffic,
+            disk_space.check_put,
         )
         segments = _Segments(self.blobs)
         self._compactor = Compactor(router, site.background, segments)

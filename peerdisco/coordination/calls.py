@@ -22,6 +22,7 @@ from peerdisco.coordination.state.kept_outputs import KeptOutputs, OutputsReques
 from peerdisco.coordination.state.messages import (
     AddItems,
     BundleRequest,
+    Discard,
     DoneBatches,
     DoneRequest,
     Form,
@@ -54,6 +55,7 @@ OVER = Method("job/over", Over, Response)
 LIST = Method("job/list", Nothing, JobSummaries)
 AWAIT_LIST = Method("job/await_list", Nothing, JobSummaries)
 OFFER = Method("job/offer", Offer, Nothing)
+DISCARD = Method("job/discard", Discard, Response)
 FAULT = Method(FAULT_METHOD, Fault, Nothing)
 """A task failed on the called node, and then succeeded on another one."""
 

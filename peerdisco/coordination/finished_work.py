@@ -3,7 +3,7 @@
 Its finished tasks become entries, in a tag for each stage (`peerdisco/reuse/`). Results are blobs,
 which these tags keep. Other outputs stay on their nodes, as segments of the job that has made them.
 That job's record lists the tags, and nodes keep its segments while one of them exists and has not
-expired (`leftovers.py`).
+expired (`leftovers.py`). Likewise a purge leaves its parts in a folder (`output_folders.py`).
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from peerdisco.coordination.state.task_keys import finished_tasks
 from peerdisco.execution.paths import job_of, split_segment_url
 from peerdisco.messages import JobSpec, Stored
 from peerdisco.reuse.names import resume_tag
+from peerdisco.written_output import is_writing, resumed_writers
 from peerdisco_common.urls import SEGMENT
 from peerdisco_dht.pacing import in_steps
 
@@ -36,14 +37,18 @@ class FinishedWork:
         keepers: dict[str, dict[Keeper, None]] = {}
         for stage in range(len(spec.stages)):
             entries = await self._inherited(spec, stage)
+            inherited = dict.fromkeys(entries)
             async for one in in_steps(finished[stage] if stage < len(finished) else ()):
                 entries[one.key] = one
+                inherited.pop(one.key, None)
             if entries:
                 await self._ports.entries.keep(spec, stage, list(entries.values()))
             keeper = Keeper(resume_tag(spec.name, stage), state.resumable_until)
             async for one in in_steps(list(entries.values())):
                 if holder := _job_with_segments(one):
                     keepers.setdefault(holder, {})[keeper] = None
+            for writer in resumed_writers(spec) if inherited and is_writing(spec, stage) else ():
+                keepers.setdefault(writer, {})[keeper] = None
         for job, some in keepers.items():
             await self._job_records.add_keepers(job, tuple(some))
 

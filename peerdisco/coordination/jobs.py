@@ -32,6 +32,7 @@ from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, 
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.listing import LIST_MAX, JobList, Listing
+from peerdisco.coordination.output_folders import OutputFolders
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.config import CoordinationConfig
 from peerdisco.coordination.state.giving_up import abandoned
@@ -59,8 +60,10 @@ from peerdisco.coordination.state.wire_versions import (
 from peerdisco.coordination.voters import choose_voters
 from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
+from peerdisco.reuse.names import resume_tag
 from peerdisco_common.background import Spawn, background, both, outliving
 from peerdisco_common.codec import BadMessage
+from peerdisco_common.urls import PINNED_INPUTS_TAG
 
 logger = logging.getLogger(__name__)
 
@@ -83,6 +86,7 @@ class Jobs:
         self._job_records = groups.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._finished = FinishedWork(ports, self._job_records)
+        self._folders = OutputFolders(ports, self._job_records, self._spec_and_pack)
         self.listing = Listing(ports, self._archive, config)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
@@ -91,6 +95,7 @@ class Jobs:
         """Run the tasks that outlive a call, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
+            self._folders.serve(spawn)
             await self.listing.run()
 
     # Submission.
@@ -382,7 +387,7 @@ class Jobs:
             ) from None
 
     async def purge(self, name: str) -> None:
-        """Kill a job and delete it, with its temporary inputs; its results tag stays.
+        """Kill a job and delete it, with all that only it holds; its results tag stays.
 
         Purging an unknown job succeeds, so that a purge can be repeated.
         """
@@ -392,26 +397,41 @@ class Jobs:
         except NoSuchJob:
             return
         try:
-            await self._drop_finished(name)
+            owners = [name, PINNED_INPUTS_TAG + name]
+            if (job := await self._left_to_purge(name)) is not None:
+                await self._drop_finished(job.status)
+                await self._folders.clear(job)
+                stages = range(len(job.status.stages) if job.status.resumable_until else 0)
+                owners += [resume_tag(name, stage) for stage in stages]
             await self._archive.delete(name)
+            await self._ports.blobs.disown(owners)
             await self._job_records.finish(name, RecordState.PURGED)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None
         self.listing.forget(name)
         self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
 
-    async def _drop_finished(self, name: str) -> None:
-        """Delete the finished tasks of an archived job. Nodes that miss the notice have a sweep."""
+    async def _left_to_purge(self, name: str) -> ArchivedJob | None:
+        """None if an earlier purge got further."""
         try:
-            status = (await self._archive.read(name)).status
-        except LookupError:  # an earlier purge got further
-            return
+            return await self._archive.read(name)
+        except LookupError:
+            return None
+
+    async def _spec_and_pack(self, name: str) -> tuple[JobSpec | None, bytes]:
+        job = await self.archived(name)
+        if job.logged_pack:
+            return job.spec, job.logged_pack
+        return job.spec, await self._ports.blobs.read(job.pack, limit_bytes=PACK_BYTES_MAX)
+
+    async def _drop_finished(self, status: JobStatus) -> None:
+        """Delete the finished tasks of an archived job. Nodes that miss the notice have a sweep."""
         if not status.resumable_until:
             return
         await self._finished.drop(status)
         assert self._spawn is not None
         rpc, timeout_s = self._ports.rpc, self._config.call_timeout_s
-        notice = Over(name, may_keep=True)
+        notice = Over(status.name, may_keep=True)
         for node in self._ports.members.alive():
             self._spawn(calls.notify(rpc, node, calls.OVER, notice, timeout_s))
 

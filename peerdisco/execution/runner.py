@@ -28,6 +28,7 @@ import msgspec
 
 from peerdisco.disk_space import says_no_space
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.discarding import Discarder
 from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.job_blobs import JobBlobs
 from peerdisco.execution.paths import (
@@ -68,6 +69,7 @@ from peerdisco.messages import (
     Finished,
     Input,
     InputsLost,
+    JobSpec,
     Library,
     MoreInputs,
     Outcome,
@@ -243,7 +245,7 @@ class Runner:
         side_result: Finds what tasks of a job have `put`; set by `node.py`.
         more_inputs: Finds inputs that are made while the attempt runs; set by `node.py`.
         logged_pack: Finds the pack of a job that has it in its log; set by `node.py`.
-        environments, installation: Those of the machine; set by `node.py`.
+        environments, installation, installer: Those of the machine; set by `node.py`.
         shuffle: Reads the outputs of all nodes.
         outputs: Serves those of this node.
         reuser: Restores and caches outputs.
@@ -278,6 +280,7 @@ class Runner:
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
         self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
+        self._discarder = Discarder(disk, processes, blobs, config)
         restorer = Restorer(me, disk, blobs, self.shuffle, config)
         self.reuser = Reuser(name, disk, restorer, self._versions, config)
         self._prepared: dict[str, Prepared] = {}
@@ -297,6 +300,7 @@ class Runner:
         self.logged_pack: LoggedPack = _no_logged_pack
         self.environments: Environments = NoEnvironments()
         self.installation: Installation = SameInstallation()
+        self.installer = ""
         self.client = ""
         self.ended = (0, 0, 0)
         self.totals = Totals()
@@ -488,6 +492,10 @@ class Runner:
         if keeps_segments:
             self._left[job] = None
 
+    async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
+        """See `Discarder.discard`."""
+        await self._discarder.discard(spec, pack, jobs, self.environments)
+
     async def _restore_or_run(
         self, running: Running, downloads: Downloads, target: str, work: str
     ) -> Outcome:
@@ -572,6 +580,7 @@ class Runner:
             streams=staging.take_streams(),
             check=running.check,
             began_at=self.reuser.wall_time(),
+            installer=self.installer,
             variables=task_variables(
                 assignment.resources, [self._gpus[n] for n in running.devices]
             ),

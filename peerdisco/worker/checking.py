@@ -11,16 +11,19 @@ from contextlib import suppress
 
 from peerdisco.dataflow.segments import Segment
 from peerdisco.worker.entries import open_input
+from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.tasks import Task
 
 
 class CheckTask(Task):
-    """Notes the present versions of its inputs, or takes over the parts of a manifest."""
+    """Notes the present versions of its inputs, or takes over or discards parts in a folder."""
 
     def steps(self) -> Generator[None, None, list[Segment]]:
         """Pauses between inputs."""
         assert self._request.check is not None
+        for job in self._request.check.discards:
+            Folder(self._options.output, job).discard()
         if self._request.check.manifest and self.parts is not None:
             return self.parts.take_over(self._request.check.manifest)
         remote = RemoteInputs(self._files, "", self._options.schemes, self.versions)

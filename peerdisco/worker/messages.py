@@ -94,9 +94,11 @@ class Check(Message, frozen=True, array_like=True):
 
     Attributes:
         manifest: Of the parts in a folder to take over; without one it only observes.
+        discards: Instead, the jobs whose temporary files it removes from the folder.
     """
 
     manifest: bytes = b""
+    discards: tuple[str, ...] = ()
 
 
 IN_FOLDER = "folder "
@@ -134,6 +136,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         blob_paths: The files of the blobs that its batch needs, by their URLs.
         variables: Those with which its process must have been started.
         began_at: Wall time before it opens any input.
+        installer: The command that adds libraries to the node, for messages.
     """
 
     assignment: Assignment
@@ -150,6 +153,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
     variables: Variables = ()
     check: Check | None = None
     began_at: float = 0.0
+    installer: str = ""
 
 
 class Progress(Message, frozen=True, array_like=True, tag="progress"):

@@ -84,6 +84,7 @@ class Task:
         self._stage = functions.options.stage(request.assignment.stage_name)
         self._files = files
         self._params = functions.params()
+        self._spec = functions.spec
         given = self._assignment.inputs
         labels = [one.label for one in given] or [
             self._assignment.label if local.label is None else local.label
@@ -157,8 +158,9 @@ class Task:
         try:
             parts.begin()
             return (yield from parts.written((yield from self.run())))
-        except BaseException:
+        except BaseException as error:
             parts.abandon()
+            parts.make_room(error, self._spec)
             raise
 
     def run(self) -> Generator[None, None, list[Segment]]:

@@ -361,6 +361,39 @@ async def test_one_owner_deleting_leaves_the_same_content_of_another(cluster):
         assert await blobs.read(one.id, limit_bytes=MIB) == data
 
 
+@in_cluster(5)
+async def test_an_owner_that_ends_leaves_only_what_others_hold(cluster):
+    blobs = cluster[0].storage.blobs
+    contents = [content(MIB), b"of a twin", b"tagged", b"alone"]
+    large, twin, tagged, small = [
+        (await blobs.put_bytes(data, owner="job", durability=Durability.ALL)).id
+        for data in contents
+    ]
+    await blobs.put_bytes(b"of a twin", owner="job-2")
+    await cluster[1].storage.tags.append("t", [[f"blob:{tagged}"]])
+    await cluster[2].storage.blobs.disown(["job", "@tags"])
+    held = {blob for number in range(5) for blob, _ in cluster[number].storage.blobs.local()}
+    assert {twin, tagged} == held & {large, twin, tagged, small}
+
+    late = await blobs.put_bytes(b"of an attempt that still ran", owner="job")
+    await cluster.eventually(lambda: not cluster.replicas(late.id), seconds=10)
+    assert [3, 3] == [len(cluster.replicas(blob)) for blob in (twin, tagged)]
+
+
+@in_cluster(3)
+async def test_a_node_that_was_down_is_told_that_an_owner_has_ended(cluster):
+    await cluster.crash("n0")
+    await cluster.crash("n1")
+    alone = await cluster[2].storage.blobs.put_bytes(b"x", owner="job", durability=Durability.LOCAL)
+    await cluster.crash("n2")
+    cluster.start("n0")
+    await cluster[0].storage.wait_started()
+    await cluster[0].storage.blobs.disown(["job"])
+    cluster.start("n2")
+    assert [cluster[2].id] == cluster.replicas(alone.id)
+    await cluster.eventually(lambda: not cluster.replicas(alone.id), seconds=15)
+
+
 @in_cluster(3)
 async def test_a_tag_names_the_last_replica_of_a_blob_only_when_it_has_another(cluster):
     info = await cluster[0].storage.blobs.put_bytes(b"collected elsewhere")

@@ -30,6 +30,7 @@ ASKED_FOR = (
     "ready-before-stored",
     "early-kill",
     "greedy-purge",
+    "shallow-purge",
     "summed-gpus",
 )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from peerdisco_dht.tags.tags import TAG_OWNER
+from peerdisco_dht import TAG_OWNER
 from peerdisco_gossip import MemberState
 from peerdisco_sim.rules.blobs import BlobRules
 from peerdisco_sim.rules.jobs import (
@@ -20,7 +20,7 @@ from peerdisco_sim.rules.membership import Belief, MembershipRules, RetransmitRu
 from peerdisco_sim.rules.raft import TERMS_MAX, LogEntry, Members, RaftRules
 from peerdisco_sim.rules.registers import AcceptorRules
 from peerdisco_sim.rules.traffic import WINDOW_S, CopyLimit, RateLimit
-from peerdisco_sim.workloads.excuses import hides_data, is_excused
+from peerdisco_sim.run.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
 from peerdisco_webui.rest.jobs import ErrorView
 

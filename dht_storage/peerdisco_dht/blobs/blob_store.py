@@ -34,7 +34,7 @@ from peerdisco_dht.blobs.messages import (
     Verdict,
     Where,
 )
-from peerdisco_dht.blobs.pins import Pins, merge, release
+from peerdisco_dht.blobs.pins import Pins, merge, owners_that_end, release
 from peerdisco_dht.ports import Write, Writer
 from peerdisco_dht.site import Site
 
@@ -46,6 +46,8 @@ BATCH_BYTES = 2 << 20
 ROWS = b"dht/blob/"
 CHUNKS = b"dht/chunks/"
 INLINE = b"dht/inline/"
+OWNED = b"dht/owned/"
+"""An empty row for each owner and blob, which is written together with the blob's row."""
 SPOOL = "dht/spool"
 INLINE_FILES = "dht/inline"
 SET_ASIDE = "dht/set_aside"
@@ -101,6 +103,7 @@ class BlobStore:
         self._locks = KeyedLocks()
         self._inline_files: dict[str, str] = {}
         self._lost: list[Callable[[str], None]] = []
+        self._claimed: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
         self.stored_bytes = 0
         """Of all copies that were written since the node started."""
@@ -116,6 +119,10 @@ class BlobStore:
     def on_lost(self, listener: Callable[[str], None]) -> None:
         """Call the listener with the id of every copy that proves corrupt or unreadable."""
         self._lost.append(listener)
+
+    def on_claimed(self, listener: Callable[[str], None]) -> None:
+        """Call the listener with each owner that has got a pin on another copy."""
+        self._claimed.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
         """This node's row of a blob, a released one included."""
@@ -167,6 +174,12 @@ class BlobStore:
         rows = self._site.index.scan(start, ROWS + b"\xff", limit=limit)
         named = [(_id_in(key), data) for key, data in rows]
         return [(blob, self._row_of(blob, data)) for blob, data in named if is_id(blob)]
+
+    def owned_by(self, owner: str, after: str, limit: int) -> list[str]:
+        """Ids of the blobs that an owner has pinned here, after an id and in their order."""
+        first = _owned_key(owner, "")
+        rows = self._site.index.scan(first + after.encode() + b"\0", first + b"\xff", limit=limit)
+        return [key[len(first) :].decode(errors="replace") for key, _ in rows]
 
     async def spool(self, *, cached: bool = True) -> Spool:
         """A new file to receive into. See Disk.create."""
@@ -438,30 +451,42 @@ class BlobStore:
             return Stored(Copy.RELEASED, pins)
         new = msgspec.structs.replace(new, pins=pins, role=role, replicas=replicas)
         new = self._leases.touch(new, lease)
-        await self._site.index.commit([*writes, (ROWS + blob.encode(), encode(new))])
+        await self._write_row(blob, row, new, writes)
         self.stored_bytes += new.size
         self._suspects.pop(blob, None)
         return Stored(Copy.HELD, pins)
 
     async def _commit(self, blob: str, row: BlobRow, new: BlobRow) -> None:
         if new != row:
-            await self._site.index.commit([(ROWS + blob.encode(), encode(new))])
+            await self._write_row(blob, row, new)
 
     async def _remove(self, blob: str, row: BlobRow, pins: Pins) -> None:
         """Drop the bytes; the row stays to remember the released pins."""
-        name = blob.encode()
         new = BlobRow(row.size, Where.NOWHERE, row.role, pins, row.lease, row.touched)
-        await self._site.index.commit(
-            [(ROWS + name, encode(new)), (CHUNKS + name, None), (INLINE + name, None)]
-        )
+        await self._write_row(blob, row, new, _without_content(blob))
         await self._drop_files(blob, row)
 
     async def _forget(self, blob: str) -> None:
         """Remove all rows of a blob."""
-        name = blob.encode()
+        await self._write_row(blob, self.row(blob), None, _without_content(blob))
+
+    async def _write_row(
+        self, blob: str, old: BlobRow | None, new: BlobRow | None, others: Sequence[Write] = ()
+    ) -> None:
+        """Replace or remove the row of a blob, and those of its owners."""
+        before, after = (owners_that_end(row.pins) if row else [] for row in (old, new))
+        added = [owner for owner in after if owner not in before]
         await self._site.index.commit(
-            [(ROWS + name, None), (CHUNKS + name, None), (INLINE + name, None)]
+            [
+                *others,
+                *((_owned_key(owner, blob), None) for owner in before if owner not in after),
+                *((_owned_key(owner, blob), b"") for owner in added),
+                (ROWS + blob.encode(), encode(new) if new else None),
+            ]
         )
+        for owner in added:
+            for listener in self._claimed:
+                listener(owner)
 
     async def _read_file(self, blob: str, index: int) -> bytes:
         """The bytes of a chunk; a file that is gone reads as empty, which is corrupt too."""
@@ -526,6 +551,14 @@ class KeyedLocks:
 def file_path(blob: str) -> str:
     """The path of a blob's file."""
     return f"{BLOBS}/{blob[3:5]}/{blob}"
+
+
+def _owned_key(owner: str, blob: str) -> bytes:
+    return OWNED + f"{owner}\0{blob}".encode()
+
+
+def _without_content(blob: str) -> list[Write]:
+    return [(CHUNKS + blob.encode(), None), (INLINE + blob.encode(), None)]
 
 
 def _id_in(key: bytes) -> str:

@@ -13,6 +13,7 @@ from contextlib import aclosing, asynccontextmanager
 
 from peerdisco_dht.blobs.acknowledgement import Durability
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
+from peerdisco_dht.blobs.disowning import Disowner
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, check_id, chunk_list_of, partition_of_blob
 from peerdisco_dht.blobs.messages import Held, Ids, Release
 from peerdisco_dht.blobs.pinning import Pinner
@@ -40,6 +41,7 @@ class Blobs:
         verifier: Verifier,
         putter: Putter,
         pinner: Pinner,
+        disowner: Disowner,
         traffic: Traffic,
         admit: Callable[[], Awaitable[None]],
     ) -> None:
@@ -50,6 +52,7 @@ class Blobs:
         self._pinner = pinner
         self._traffic = traffic
         self._admit = admit
+        self._disowner = disowner
 
     async def put(
         self,
@@ -237,6 +240,14 @@ class Blobs:
         )
         if all(isinstance(responses[node], Exception) for node in self.replica_set(blob)):
             raise Unavailable(f"no replica of {blob} is reachable")
+
+    async def disown(self, owners: Sequence[str]) -> None:
+        """Remove all claims of owners, which must never be used again, as `delete` would.
+
+        It waits for each node as long as for any call. Claims that a node of a release before 0.4.0
+        has recorded are not found.
+        """
+        await self._disowner.disown(owners)
 
     def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
         """Ids and sizes of the copies on this node after an id, in order of ids."""

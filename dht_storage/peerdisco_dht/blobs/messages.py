@@ -239,3 +239,9 @@ class Release(Message, frozen=True, array_like=True):
 
     id: str
     owner: str
+
+
+class Disown(Message, frozen=True, array_like=True):
+    """These owners need none of their blobs, and never will again."""
+
+    owners: tuple[str, ...]

@@ -17,6 +17,10 @@ GONE_MAX = 64
 """Released pins remembered; forgetting one can bring a blob back, but never lose one."""
 SHARED = "*"
 """The pin that stands for more owners than can be distinguished; never released."""
+TAG_OWNER = "@tags"
+"""Whose pins hold what tags name; only the garbage collection releases them."""
+SEGMENT_OWNER = "tags"
+"""Whose pins hold the segments of tags."""
 
 
 class Pins(Message, frozen=True, array_like=True):
@@ -34,6 +38,12 @@ def pin(owner: str, number: str) -> str:
 def owner_of(pin: str) -> str:
     """Whose pin it is."""
     return pin.rpartition("/")[0]
+
+
+def owners_that_end(pins: Pins) -> list[str]:
+    """The owners of live pins, except those that hold data for everybody, whoever has that name."""
+    owners = map(owner_of, pins.live)
+    return [owner for owner in owners if owner not in ("", TAG_OWNER, SEGMENT_OWNER)]
 
 
 def merge(ours: Pins, theirs: Pins) -> Pins:

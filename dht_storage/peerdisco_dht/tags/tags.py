@@ -20,6 +20,7 @@ import msgspec
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import is_id
+from peerdisco_dht.blobs.pins import TAG_OWNER
 from peerdisco_dht.blobs.replica_sets import USUAL, check_replicas, check_setting
 from peerdisco_dht.errors import (
     Conflict,
@@ -85,8 +86,6 @@ from peerdisco_dht.tags.tokens import (
     reveal,
 )
 
-TAG_OWNER = "@tags"
-"""Whose pins hold what tags name; only the garbage collection releases them."""
 PREFIX = "t/"
 """The prefix of the names of tag registers, so that kinds never collide."""
 SEGMENTS_AT_A_TIME = 8

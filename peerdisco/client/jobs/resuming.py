@@ -21,7 +21,7 @@ from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shor
 from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
-from peerdisco.messages import WIRE, ErrorKind, JobSpec, Reuse, Stage
+from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, Stage
 from peerdisco_common.urls import blob_id
 from peerdisco_webui.present import moment
 from peerdisco_webui.rest.jobs import JobState, JobView
@@ -60,13 +60,15 @@ class Resumed:
             return spec
         if misfit := next(_misfits(self.spec, spec, count, taken), ""):
             raise _refusal(self.spec.name, misfit)
-        labels = (self.spec.reuse or Reuse()).labels or label_count(self._view.inputs)
+        before = self.spec.reuse or Reuse()
+        labels = before.labels or label_count(self._view.inputs)
         reuse = replace(
             spec.reuse or Reuse(),
             resumes=self.spec.name,
             resumed_stages=taken[-1] + 1,
             labels=labels if spec.auto_partitions else 0,
             ranges=self._ranges() if spec.by_ranges else None,
+            earlier=(before.resumes, *before.earlier)[:EARLIER_MAX] if before.resumes else (),
         )
         return replace(spec, reuse=reuse)
 

@@ -3,6 +3,10 @@
 A job that names a tag reads what the tag listed at that moment. If the tag is replaced or deleted
 later, garbage collection deletes its blobs after a day or so. So a job that runs for longer lists
 them in a tag of its own.
+
+The claims of tags usually end only with garbage collection. But a job that names blobs itself, such
+as its uploads or another job's results, must not keep a purge from deleting them. So then this tag
+is an owner of its own, which ends with the job.
 """
 
 from __future__ import annotations
@@ -14,8 +18,9 @@ from contextlib import suppress
 
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.replica import JobReplica
-from peerdisco.messages import Input
+from peerdisco.messages import Input, JobSpec
 from peerdisco_common.urls import BLOB, PINNED_INPUTS_TAG
+from peerdisco_dht import TAG_OWNER
 from peerdisco_dht.pacing import in_steps
 
 logger = logging.getLogger(__name__)
@@ -31,6 +36,7 @@ class InputPins:
         self._job = job
         self._name = PINNED_INPUTS_TAG + job
         self._tags = ports.tags
+        self._blobs = ports.blobs
         self._may_exist = not is_new
         self._is_over = False
         self._turn = asyncio.Lock()
@@ -42,7 +48,7 @@ class InputPins:
             state = replica.state
             try:
                 if state.inputs is not None and not state.lacks_inputs:
-                    await self._name_blobs(state.inputs)
+                    await self._name_blobs(state.inputs, await self._owner(state.spec))
                     return
             except LookupError as error:  # an attempt that reads it reports the error
                 logger.warning("event=input_missing job=%s error=%s", self._job, error)
@@ -51,14 +57,20 @@ class InputPins:
                 logger.info("event=pinning_inputs_failed job=%s error=%s", self._job, error)
             await asyncio.sleep(after_s)
 
-    async def _name_blobs(self, inputs: Sequence[Input]) -> None:
+    async def _owner(self, spec: JobSpec | None) -> str:
+        async for urls in in_steps(spec.inputs if spec else ()):
+            if any(url.startswith(BLOB) for url in urls):
+                return self._name
+        return TAG_OWNER
+
+    async def _name_blobs(self, inputs: Sequence[Input], owner: str) -> None:
         """Raises LookupError when one is gone already, and storage failures."""
         every = in_steps(one.urls for one in inputs)
         entries = [urls async for urls in every if any(url.startswith(BLOB) for url in urls)]
         async with self._turn:
             if entries and not self._is_over:
                 self._may_exist = True
-                await self._tags.replace(self._name, entries)
+                await self._tags.replace(self._name, entries, owner=owner)
 
     async def release(self) -> None:
         """The job has ended: delete the tag. Raises storage failures, and can be repeated."""
@@ -67,4 +79,5 @@ class InputPins:
             if self._may_exist:
                 with suppress(LookupError):
                     await self._tags.delete(self._name, now=True)
+                    await self._blobs.disown([self._name])
                 self._may_exist = False

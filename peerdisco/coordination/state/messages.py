@@ -374,6 +374,12 @@ class Over(JobRequest, frozen=True, array_like=True):
     may_keep: bool = False
 
 
+class Discard(JobRequest, frozen=True, array_like=True):
+    """Asks a node to remove what `jobs` have left in the output folder of an archived job."""
+
+    jobs: tuple[str, ...]
+
+
 class Start(JobRequest, frozen=True, array_like=True):
     """Sends the job to its coordinator; see `JobSubmitted`. Idempotent."""
 
@@ -433,12 +439,14 @@ class Readiness(Message, frozen=True, array_like=True):
         text: The progress of its environment, or why it cannot have one.
         missing: The modules for whose lack it is unable; or, if it is ready, that items need.
         versions: Modules of which it has another version than the client, with that version.
+        installer: If it is unable for their lack, the command that adds libraries there.
     """
 
     state: ReadyState
     text: str = ""
     missing: tuple[str, ...] = ()
     versions: tuple[tuple[str, str], ...] = ()
+    installer: str = ""
 
 
 class Offer(Message, frozen=True, array_like=True):

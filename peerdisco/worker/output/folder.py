@@ -75,6 +75,23 @@ class Folder:
             if self._system.size(self._path(self._own, ours)) != size:
                 raise OSError(f"{theirs} has another size than it was written with")
 
+    def discard(self) -> None:
+        """Remove what this job has left."""
+        self._discard(self._own)
+
+    def discard_others(self, spared: Sequence[str]) -> None:
+        """Remove what other jobs have left, except those that are named."""
+        kept = {self._own, *(f"{TEMPORARY}/{mark_of(job)}" for job in spared)}
+        for mark in filter(is_mark, self._names(TEMPORARY)):
+            if f"{TEMPORARY}/{mark}" not in kept:
+                self._discard(f"{TEMPORARY}/{mark}")
+
+    def _discard(self, folder: str) -> None:
+        for name in self._names(folder):
+            self._remove(f"{folder}/{name}")
+        with suppress(WorkerFailed):  # an object store has no folders
+            self._remove_empty(folder)
+
     def check(self) -> list[str]:
         """The parts that it has. Raises BadFunctions if it has other files, which are not ours."""
         names = [name for name in self._names("") if not name.startswith(".")]

@@ -5,6 +5,7 @@ Next: `commit.py`, which reads the manifests of all tasks.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import cached_property, partial
@@ -23,12 +24,14 @@ from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.dataflow.writing.cells import COLUMNS, chunks_of, selects, with_columns
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.disk_space import says_no_space
 from peerdisco.library_notes import WHERE_NEEDED
-from peerdisco.worker.loading import MissingHere, WorkerOptions
+from peerdisco.messages import JobSpec
+from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed, WorkerOptions
 from peerdisco.worker.messages import IN_FOLDER, RunTask
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.streams import CountedFile
-from peerdisco.written_output import MANIFEST, PARQUET, is_tag
+from peerdisco.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
 from peerdisco.written_output import shown as shown_url
 from peerdisco_common.codec import Message, decode, encode
 
@@ -37,6 +40,8 @@ if TYPE_CHECKING:
 
 PART_BYTES = 128 << 20
 """A task begins another part at this size, since each is a task of the next job."""
+FULL_STORE = re.compile(r"quota ?exceeded|StorageFull|minimum free drive", re.IGNORECASE)
+"""How object stores say that they have no space."""
 FORMULAS = (
     "a spreadsheet would run some cells of the output as formulas; if it is for one, save the "
     "results with spreadsheet=True instead"
@@ -195,6 +200,17 @@ class Parts:
         with suppress(Exception):
             for name in self._made:
                 self._remove(name)
+
+    def make_room(self, error: BaseException, spec: JobSpec | None) -> None:
+        """If the folder was full, remove what other jobs have left there, for the next attempt.
+
+        Until then it stays, since they may be resumed. What this job resumes stays in any case.
+        """
+        if self.folder is None or spec is None or not isinstance(error, WorkerFailed):
+            return
+        if says_no_space(str(error)) or FULL_STORE.search(str(error)):
+            with suppress(BadFunctions):
+                self.folder.discard_others(resumed_writers(spec))
 
     def _check_columns(self, names: Sequence[str]) -> None:
         self._yielded = self._yielded or tuple(names)

@@ -36,6 +36,8 @@ SCATTER_SHARE = 0.4
 """The share of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
 WRITTEN_SHARE = 0.3
 """The share of seeds with such jobs in which they write a tag."""
+FILLED_EVERY_S = 15.0
+"""In those, the disk of a node that runs tasks fills up this often, beside the drawn faults."""
 PLAIN_JOBS = ("wordcount", "sort", "join")
 TOTAL_ORDER_SHARE = 0.4
 """The share of the other seeds whose `PLAIN_JOBS` are replaced by sorts with a total order."""
@@ -230,6 +232,8 @@ def _lasting(
         faults=draw_faults(stream(seed, "swarm", "faults"), duration_s),
         trusting=stream(seed, "swarm", "trust").random() < TRUSTING_SHARE,
     )
+    if any(spec.kind == "written" for spec in work):
+        schedule = _with_full_disks(schedule)
     is_equipped = stream(seed, "swarm", "resources").random() < RESOURCES_SHARE
     if is_equipped and "resources" in workloads:
         return with_resources(schedule)
@@ -241,6 +245,16 @@ def _lasting(
         if stream(seed, "swarm", name).random() < share and all(one in workloads for one in kinds):
             return _with_first(schedule, kinds)
     return schedule
+
+
+def _with_full_disks(schedule: Schedule) -> Schedule:
+    draws = stream(schedule.seed, "swarm", "full disks")
+    faults, at = list(schedule.faults), QUIET_START_S
+    while (at := at + draws.uniform(0.0, 2 * FILLED_EVERY_S)) < schedule.duration_s:
+        faults.append(
+            Fault(round(at, 3), "disk_full", "worker", {"for_s": _seconds(draws, 0.5, 8.0)})
+        )
+    return replace(schedule, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
 
 
 def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:

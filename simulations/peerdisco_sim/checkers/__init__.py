@@ -13,6 +13,7 @@ as an exception into a node's code.
     lookups      B7
     jobs         F1 J2 J3 J4 J5 J6 J7 J8 J9, R7 of jobs; J1, and J12 J13 J14 of items, by the
                  workloads, which know the results
+    purges       J15
     resources    J10 J11
     ephemeral    E1 E2
     traffic      M6 B8
@@ -38,6 +39,7 @@ from peerdisco_sim.checkers.jobs import JobChecker
 from peerdisco_sim.checkers.lookups import LookupChecker
 from peerdisco_sim.checkers.membership import MembershipChecker
 from peerdisco_sim.checkers.progress import ProgressChecker
+from peerdisco_sim.checkers.purges import PurgeChecker
 from peerdisco_sim.checkers.raft import RaftChecker
 from peerdisco_sim.checkers.registers import RegisterChecker
 from peerdisco_sim.checkers.resources import ResourceChecker
@@ -54,6 +56,7 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "fullness": FullnessChecker,
     "lookups": LookupChecker,
     "jobs": JobChecker,
+    "purges": PurgeChecker,
     "resources": ResourceChecker,
     "ephemeral": EphemeralChecker,
     "traffic": TrafficChecker,

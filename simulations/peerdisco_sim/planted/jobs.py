@@ -22,6 +22,7 @@ from peerdisco.worker import service
 from peerdisco.worker.input_streams import InputStreams
 from peerdisco.worker.messages import LocalInput, Stream
 from peerdisco_dht.blobs import blob_store
+from peerdisco_dht.blobs.blobs import Blobs
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.calls import NOTHING, Nothing
 from peerdisco_gossip.ledger import Ledger
@@ -142,6 +143,21 @@ def greedy_purge() -> None:
         return Pins((), tuple(sorted({*pins.gone, *pins.live})))
 
     put(blob_store, "release", release)
+
+
+def _written(seed: int) -> Schedule:
+    work = {"written": {"jobs_max": 10, "pause_s": 0.1}}
+    return focused(seed, work=work, kinds=NO_FAULTS, knobs={"coordination.wire": WIRE}, nodes=3)
+
+
+@bug("J15", schedule=_written)
+def shallow_purge() -> None:
+    """A purge releases only the blobs that the job's archive lists."""
+
+    async def disown(self: Blobs, owners: Sequence[str]) -> None:
+        del self, owners
+
+    put(Blobs, "disown", disown)
 
 
 def _lost_outputs(seed: int, *kinds: str) -> Schedule:

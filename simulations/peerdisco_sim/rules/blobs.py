@@ -12,8 +12,7 @@ import math
 from collections.abc import Callable, Collection, Sequence
 
 from peerdisco_common.urls import REUSE_TAG
-from peerdisco_dht.storage import SEGMENT_OWNER
-from peerdisco_dht.tags.tags import TAG_OWNER
+from peerdisco_dht.blobs.pins import SEGMENT_OWNER, TAG_OWNER
 from peerdisco_sim.rules.raft import Fail
 
 NO_JOBS = (TAG_OWNER, SEGMENT_OWNER)
@@ -39,6 +38,7 @@ class BlobRules:
         self.acknowledged: dict[str, dict[str, None]] = {}
         self._begun: dict[str, float] = {}
         self._released: dict[tuple[str, str], None] = {}
+        self._ended: dict[str, None] = {}
         self._named: dict[str, dict[str, int]] = {}
         self._changed: dict[str, None] = {}
         self._late: dict[str, dict[str, None]] = {}
@@ -68,6 +68,10 @@ class BlobRules:
         """The owner deleted it: from now on it may be gone."""
         self._released[blob, owner] = None
 
+    def ended(self, owners: Sequence[str]) -> None:
+        """These owners have given up all their blobs, also those that they are still putting."""
+        self._ended.update(dict.fromkeys(owners))
+
     def archived(self, owner: str, blobs: Collection[str]) -> None:
         """A job's archive names the blobs that it needs; the others may be deleted."""
         self._late[owner] = {one: None for one in self._late.get(owner, {}) if one not in blobs}
@@ -91,6 +95,7 @@ class BlobRules:
             for owner in self.acknowledged.get(blob, {})
             if (blob, owner) not in self._released
             and owner not in ignoring
+            and owner not in self._ended
             and (blob not in self._late.get(owner, {}) or is_named)
         ]
         if any(owner not in NO_JOBS and not owner.startswith(REUSE_TAG) for owner in owners):

@@ -21,10 +21,10 @@ from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_sim.checkers.taps import around_async
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.excuses import is_excused, says_changed
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.userjob.load import Piece, Program
 from peerdisco_sim.userjob.reference import Records, count_records
-from peerdisco_sim.workloads.excuses import is_excused, says_changed
 from peerdisco_sim.workloads.jobs import GIVEN_UP
 from peerdisco_sim.world.loop import NodeLoop
 from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted

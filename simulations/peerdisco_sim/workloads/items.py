@@ -31,6 +31,7 @@ from peerdisco_common.urls import blob_url
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_sim.rules.items import ItemRules
 from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.excuses import has_rotted, is_excused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads import programs
@@ -45,7 +46,6 @@ from peerdisco_sim.workloads.calls import (
     perform_again,
     runs_in,
 )
-from peerdisco_sim.workloads.excuses import has_rotted, is_excused
 from peerdisco_sim.workloads.jobs import OWNER, RUN_S_MAX, WAIT_S, WATCH_TIMEOUT_S, JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work

@@ -23,8 +23,8 @@ from peerdisco_common.urls import JOB, blob_id, raw_url
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, GetStatus, Kill, Purge, Submit
 from peerdisco_sim.run.client import Client, ClientError, Refused
+from peerdisco_sim.run.excuses import destroys_data, hides_data, is_excused, says_changed
 from peerdisco_sim.run.stored import has_intact
-from peerdisco_sim.workloads.excuses import destroys_data, hides_data, is_excused, says_changed
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_sim.world.libraries import ALL

@@ -2,6 +2,7 @@
 
 J1  once a job is ready, the tag has each of its records once, in the parts that it names
 J1  a job that was killed or has failed leaves the tag as it was
+J1  a purge leaves the tag's parts, and J15 no others
 """
 
 from __future__ import annotations
@@ -27,11 +28,12 @@ from peerdisco_webui.rest.messages import TagView
 
 TAG = "sim:written"
 KILLED_SHARE = 0.3
+PURGED_SHARE = 0.5
 KILL_AFTER_S = (0.02, 0.1, 0.3, 1.0)
 
 
 class WrittenWork(BatchWork):
-    """Runs jobs with the same `output`, and kills some."""
+    """Runs jobs with the same `output`, and kills and purges some."""
 
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("written", params)
@@ -45,9 +47,12 @@ class WrittenWork(BatchWork):
         before, self._version = self._version, None
         if not (name := await runner.submit(job, program)):
             return
+        is_purged = draws.random() < PURGED_SHARE
         if is_killed := draws.random() < KILLED_SHARE:
             await asyncio.sleep(draws.choice(KILL_AFTER_S))
-            await runner.end(name, purge=False)
+            await runner.end(name, purge=is_purged)
+            if is_purged:  # nothing tells any more whether it has replaced the tag
+                return
         if (view := await runner.wait(name)) is None or (tag := await self._tag(client)) is None:
             return
         self.operations += 1
@@ -60,6 +65,9 @@ class WrittenWork(BatchWork):
             await self._judge(runner, view, tag, program)
         elif view.error is not None or not is_killed:
             runner.judge_death(view, program, began)
+        if is_purged and await runner.end(name, purge=True):
+            for entry in tag.urls:
+                await runner.blob(name, entry[0])
 
     async def _tag(self, client: Client) -> TagView | None:
         try:

@@ -48,7 +48,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
-from peerdisco_dht import NoSuchBlob, NoSuchTag, Unavailable
+from peerdisco_dht import TAG_OWNER, NoSuchBlob, NoSuchTag, Unavailable
 from peerdisco_election import CorruptLog, NotLeader
 from tests.virtual_time import VirtualLoop
 
@@ -336,6 +336,11 @@ class FakeBlobs:
         if not owners:
             self.data.pop(blob_id, None)
 
+    async def disown(self, owners):
+        for owner in owners:
+            for blob_id in [one for one, held in self.owners.items() if owner in held]:
+                await self.delete(blob_id, owner=owner)
+
     async def read(self, blob_id, *, limit_bytes):
         await asyncio.sleep(0)
         if blob_id not in self.data:
@@ -350,6 +355,7 @@ class FakeTags:
     def __init__(self):
         self.missing: tuple[int, ...] = ()
         self.owners: dict[str, str] = {}
+        self.pinned_for: dict[str, str] = {}
         self.urls: dict[str, tuple[tuple[str, ...], ...]] = {}
         self.fail = 0
 
@@ -366,7 +372,8 @@ class FakeTags:
         await self.replace(name, urls)
         self.owners[name] = owner
 
-    async def replace(self, name, urls):
+    async def replace(self, name, urls, *, owner=TAG_OWNER):
+        self.pinned_for[name] = owner
         await asyncio.sleep(0)
         if self.fail:
             self.fail -= 1

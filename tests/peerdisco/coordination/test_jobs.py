@@ -118,6 +118,21 @@ async def test_a_long_job_keeps_what_it_reads_although_its_tag_is_replaced(world
     await world.until(lambda: kept not in world.tags.urls)
 
 
+async def test_a_long_job_holds_the_blobs_that_it_names_only_until_it_ends(world, pack):
+    world.config = replace(world.config, keep_inputs_after_s=0.02)
+    await world.start("n0")
+    world.gates["map"] = asyncio.Event()
+    data, kept = encode({"a": 1}), "disco:inputs:job@1"
+    blob = await world.blobs.put_bytes(data, owner="earlier@1")
+    await submit(world, "n0", pack(inputs=(f"blob:{blob.id}",)))
+    await world.until(lambda: kept in world.tags.urls)
+    await world.blobs.put_bytes(data, owner=world.tags.pinned_for[kept])  # as real tags do
+    await world.blobs.disown(["earlier@1"])
+    assert blob.id in world.blobs.data
+    world.gates["map"].set()
+    await world.until(lambda: set(world.blobs.owners[blob.id]) <= {"job@1"})  # its result is equal
+
+
 async def test_a_missing_tag_is_named_in_the_error(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack(inputs=("tag://nowhere",)))

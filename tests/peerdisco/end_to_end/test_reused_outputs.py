@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 
 from peerdisco import DDFS, Job, JobError
+from peerdisco.functions import Task
 from peerdisco.functions.commands import Command
+from peerdisco.written_output import mark_of
 
 NUMBERS = [f"raw://{number}" for number in range(4)]
 ROWS = [(a, b) for a in range(4) for b in range(10)]
@@ -61,6 +64,48 @@ def test_the_parts_that_a_failed_job_has_left_in_a_folder_are_taken_over(cluster
     assert [1, 0] == reused(job)
     assert ROWS == [tuple(row.values()) for row in parquet.read_table(tmp_path).to_pylist()]
     assert not (tmp_path / "_temporary").exists()
+
+
+def test_a_purge_removes_the_parts_in_a_folder_once_no_job_can_resume_them(cluster, tmp_path):
+    pytest.importorskip("fsspec")
+    options = {"output": tmp_path.as_uri(), "output_format": "csv"}
+    Job("parts", peer=cluster).run(input=NUMBERS, map=ten, **options).wait()
+    first = failed(cluster, **options)
+    second = Job("parts", peer=cluster).run(
+        input=["raw://y"], map=ten, retries=0, resume=first, **options
+    )
+    assert second.exception()
+    assert second.cluster.resumable_stages(second.name)
+    first.purge()
+    assert 3 == len(list(tmp_path.glob("_temporary/*/*")))
+    second.purge()
+    assert [] == list(tmp_path.glob("_temporary/*"))
+    assert ROWS == csv_rows(one.read_text() for one in sorted(tmp_path.glob("part-*")))
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
+def test_a_full_folder_is_cleared_of_failed_jobs_but_the_resumed_ones(cluster, tmp_path):
+    pytest.importorskip("fsspec")
+    options = {"output": tmp_path.as_uri(), "output_format": "csv"}
+    failed(cluster, **options)
+    (in_the_way,) = tmp_path.glob("_temporary/*")
+    first = failed(cluster, **options)
+    second = Job("parts", peer=cluster).run(
+        input=["raw://y"], map=ten, retries=0, resume=first, **options
+    )
+    assert second.exception()
+
+    def on_a_full_disk(entry, params):
+        if in_the_way.exists():
+            (own := tmp_path / "_temporary" / mark_of(Task.jobname)).mkdir(exist_ok=True)
+            (own / f"{Task.taskid}-{Task.attempt}-0").symlink_to("/dev/full")
+        return ten(entry, params)
+
+    job = Job("parts", peer=cluster).run(
+        input=NUMBERS[::-1], map=on_a_full_disk, max_cores=1, resume=second, **options
+    )
+    assert [3, 0] == reused(job)
+    assert "No space left" in str(list(job.events()))
 
 
 def test_the_parts_for_a_tag_are_resumed(cluster, three, peerdisco):

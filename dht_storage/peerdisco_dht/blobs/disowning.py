@@ -1,0 +1,111 @@
+"""`Disowner`: releases all pins of owners that have ended, on all nodes.
+
+No list of an owner's blobs is complete: a put may succeed after its caller has given up, and copies
+lie outside of replica sets. So each node looks in its own store. One that misses the request is
+asked again for a while; after that it learns of released pins by repair, and garbage collection
+deletes the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from peerdisco_common.background import each
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_dht.blobs.blob_store import BlobStore
+from peerdisco_dht.blobs.messages import BATCH_MAX, Disown
+from peerdisco_dht.calls import NOTHING, Method, Nothing
+from peerdisco_dht.errors import Unavailable
+from peerdisco_dht.fanout import ask_all
+from peerdisco_dht.ports import NodeId
+from peerdisco_dht.site import Site
+
+DISOWN = Method("dht/blob/disown", Disown, Nothing)
+ENDED_MAX = 1000
+"""Owners whose pins are still released when they arrive late, and that a silent node is told."""
+LATE_S = 2.0
+"""Late pins are released after this time, so that the put that brings them can end as usual."""
+RETRY_S = 5.0
+RETRIES_MAX = 120
+"""After the last request that a node has missed. One of a release before 0.4.0 misses all."""
+
+
+class Disowner:
+    """Asks all nodes to release the pins of owners, and does so for this node's copies.
+
+    Args:
+        repair: Called with each blob that stays for another owner: a replica that has missed that
+            owner's pin deletes its copy.
+    """
+
+    def __init__(self, site: Site, blob_store: BlobStore, repair: Callable[[str], None]) -> None:
+        self._site = site
+        self._blob_store = blob_store
+        self._repair = repair
+        self._ended: BoundedDict[str, bool] = BoundedDict(ENDED_MAX)
+        """For each: whether another release is due."""
+        self._missed: dict[NodeId, BoundedDict[str, None]] = {}
+        self._retries: dict[NodeId, int] = {}
+        blob_store.on_claimed(self._claimed)
+        site.serve(DISOWN, self._serve)
+
+    async def disown(self, owners: Sequence[str]) -> None:
+        """See `Blobs.disown`."""
+        site, request = self._site, Disown(tuple(owners))
+        alive = list(dict.fromkeys([site.me, *site.members.alive()]))
+        responses = await ask_all(alive, lambda node: site.call(node, DISOWN, request))
+        for node in dict.fromkeys([*alive, *(one.id for one in site.layouts.layout.nodes)]):
+            if isinstance(responses.get(node), Nothing):
+                continue
+            if node not in self._missed:
+                site.background.start(self._ask_again(node))
+                self._missed[node] = BoundedDict(ENDED_MAX)
+            self._retries[node] = RETRIES_MAX
+            for owner in owners:
+                self._missed[node][owner] = None
+
+    async def _ask_again(self, node: NodeId) -> None:
+        site, missed = self._site, self._missed[node]
+        while missed and self._retries[node]:
+            self._retries[node] -= 1
+            await asyncio.sleep(RETRY_S)
+            request = Disown(tuple(missed))
+            nodes = [node] if node == site.me or node in site.members.alive() else []
+            responses = await ask_all(nodes, partial(site.call, method=DISOWN, request=request))
+            for owner in request.owners if isinstance(responses.get(node), Nothing) else ():
+                missed.pop(owner, None)
+        del self._missed[node], self._retries[node]
+
+    async def _serve(self, _peer: NodeId, request: Disown) -> Nothing:
+        """The release goes on if the caller does not wait that long."""
+        for owner in request.owners:
+            self._ended.setdefault(owner, False)
+        with suppress(Unavailable):
+            releasing = each(request.owners, self._release, 1)
+            await asyncio.wait([self._site.background.start(releasing)])
+        return NOTHING
+
+    def _claimed(self, owner: str) -> None:
+        async def release_later() -> None:
+            await asyncio.sleep(LATE_S)
+            self._ended[owner] = False
+            await self._release(owner)
+
+        if self._ended.get(owner) is False:
+            with suppress(Unavailable):
+                self._site.background.start(release_later())
+                self._ended[owner] = True
+
+    async def _release(self, owner: str) -> None:
+        async def release(blob: str) -> None:
+            await self._blob_store.release(blob, owner)
+            if self._blob_store.holds(blob):
+                self._repair(blob)
+
+        after = ""
+        while blobs := self._blob_store.owned_by(owner, after, BATCH_MAX):
+            await each(blobs, release, BATCH_MAX)  # all at once, so that the rows share one commit
+            after = blobs[-1]

@@ -1,0 +1,86 @@
+"""`Discarder`: has a worker remove what jobs have left in an output folder.
+
+Only the job's pack has the folder's login, and perhaps only its environment has the library of the
+URL. The worker takes no slot, since a purge must not wait for other jobs' tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from itertools import count
+
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.paths import SPOOL
+from peerdisco.execution.spool import Spool
+from peerdisco.machine import Disk, Environments, Process, Processes
+from peerdisco.messages import Assignment, Failed, JobSpec
+from peerdisco.worker.messages import Check, Completed, RunTask, decode_response, encode
+from peerdisco.written_output import COMMIT
+from peerdisco_dht import Blobs
+
+AT_ONCE_MAX = 2
+DISCARD_S_MAX = 900.0
+"""With the wait for its turn, and for an environment that has to be built again."""
+
+
+class Discarder:
+    """Runs such workers on this node."""
+
+    def __init__(
+        self, disk: Disk, processes: Processes, blobs: Blobs, config: ExecutionConfig
+    ) -> None:
+        self._disk = disk
+        self._processes = processes
+        self._blobs = blobs
+        self._config = config
+        self._turns = asyncio.Semaphore(AT_ONCE_MAX)
+        self._numbers = count()
+
+    async def discard(
+        self, spec: JobSpec, pack: bytes, jobs: Sequence[str], environments: Environments
+    ) -> None:
+        """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
+
+        Raises OSError, BadMessage and NoEnvironment.
+        """
+        name = f"%discard-{next(self._numbers)}"  # no job has such a directory
+        directory, config = f"{SPOOL}/{name}", self._config
+        async with asyncio.timeout(DISCARD_S_MAX), self._turns, AsyncExitStack() as stack:
+            stack.push_async_callback(self._disk.remove_tree, directory)
+            path = await Spool(self._disk, directory, config.spool_bytes_max).save("pack", pack)
+            processes = self._processes
+            if spec.environment is not None:
+                preparing = environments.prepare(spec.environment, self._blobs.get, lambda _: None)
+                processes = (await stack.enter_async_context(preparing)).processes
+            stack.callback(processes.forget, name)
+            process = await processes.start_worker(name, path)
+            stack.push_async_callback(self._end, process)
+            task = Assignment(spec.name, name, len(spec.stages) - 1, COMMIT, 0, 0, 0, (), 0, True)
+            request = RunTask(
+                task,
+                path,
+                (),
+                directory,
+                config.memory_bytes_max,
+                f"{directory}/work",
+                check=Check(discards=tuple(jobs)),
+            )
+            await process.send(encode(request), _Unheard())
+            while (frame := await process.receive()) is not None:
+                if isinstance(response := decode_response(frame), Completed):
+                    if isinstance(response.outcome, Failed):
+                        raise OSError(response.outcome.error.message)
+                    return
+            raise OSError("the worker process has ended")
+
+    async def _end(self, process: Process) -> None:
+        process.kill()
+        async with asyncio.timeout(self._config.end_timeout_s):
+            await process.wait()
+
+
+class _Unheard:
+    def write(self, data: bytes) -> None:
+        """What the job's modules print while they are loaded is of no interest."""

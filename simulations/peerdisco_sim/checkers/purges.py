@@ -1,0 +1,74 @@
+"""Whether a purge has freed all that the job held (J15), on the disks themselves.
+
+A machine is checked if its node was told of the purge, or if no fault can have kept it from that.
+It is excused if it has restarted since, or if its disk has failed: late copies then wait for the
+garbage collection. That a purge deletes nothing else is B6.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from peerdisco.node import Node
+from peerdisco_common.urls import PINNED_INPUTS_TAG
+from peerdisco_dht.blobs.pins import owners_that_end
+from peerdisco_sim.checkers import taps
+from peerdisco_sim.run.arena import Arena
+from peerdisco_sim.run.excuses import hides_data
+from peerdisco_sim.run.stored import blob_rows
+from peerdisco_sim.world.machine import disk_of
+
+LATE_S = 30.0
+
+
+class PurgeChecker:
+    """Checks J15."""
+
+    name = "purges"
+
+    def begin(self, arena: Arena) -> None:
+        self._arena = arena
+        self._freed: dict[str, dict[str, int]] = {}
+        """For each machine: the owners that must hold nothing, and its disk's errors until then."""
+        self._seen: dict[str, float] = {}
+        arena.observe(self._observe)
+
+    def _observe(self, name: str, node: Node) -> None:
+        self._freed[name] = {}
+
+        def purge(job: str) -> taps.Observer:
+            began = self._arena.world.now
+
+            def purged(_: object) -> None:
+                if not hides_data(self._arena.recorder.events, began):
+                    for machine in self._freed:
+                        self._free(machine, job)
+                        self._free(machine, PINNED_INPUTS_TAG + job)
+
+            return purged
+
+        taps.around_async(node.coordination.jobs, "purge", purge)
+        taps.before(node.storage.blobs._disowner, "_release", lambda one: self._free(name, one))
+
+    def _free(self, name: str, owner: str) -> None:
+        self._freed[name].setdefault(owner, disk_of(self._arena.cluster.node(name)).errors)
+
+    def waiting_for(self) -> str:
+        """Until late copies are deleted, too."""
+        left, now = next(self._left(), ""), self._arena.world.now
+        return f"J15: {left}" if left and now < self._seen.setdefault(left, now) + LATE_S else ""
+
+    def at_rest(self) -> None:
+        """No purged job holds a copy."""
+        if left := next(self._left(), ""):
+            self._arena.fail("J15 not freed by a purge", left)
+
+    def _left(self) -> Iterator[str]:
+        for name, freed in self._freed.items():
+            if not freed or name not in self._arena.core or self._arena.node(name) is None:
+                continue
+            machine = self._arena.cluster.node(name)
+            for blob, row in blob_rows(machine):
+                for owner in owners_that_end(row.pins):
+                    if freed.get(owner) == disk_of(machine).errors:
+                        yield f"{owner} still holds {blob[:15]} on {name}"
