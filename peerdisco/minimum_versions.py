@@ -9,6 +9,9 @@ from importlib import metadata
 _AT_LEAST = re.compile(r"([\w.-]+)[^;]*>=\s*([\d.]+)[^;]*")
 """A requirement of this package with a minimum version, outside any extra."""
 
+WORKERS_NEED = ("blake3", "cbor2", "cloudpickle", "lz4", "msgspec", "zstandard")
+"""The libraries that every environment of a job has."""
+
 
 def outdated(version_of: Callable[[str], str | None]) -> list[tuple[str, str, str]]:
     """Libraries that are older than this package requires, with the least and their own version."""

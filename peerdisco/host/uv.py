@@ -1,7 +1,7 @@
 """The program uv, as clients and nodes call it: where it is, its settings, and what it prints.
 
-uv does not read pip's configuration, where most machines name their index. So that is translated,
-unless uv has been told of an index itself.
+uv does not read pip's configuration, where most machines name their index. So that is translated:
+how to reach a host always, and the indexes unless uv has been told of one itself.
 """
 
 from __future__ import annotations
@@ -10,36 +10,30 @@ import configparser
 import os
 import re
 import shutil
+import ssl
 import sys
-from collections.abc import Iterator
+import urllib.request
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 MISSING = "uv is not installed: pip install '.[packages]' in your clone of peerdisco"
 
 _OWN_INDEX_VARIABLES = (
-    "UV_CONFIG_FILE",
     "UV_DEFAULT_INDEX",
     "UV_EXTRA_INDEX_URL",
     "UV_FIND_LINKS",
     "UV_INDEX",
     "UV_INDEX_URL",
-    "UV_NO_CONFIG",
 )
 _OWN_INDEX_SETTING = re.compile(
     r"^[\s\[]*((extra-|no-)?index(-url)?|find-links)\s*[=\]]", re.MULTILINE
 )
-_FROM_PIP = {
-    "index-url": ("UV_INDEX_URL", " "),
-    "extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
-    "find-links": ("UV_FIND_LINKS", ","),
-    "constraint": ("UV_CONSTRAINT", " "),
-    "trusted-host": ("UV_INSECURE_HOST", " "),
-    "cert": ("SSL_CERT_FILE", " "),
-    "client-cert": ("SSL_CLIENT_CERT", " "),
-    "proxy": ("ALL_PROXY", " "),
-}
-"""For each setting of pip, uv's variable and what separates its values."""
+_PYPI = "https://pypi.org/simple"
+_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_UNREACHABLE = re.compile(r"error sending request for url \((\S+)\)")
 _URL = re.compile(
     r"(\b[a-z][a-z0-9+]*://)(?:[^/\s]*@|[^/\s:]*:\S*@)?([^\s?`'\"]*)(?:\?[^\s`'\")]*)?",
     re.IGNORECASE,
@@ -58,25 +52,76 @@ def find_uv() -> str | None:
         return shutil.which("uv")
 
 
-def uv_settings() -> tuple[list[str], dict[str, str]]:
-    """The options that uv needs to reach this machine's indexes, and all its variables.
+class Settings:
+    """What uv needs to reach this machine's indexes. It has files in `scratch`. Raises OSError.
 
     Credentials are in the variables only, since every user can see the arguments of a process.
+
+    Attributes:
+        variables: All that uv gets.
     """
-    variables = dict(os.environ)
-    if _has_own_index():
-        return [], variables
-    pip = _pip_settings()
-    for name, (variable, separator) in _FROM_PIP.items():
-        values = pip.get(name, "").split()
-        if name.endswith(("index-url", "links", "constraint")):
-            values = [one for one in values if _exists(one)]  # pip ignores these, and uv fails
-        if values:
-            variables.setdefault(variable, separator.join(values))
-    if "UV_EXTRA_INDEX_URL" in variables:  # it is set up for pip, which looks at all indexes
-        variables.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")
-    is_offline = pip.get("no-index", "").lower() in ("1", "true", "yes", "on")
-    return ["--no-index"] if is_offline else [], variables
+
+    def __init__(self, scratch: Path) -> None:
+        pip = _pip_settings()
+        self.options: list[str] = []
+        self.variables = {**os.environ, **_proxies(pip), **_identity(pip), **_trust(pip, scratch)}
+        self.trust(pip.get("trusted-host", "").split())
+        self._indexes: list[str] = []
+        self._links: list[str] = []
+        if _has_own_index():
+            return
+        if pip.get("no-index", "").lower() not in ("1", "y", "yes", "t", "true", "on"):
+            first = _locations(pip.get("index-url") or pip.get("pypi-url", "")) or [_PYPI]
+            self._indexes = first + _locations(pip.get("extra-index-url", ""))
+        self._links = _locations(pip.get("find-links", ""))
+        self._name_sources()
+        if constraints := _locations(pip.get("constraint", "")):
+            self.variables.setdefault("UV_CONSTRAINT", " ".join(constraints))
+
+    def trust(self, hosts: list[str]) -> None:
+        """Check no certificates of these, each `host` or `host:port`."""
+        if hosts:
+            known = self.variables.get("UV_INSECURE_HOST", "").split()
+            self.variables["UV_INSECURE_HOST"] = " ".join([*known, *hosts])
+
+    def skip_unreachable(self, said: str) -> str:
+        """Leave out a site of pip's that uv has failed to reach, as pip does; its name, if any.
+
+        Never in favour of PyPI, where a stranger may have a namesake of a private package.
+        """
+        site = _site(found[1]) if (found := _UNREACHABLE.search(said)) else ""
+        sources = [*self._indexes, *self._links]
+        others = [one for one in sources if _site(one) != site]
+        if not site or others in ([], sources) or _site(_PYPI) in map(_site, others):
+            return ""
+        self._indexes = [one for one in self._indexes if one in others]
+        self._links = [one for one in self._links if one in others]
+        self._name_sources()
+        return site
+
+    def leave_indexes_to(self, options: list[str]) -> None:
+        """Use none of the indexes in the variables."""
+        self.options, self._indexes, self._links = options, [], []
+        for name in (*_OWN_INDEX_VARIABLES, "UV_CONFIG_FILE"):
+            self.variables.pop(name, None)
+
+    def leave_first_index(self) -> None:
+        """As with pip, the index of a requirements file replaces that of pip.conf."""
+        if self._indexes:
+            self._indexes[0] = _PYPI  # which is not named to uv
+            self._name_sources()
+
+    def _name_sources(self) -> None:
+        self.options = [] if self._indexes else ["--no-index"]
+        for name, value in (
+            ("UV_INDEX_URL", "".join(one for one in self._indexes[:1] if one != _PYPI)),
+            ("UV_EXTRA_INDEX_URL", " ".join(self._indexes[1:])),
+            ("UV_FIND_LINKS", ",".join(one.replace(",", "%2C") for one in self._links)),
+        ):
+            self.variables.pop(name, None)
+            self.variables |= {name: value} if value else {}
+        if self._indexes[1:]:  # they are set up for pip, which looks at all indexes
+            self.variables.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")
 
 
 def without_credentials(text: str) -> str:
@@ -100,7 +145,12 @@ def _config_folders() -> list[str]:
 def _has_own_index() -> bool:
     if any(map(os.environ.get, _OWN_INDEX_VARIABLES)):
         return True
-    readable = (file for file in uv_files() if os.access(file, os.R_OK))
+    files = list(uv_files())
+    if os.environ.get("UV_CONFIG_FILE"):
+        files = files[:1]
+    elif os.environ.get("UV_NO_CONFIG"):
+        files = []
+    readable = (file for file in files if os.access(file, os.R_OK))
     return any(_OWN_INDEX_SETTING.search(file.read_text(errors="replace")) for file in readable)
 
 
@@ -126,10 +176,71 @@ def _pip_settings() -> dict[str, str]:
         item for name in ("global", "install") if name in parser for item in parser.items(name)
     ]
     found += [(name[4:], value) for name, value in os.environ.items() if name.startswith("PIP_")]
-    return {name.lower().replace("_", "-"): value for name, value in found}
+    return {name.lower().replace("_", "-").lstrip("-"): value for name, value in found if value}
 
 
-def _exists(location: str) -> bool:
-    if location.startswith("file:"):
-        return os.path.exists(unquote(urlsplit(location).path))
-    return "://" in location or os.path.exists(location)
+def _locations(setting: str) -> list[str]:
+    """As URLs, since uv may run elsewhere; without missing paths, which pip ignores and uv not."""
+    urls = [one if "://" in one else Path(_path(one)).as_uri() for one in _words(setting)]
+    return [url for url in urls if not url.startswith("file:") or os.path.exists(_path_of_url(url))]
+
+
+def _words(setting: str) -> list[str]:
+    return [re.sub(r"^file:/(?!/)", "file:///", one) for one in setting.split()]
+
+
+def _path_of_url(url: str) -> str:
+    return unquote(urlsplit(url).path)
+
+
+def _path(text: str) -> str:
+    return os.path.abspath(os.path.expanduser(text))
+
+
+def _site(url: str) -> str:
+    return urlsplit(url).netloc.rpartition("@")[2].lower()
+
+
+def _proxies(pip: Mapping[str, str]) -> dict[str, str]:
+    """Under both spellings: Python prefers the small letters, and uv the capitals."""
+    found = urllib.request.getproxies_environment()
+    if proxy := pip.get("proxy"):
+        found = {"http": proxy, "https": proxy, "no": ""}
+    elif "all" in found:
+        found = {"http": found["all"], "https": found["all"], **found}
+    small = {f"{name}_proxy": found[name] for name in ("http", "https", "no") if name in found}
+    return small | {name.upper(): value for name, value in small.items()}
+
+
+def _identity(pip: Mapping[str, str]) -> dict[str, str]:
+    """By what this machine is let in."""
+    files = {
+        "SSL_CLIENT_CERT": os.environ.get("SSL_CLIENT_CERT") or pip.get("client-cert"),
+        "NETRC": os.environ.get("NETRC"),
+    }
+    found = {name: _path(file) for name, file in files.items() if file}
+    if pip.get("keyring-provider") in ("subprocess", "import"):
+        found["UV_KEYRING_PROVIDER"] = os.environ.get("UV_KEYRING_PROVIDER", "subprocess")
+    return found
+
+
+def _trust(pip: Mapping[str, str], scratch: Path) -> dict[str, str]:
+    """One file with all authorities that pip trusts: those that are named, and the system's."""
+    names = ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE")
+    bundle, of_curl, of_system = map(os.environ.get, names)
+    named = [_path(one) for one in (bundle or of_curl, pip.get("cert")) if one]
+    if sys.platform == "darwin" and not named:  # the keychain is no file
+        return {"UV_SYSTEM_CERTS": os.environ.get("UV_SYSTEM_CERTS", "1")}
+    usual, folders = ssl.get_default_verify_paths(), os.environ.get("SSL_CERT_DIR")
+    places = [*named, of_system or usual.cafile, *(folders or usual.capath or "").split(os.pathsep)]
+    if not (of_system or folders) and (spec := find_spec("pip")) and spec.origin:
+        places.append(os.path.join(os.path.dirname(spec.origin), "_vendor/certifi/cacert.pem"))
+    found: dict[bytes, None] = {}
+    for place in map(Path, filter(None, places)):
+        for file in place.glob("*") if os.path.isdir(place) else [place]:
+            with suppress(OSError):
+                found |= dict.fromkeys(_CERTIFICATE.findall(file.read_bytes()))
+    if not found:  # uv has authorities of its own
+        return {}
+    (file := scratch / "authorities.pem").write_bytes(b"\n".join([*found, b""]))
+    return {"SSL_CERT_FILE": str(file)}

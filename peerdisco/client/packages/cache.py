@@ -81,7 +81,7 @@ def remembered(
     """The resolution of an equal request, or a new one."""
     settings = [(name, os.environ[name]) for name in os.environ if name.startswith(("UV_", "PIP_"))]
     asked = (request.text, variables_in(request.text), request.file, request.wheels, os.getcwd())
-    program = (PYTHON, __version__, cloudpickle.__version__)
+    program = (PYTHON, __version__, cloudpickle.__version__, request.nodes_have_python)
     key = repr((asked, program, sorted(platforms), sorted(settings)))
     file = os.path.join(folder(), "resolutions", hashlib.sha256(key.encode()).hexdigest())
     with _resolving:

@@ -13,7 +13,7 @@ import shutil
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -26,12 +26,12 @@ from peerdisco.client.packages.requests import Request, expanded
 from peerdisco.client.packages.tools import Tools
 from peerdisco.host import uv
 from peerdisco.messages import Library
+from peerdisco.minimum_versions import WORKERS_NEED
 from peerdisco.program.distributions import normalised
 from peerdisco.program.libraries import with_requirements
 
 OURS = "peerdisco"
 """On public indexes this name is not ours. Workers get the node's own copy."""
-WORKERS_NEED = ("blake3", "cbor2", "cloudpickle", "lz4", "msgspec", "zstandard")
 
 _COMMENT = re.compile(r"(^|\s)#.*")
 _OUR_EXTRAS = re.compile(r"(?<![\w.-])peerdisco\s*\[([\w\s,-]*)\]", re.IGNORECASE)
@@ -63,6 +63,12 @@ class Inputs:
     sources: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
+    def without_workers(self) -> Inputs:
+        """What workers need only as constraints, for the case that the request needs it too."""
+        theirs = list(_of_workers())  # each try ends with them
+        tries = [(lines[: -len(theirs)], [*other, *theirs]) for lines, other in self.tries]
+        return replace(self, tries=tries)
+
 
 def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
     """Raises BadJob and Failed."""
@@ -83,7 +89,7 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
         files = [request.file]
     text = _COMMENT.sub("", expanded(text)).replace("\\\n", " ")
     extras = [one.strip() for some in _OUR_EXTRAS.findall(text) for one in some.split(",")]
-    inputs = Inputs([([*lines, *_of_workers(extras)], [])], files)
+    inputs = Inputs([([*lines, *_of_extras(extras), *_of_workers()], [])], files)
     for package, rest in _HASHED.findall(text):
         digests = re.findall(r"sha256:([0-9a-f]{64})", rest.lower())
         inputs.hashes.setdefault(normalised(package), set()).update(digests)
@@ -114,18 +120,25 @@ def local_path(source: Mapping[str, Any], folder: str = "") -> str:
     return unquote(url.path) if url.scheme == "file" else ""
 
 
-def _of_workers(extras: Sequence[str] = ()) -> Iterator[str]:
-    """What workers need of peerdisco's own requirements, and those of these extras of it."""
+def _of_workers() -> Iterator[str]:
+    """What workers need of peerdisco's own requirements."""
     yield f"cloudpickle=={'.'.join(cloudpickle.__version__.split('.')[:2])}.*"
     yield from (name for name in WORKERS_NEED if name != "lz4")
     yield "lz4; python_version < '3.15'"
+    yield from (one for one in _ours() if one.startswith(WORKERS_NEED) and "; extra" not in one)
+
+
+def _of_extras(extras: Sequence[str]) -> Iterator[str]:
+    for line in _ours():
+        extra = re.search(r"; extra == .(\w+).$", line)
+        if extra and extra[1] in extras and extra[1] != "packages":
+            yield line[: extra.start()]
+
+
+def _ours() -> list[str]:
     with suppress(metadata.PackageNotFoundError):  # as in the environment of another job
-        for line in metadata.requires(OURS) or ():
-            if extra := re.search(r"; extra == .(\w+).$", line):
-                if extra[1] in extras and extra[1] != "packages":
-                    yield line[: extra.start()]
-            elif line.startswith(WORKERS_NEED):
-                yield line
+        return metadata.requires(OURS) or []
+    return []
 
 
 def _is_script(file: str) -> bool:

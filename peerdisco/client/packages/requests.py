@@ -29,6 +29,7 @@ class Request(NamedTuple):
             have credentials.
         wheels: As the option; a folder has its absolute path.
         libraries: For `same`, those that the job imports.
+        nodes_have_python: Whether some run this Python, and so have what its workers need.
     """
 
     text: str
@@ -36,6 +37,7 @@ class Request(NamedTuple):
     lines: tuple[str, ...] = ()
     file: str = ""
     libraries: tuple[Library, ...] = ()
+    nodes_have_python: bool = False
 
     def __repr__(self) -> str:
         return "<Request>"  # debuggers and reporters of errors print local variables

@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import tempfile
 import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,6 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.packages.cache import Provided, Resolution
 from peerdisco.client.packages.inputs import (
     OURS,
-    WORKERS_NEED,
     Inputs,
     inputs_of,
     without_ours_in_builds,
@@ -28,33 +28,42 @@ from peerdisco.client.packages.tools import Failed, Tools
 from peerdisco.client.packages.wheels import Pin, Wheels, described
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Environment
+from peerdisco.minimum_versions import WORKERS_NEED
+
+_Packages = list[dict[str, Any]]
 
 
 def resolved(request: Request, announced: Sequence[str]) -> Resolution:
     """The environment for a request on nodes of these platforms. Raises BadJob."""
-    tools, platforms = Tools(request), platforms_to_serve(announced)
+    platforms = platforms_to_serve(announced)
     pins: dict[Platform, list[Pin]] = {}
+    asked: set[str] = set()
     with tempfile.TemporaryDirectory(prefix="peerdisco-") as scratch:
+        tools = Tools(request, Path(scratch))
         try:
             inputs = inputs_of(request, tools, Path(scratch))
             wheels = Wheels(request, inputs, tools, Path(scratch))
             for platform in platforms:
                 before = [f"{one.name}=={one.version}" for one in next(iter(pins.values()), ())]
-                packages = _compiled(request, inputs, tools, platform, before, Path(scratch))
+                run = partial(_compiled, request, tools, platform, Path(scratch))
+                packages, own = _with_workers(request, inputs, before, run)
+                asked.update(one["name"] for one in own)
                 pins[platform] = [wheels.pin(package, platform) for package in packages]
         except (Failed, OSError) as error:
             problem = f"cannot get the job's packages: {error}"
         else:
             files = sorted({pin.file for some in pins.values() for pin in some if pin.file})
             sent = tuple(map(described, files))
-            environment = Environment(PYTHON, _lock(pins), sent, wheels.is_complete)
             chosen = {pin.name: pin.file for some in pins.values() for pin in some}
+            unasked = tuple(sorted(chosen.keys() - asked))
+            environment = Environment(PYTHON, _lock(pins), sent, wheels.is_complete, "", unasked)
             modules = tuple(
                 Provided(module, name, wheels.projects.get(name, ""))
                 for name, file in chosen.items()
                 for module in modules_of(name, file)
             )
             warnings = (*inputs.warnings, *(_not_the_same(chosen) if request.libraries else ()))
+            warnings += tuple(tools.warnings)
             stamps = tuple(wheels.stamps.items())
             return Resolution(environment, tuple(files), stamps, modules, warnings)
     raise BadJob(tools.cleaned(problem))
@@ -69,15 +78,43 @@ def _not_the_same(wheels: Mapping[str, str]) -> Iterator[str]:
             )
 
 
-def _compiled(
+def _with_workers(
     request: Request,
     inputs: Inputs,
+    preferred: Sequence[str],
+    compiled: Callable[[Inputs, Sequence[str]], _Packages],
+) -> tuple[_Packages, _Packages]:
+    """All packages, and those of them that nodes must not replace by what they have themselves.
+
+    What only workers need is locked if possible, for nodes of another Python or an older release.
+    """
+    own = inputs.without_workers() if request.nodes_have_python else None
+    try:
+        packages = compiled(inputs, preferred)
+    except BadJob:
+        if own is None:
+            raise
+        return (packages := compiled(own, preferred)), packages
+    if own is None:
+        return packages, packages
+    return packages, compiled(own, [_pinned(one) for one in packages if "version" in one])
+
+
+def _pinned(package: Mapping[str, Any]) -> str:
+    return f"{package['name']}=={package['version']}"
+
+
+def _compiled(
+    request: Request,
     tools: Tools,
     platform: Platform,
-    preferred: Sequence[str],
     scratch: Path,
-) -> list[dict[str, Any]]:
+    inputs: Inputs,
+    preferred: Sequence[str],
+) -> _Packages:
     """The packages for a platform, as in a pylock.toml; with the preferred versions if possible."""
+    if not inputs.files and not inputs.tries[0][0]:
+        return []
     (scratch / "excluded.txt").write_text(OURS)
     words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
     words += ["--python-version", PYTHON, *(platform.options or ())]
@@ -111,7 +148,7 @@ def _advice(request: Request, reason: str) -> str:
             '\npackages="same" asks for the versions that this program has. If they come from '
             "conda or the system, pass a list of requirements instead."
         )
-    if any(name in reason for name in WORKERS_NEED):
+    if not request.nodes_have_python and any(name in reason for name in WORKERS_NEED):
         folder = request.wheels
         where = (
             f", so {os.path.basename(folder)}/ must have them" if isinstance(folder, str) else ""

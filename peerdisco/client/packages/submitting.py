@@ -161,8 +161,10 @@ class Packages:
             raise
 
     def _check_complete(self, libraries: Sequence[Library]) -> None:
+        from peerdisco.minimum_versions import WORKERS_NEED
         from peerdisco.program.libraries import lacking_in
 
+        libraries = [one for one in libraries if one.name not in WORKERS_NEED]
         if lacking := lacking_in(self.lock, libraries):
             raise BadJob(
                 f"the job's functions need {described(lacking)}, which its packages do not "
@@ -204,6 +206,7 @@ class Packages:
     ) -> Resolution:
         from peerdisco.client.packages.cache import remembered
         from peerdisco.client.packages.requests import request_for
+        from peerdisco.jobpack import PYTHON
 
         platforms = self._nodes().platforms
         if not platforms:
@@ -213,6 +216,7 @@ class Packages:
                 "platform: start one, or upgrade the nodes"
             )
         request = request_for(wanted, self._wheels, libraries)
+        request = request._replace(nodes_have_python=PYTHON in self._nodes().pythons)
 
         def resolve() -> Resolution:
             from peerdisco.client.packages.resolving import resolved  # slow to import

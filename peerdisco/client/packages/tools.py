@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import ipaddress
 import netrc
 import os
 import re
@@ -14,11 +15,12 @@ import tomllib
 import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 from peerdisco.client.errors import BadJob
+from peerdisco.client.packages import cache
 from peerdisco.client.packages.requests import Request, expanded, variables_in
 from peerdisco.host import uv
 
@@ -32,7 +34,7 @@ SECRET_CHARACTERS_MIN = 6
 """Shorter ones are removed only from URLs, since they would match ordinary words."""
 
 _LOGIN = re.compile(r"\b(https?://)([^/\s'\"]+)@([^/\s'\",]+)")
-_INDEX_VARIABLE = re.compile(r"UV_(.*INDEX(_URL)?|FIND_LINKS)")
+_TRUSTED_HOST = re.compile(r"^[^#\n]*--trusted-host[\s=]+(\S+)", re.MULTILINE)
 _DEFAULT_INDEX = re.compile(r"^\s*(-i|--index-url|index-url\s*=|default\s*=\s*true)", re.MULTILINE)
 
 
@@ -45,23 +47,28 @@ class Tools:
 
     Attributes:
         settings: The files in which uv or pip may have been configured, and their constraints.
+        warnings: For the user.
     """
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: Request, scratch: Path) -> None:
         if (program := uv.find_uv()) is None:
             raise BadJob(uv.MISSING)
         self._uv = program
-        self._options, self._variables = uv.uv_settings()
+        self.warnings: list[str] = []
+        self._reach = uv.Settings(scratch)
+        self._reach.trust(_TRUSTED_HOST.findall(expanded(request.text)))
+        self._variables = self._reach.variables
         self._variables["UV_NO_WRAP"] = "1"  # a URL must stay on one line, to lose its credentials
         if isinstance(request.wheels, str):
-            self._options = ["--no-config", "--no-index", "--find-links", request.wheels]
-            for name in [*filter(_INDEX_VARIABLE.fullmatch, self._variables), "UV_CONFIG_FILE"]:
-                self._variables.pop(name, None)
-        elif _DEFAULT_INDEX.search(request.text) and "UV_INDEX_URL" not in os.environ:
-            self._variables.pop("UV_INDEX_URL", None)  # as with pip, the file overrides pip.conf
+            only = ["--no-config", "--no-index", "--find-links", request.wheels]
+            self._reach.leave_indexes_to(only)
+        elif _DEFAULT_INDEX.search(request.text):
+            self._reach.leave_first_index()
         self.settings = [*map(str, _project_files()), *map(str, uv.uv_files()), *uv.pip_files()]
         for name in ("UV_CONSTRAINT", "UV_OVERRIDE"):
-            self.settings += filter(os.path.isfile, self._variables.get(name, "").split())
+            named = self._variables.get(name, "").split()
+            paths = (unquote(one.removeprefix("file://")) for one in named)
+            self.settings += filter(os.path.isfile, paths)
         self._texts = [expanded(request.text), *map(_text_of, self.settings)]
         self._texts += [one for name, one in self._variables.items() if name.startswith("UV_")]
         self._logins = dict(self._all_logins())
@@ -72,7 +79,17 @@ class Tools:
     def uv(self, *words: str | Path, stdin: str = "", variables: Mapping[str, str] = {}) -> str:
         """What a command of uv prints. Raises Failed."""
         common = ("--python", sys.executable, "--no-python-downloads", "--color", "never")
-        return self._run([self._uv, *words, *common, *self._options], stdin, variables)
+        while True:  # each round leaves out a site
+            try:
+                command = [self._uv, *words, *common, *self._reach.options]
+                return self._run(command, stdin, variables)
+            except Failed as error:
+                if not (site := self._reach.skip_unreachable(str(error))):
+                    raise
+                self.warnings.append(
+                    f"the job's packages were chosen without {site}, which could not be reached. "
+                    f"To choose anew, delete {cache.folder()}. uv said:\n{error}"
+                )
 
     def clone(self, url: str, commit: str, folder: Path) -> None:
         """Check out a commit of a repository. Raises Failed."""
@@ -95,12 +112,9 @@ class Tools:
         request = urllib.request.Request(_LOGIN.sub(r"\1\3", url))  # noqa: S310 - as uv has found it
         if login := self._authorization(url):
             request.add_unredirected_header("Authorization", login)
-        proxies = urllib.request.getproxies()
-        if proxy := self._variables.get("ALL_PROXY"):
-            proxies = {"http": proxy, "https": proxy, **proxies}
         for _ in range(DOWNLOAD_TRIES):
             try:
-                handlers = urllib.request.ProxyHandler(proxies), self._https()
+                handlers = urllib.request.ProxyHandler({}), _Route(self._variables)
                 opener = urllib.request.build_opener(*handlers)
                 with opener.open(request, timeout=SILENCE_S) as source, target.open("wb") as file:
                     shutil.copyfileobj(source, file)
@@ -138,12 +152,6 @@ class Tools:
             raise Failed("\n".join(f"  {line}" for line in lines))
         return done.stdout
 
-    def _https(self) -> urllib.request.HTTPSHandler:
-        context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
-        if certificate := self._variables.get("SSL_CLIENT_CERT"):
-            context.load_cert_chain(certificate)
-        return urllib.request.HTTPSHandler(context=context)
-
     def _authorization(self, url: str) -> str:
         """The header for the site of a URL, if this machine has a login for it."""
         own = _LOGIN.match(url)
@@ -151,9 +159,13 @@ class Tools:
         user, password = unquote(user), unquote(password)
         if not password:
             with suppress(OSError, netrc.NetrcParseError):
-                hosts = netrc.netrc(os.environ.get("NETRC"))
+                hosts = netrc.netrc(self._variables.get("NETRC"))
                 if known := hosts.authenticators(urlsplit(url).hostname or ""):
                     user, _, password = known
+        if user and not password and self._variables.get("UV_KEYRING_PROVIDER") == "subprocess":
+            with suppress(Failed):
+                host = urlsplit(url).netloc.rpartition("@")[2]
+                password = self._run(["keyring", "get", host, user], "", {}).rstrip("\n")
         pair = base64.b64encode(f"{user}:{password}".encode()).decode()
         return f"Basic {pair}" if user or password else ""
 
@@ -167,6 +179,50 @@ class Tools:
                 login = [os.environ.get(prefix + part, "") for part in ("USERNAME", "PASSWORD")]
                 if any(login):
                     yield _site(url), ":".join(one.replace("%", "%25") for one in login)
+
+
+class _Route(urllib.request.HTTPSHandler):
+    """Reaches each host, also after a redirection, as uv does with these variables."""
+
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        super().__init__()
+        self._variables = variables
+
+    def http_request(self, request: urllib.request.Request) -> urllib.request.Request:
+        request = self.do_request_(request)
+        proxy = self._variables.get(f"{request.type}_proxy")
+        if proxy and not self._is_direct(urlsplit(request.full_url).hostname or ""):
+            parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
+            login, _, site = parts.netloc.rpartition("@")
+            if login:
+                pair = base64.b64encode(unquote(login).encode()).decode()
+                request.add_unredirected_header("Proxy-Authorization", f"Basic {pair}")
+            request.set_proxy(site, parts.scheme)
+        return request
+
+    def https_request(self, request: urllib.request.Request) -> urllib.request.Request:
+        return self.http_request(request)
+
+    def https_open(self, request: urllib.request.Request) -> HTTPResponse:
+        context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # of Python 3.13; pip and uv are not
+        if certificate := self._variables.get("SSL_CLIENT_CERT"):
+            context.load_cert_chain(certificate)
+        url = urlsplit(request.full_url)
+        trusted = self._variables.get("UV_INSECURE_HOST", "").split()
+        names = {url.hostname, f"{url.hostname}:{url.port or 443}"}
+        if names & {one.lower().rpartition("://")[2] for one in trusted}:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return self.do_open(HTTPSConnection, request, context=context)
+
+    def _is_direct(self, host: str) -> bool:
+        for one in self._variables.get("no_proxy", "").lower().replace(",", " ").split():
+            with suppress(ValueError):
+                if ipaddress.ip_address(host) in ipaddress.ip_network(one, strict=False):
+                    return True
+            if one == "*" or f".{host}".endswith(f".{one.lstrip('.')}"):
+                return True
+        return False
 
 
 def _named_indexes(text: str) -> Iterator[tuple[str, str]]:

@@ -12,7 +12,7 @@ import os
 import platform
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,8 +22,10 @@ from peerdisco.disk_space import check_space, says_no_space
 from peerdisco.host import uv
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.environments.interpreters import find_python
+from peerdisco.host.environments.own_libraries import copy_missing, libraries_of_workers
 from peerdisco.host.environments.programs import Ended, run_program, shown
 from peerdisco.host.task_processes import mark_of, worker_variables
+from peerdisco.jobpack import PYTHON
 from peerdisco.machine import NoEnvironment, OnProgress, ReadBlob
 from peerdisco.messages import Environment, Wheel
 from peerdisco.minimum_versions import outdated
@@ -80,7 +82,8 @@ def name_of(environment: Environment) -> str:
     """The name of its folder. Raises NoEnvironment for what no client would have made."""
     if not _MINOR.fullmatch(environment.python):
         raise NoEnvironment(f"invalid Python version {environment.python!r:.40}: expected 3.N")
-    return f"{environment.python}-{hashlib.sha256(environment.lock.encode()).hexdigest()[:32]}"
+    content = environment.lock + " ".join(environment.unasked)
+    return f"{environment.python}-{hashlib.sha256(content.encode()).hexdigest()[:32]}"
 
 
 class Build:
@@ -96,6 +99,7 @@ class Build:
         self._folders = folders
         self._scratch = folders.scratch(self.name)
         self._python = self.folder / "bin/python"
+        self._site = self.folder / f"lib/python{environment.python}/site-packages"
         self._downloads = folders.pythons / environment.python
         self._read_blob = read_blob
 
@@ -118,6 +122,7 @@ class Build:
         )
         await self._folders.begin(self.name)
         try:
+            self._settings = await asyncio.to_thread(uv.Settings, self._scratch)
             await self._create(await self._interpreter())
             wheels = [wheel for wheel in self._environment.wheels if _may_fit(wheel)]
             await self._fetch(wheels)
@@ -126,7 +131,11 @@ class Build:
             if self._environment.is_complete:
                 brought = pins
             await self._install(brought, is_offline=True)
-            await self._install([pin for pin in pins if pin not in brought], is_offline=False)
+            own = await asyncio.to_thread(libraries_of_workers, self._environment.python)
+            spared = own.keys() & self._environment.unasked
+            rest = [pin for pin in pins if pin.partition("==")[0] not in spared]
+            await self._install([pin for pin in rest if pin not in brought], is_offline=False)
+            await asyncio.to_thread(copy_missing, own, self._site)
             contents = await self._check()
             await self._folders.finish(self.name)
             return contents
@@ -167,9 +176,8 @@ class Build:
         ended = await self._uv("venv", *options, self.folder, is_offline=True)
         if ended.status:
             raise NoEnvironment(f"uv cannot create an environment:\n{ended.last_words}")
-        site = self.folder / f"lib/python{self._environment.python}/site-packages"
-        own = os.path.relpath(self._folders.own, site)  # noqa: ASYNC240 - it reads nothing
-        (site / "peerdisco.pth").write_text(f"{own}\n")
+        own = os.path.relpath(self._folders.own, self._site)  # noqa: ASYNC240 - it reads nothing
+        (self._site / "peerdisco.pth").write_text(f"{own}\n")
 
     async def _fetch(self, wheels: list[Wheel]) -> None:
         if wheels:
@@ -188,12 +196,16 @@ class Build:
         if not (lock := "".join(f"{pin}\n" for pin in pins)):
             return
         (file := self._scratch / "lock.txt").write_text(lock)
-        ended = await self._uv(
-            *("pip", "install", "--python", self._python, "--requirements", file),
-            *("--no-deps", "--require-hashes", "--compile-bytecode", "--link-mode", "hardlink"),
-            *(("--no-index", "--find-links", self._scratch) if is_offline else uv.uv_settings()[0]),
-            is_offline=is_offline,
-        )
+        words = ["pip", "install", "--python", str(self._python), "--requirements", str(file)]
+        words += ["--no-deps", "--require-hashes", "--compile-bytecode", "--link-mode", "hardlink"]
+        local = ["--no-index", "--find-links", str(self._scratch)]
+        while True:  # each round leaves out a site
+            options = local if is_offline else self._settings.options
+            ended = await self._uv(*words, *options, is_offline=is_offline)
+            site = ended.status and self._settings.skip_unreachable("\n".join(ended.lines))
+            if not site:
+                break
+            self.report(f"uv cannot reach {site}, and goes on without it")
         if not ended.status:
             return
         if says_no_space(ended.last_words):
@@ -210,6 +222,8 @@ class Build:
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         ended = await run_program([self._python, "-P", "-c", _CHECK], self.folder, variables)
         advice = "Submit the job with the release of peerdisco that the node has"
+        if self._environment.python != PYTHON and "msgspec==" not in self._environment.lock:
+            advice = f"The node has what workers need only for Python {PYTHON}: name an index"
         reports = [line for line in ended.lines if line.startswith('{"python"')]
         if ended.status or not reports:
             problem = Ended(ended.status, ended.lines[-1:]).last_words
@@ -231,10 +245,9 @@ class Build:
             if _PROGRESS.match(line):
                 self.report(f"uv: {shown(line.strip())}")
 
-        settings: Mapping[str, str] = uv.uv_settings()[1]
         variables = {
             name: value
-            for name, value in settings.items()
+            for name, value in self._settings.variables.items()
             if not (INTERFERING.fullmatch(name) or (is_offline and name.startswith("UV_")))
         }
         variables |= mark_of(self._folders.root, "build")

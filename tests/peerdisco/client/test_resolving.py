@@ -25,7 +25,15 @@ from peerdisco.messages import Library
 from peerdisco.option_checks import packages_flag
 from peerdisco.program.files import source_lines
 from peerdisco_common.codec import encode
-from tests.package_index import PASSWORD, USER, private_index
+from tests.package_index import (
+    BEHIND_PROXY,
+    PASSWORD,
+    USER,
+    private_index,
+    proxy,
+    server_context,
+    write_certificates,
+)
 from tests.wheels import WORKERS_NEED, build_wheel, write_project
 
 MAC, ARM = "darwin arm64 macos 14.2", "linux aarch64 glibc 2.36"
@@ -407,6 +415,31 @@ def test_pips_settings_mean_what_they_mean_to_pip(private):
         assert ["low==1.0"] == pins(resolve(["low"]))
         written("caps.txt", "low<3")
         assert ["low==2.0"] == pins(resolve(["low"]))
+
+
+@pytest.mark.parametrize("way", ["bundle", "folder", "trusted", "client", "proxy", "dead"])
+def test_an_index_is_reached_as_pip_reaches_it(way, private, wheels, monkeypatch):
+    write_certificates(own := Path("own").absolute())
+    for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("UV_HTTP_RETRIES", "0")
+    tls = server_context(own, checks_clients=way == "client")
+    with private_index(wheels.folder, tls=tls) as index, proxy() as gate:
+        url = index.login.replace("127.0.0.1", BEHIND_PROXY) if way == "proxy" else index.login
+        written("pip.conf", plain := f"[global]\nindex-url = {url}\n")
+        with pytest.raises(BadJob):
+            resolve(["low"], True)
+        if way == "bundle":
+            monkeypatch.setenv("REQUESTS_CA_BUNDLE", "own/authority.pem")
+        more = {
+            "folder": "cert = own",
+            "trusted": "trusted-host = 127.0.0.1",
+            "client": "cert = own/authority.pem\nclient-cert = own/own.pem",
+            "proxy": f"cert = own/authority.pem\nproxy = {gate}",
+            "dead": f"cert = own/authority.pem\nextra-index-url = https://{gate}/simple",
+        }
+        written("pip.conf", plain + more.get(way, ""))
+        assert "low" in sent(resolve(["low"], True))
 
 
 def test_no_build_asks_an_index_for_peerdisco(private):

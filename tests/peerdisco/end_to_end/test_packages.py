@@ -235,6 +235,28 @@ def test_a_private_index_serves_nodes_that_never_learn_its_password(
     assert not [one for one in seen if PASSWORD.encode() in one or USER.encode() in one]
 
 
+def test_what_only_workers_need_takes_no_index(cluster, tmp_path, monkeypatch):
+    """The client knows no index, and the lock has only the wheel."""
+    (settings := tmp_path / "uv.toml").write_text("no-index = true")
+    monkeypatch.setenv("UV_CONFIG_FILE", str(settings))
+    wheel = build_wheel(tmp_path, "tiny", "7.0")
+    assert ["7.0"] == list(peerdisco.map(version, [0], peer=cluster, packages=[str(wheel)]))
+
+
+def test_a_node_needs_no_index_for_what_the_client_has_locked_for_workers(
+    cluster, wheels, tmp_path, monkeypatch
+):
+    """Only the client's index has that version. A job that asks for it must not get another."""
+    build_wheel(tmp_path, "lz4", "4.99")
+    (settings := tmp_path / "uv.toml").write_text(
+        f'no-index = true\nfind-links = ["{wheels.folder}", "{tmp_path}"]'
+    )
+    monkeypatch.setenv("UV_CONFIG_FILE", str(settings))
+    assert ["2.0"] == list(peerdisco.map(version, [0], peer=cluster, packages=["tiny"]))
+    with pytest.raises(peerdisco.PeerdiscoError, match="lz4"):
+        list(peerdisco.map(version, [0], peer=cluster, packages=["tiny", "lz4"]))
+
+
 def test_commands_find_the_programs_of_their_packages(node, wheels, peerdisco):
     entry = {"greet-1.0.dist-info/entry_points.txt": b"[console_scripts]\ngreet = greet:main\n"}
     wheels.add("greet", "1.0", "def main():\n    print('hello')", files=entry)

@@ -222,12 +222,11 @@ async def test_a_failed_build_says_why_and_is_tried_again_later(node, wheels, tm
 
 
 @pytest.mark.slow
-async def test_an_environment_must_have_what_workers_need(node, wheels, tiny):
+async def test_what_workers_need_and_a_lock_lacks_comes_from_the_node(node, wheels, tiny):
     lock = "".join(line for line in tiny.lock.splitlines(True) if "msgspec" not in line)
     async with node.running():
-        failure = await node.failure(Environment(PYTHON, lock))
-    assert "workers cannot start in the environment" in failure
-    assert "No module named 'msgspec'" in failure
+        prepared = await node.use(Environment(PYTHON, lock))
+    assert "msgspec" in prepared.versions
 
 
 async def test_builds_wait_their_turn_give_way_and_have_a_time_limit(node, silent_index):
