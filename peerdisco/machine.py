@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import random
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
@@ -477,6 +477,7 @@ class Machine:
         own_host: The machine's current address, given its previous one; polled regularly.
         environments: Builds and keeps the environments of jobs.
         installation: The libraries of all other jobs.
+        installer: The command that adds to those; see `host/installer.py`.
         platform: Decides which wheels run here; see `host/own_platform.py`.
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
@@ -486,6 +487,7 @@ class Machine:
         start_exporter: Starts the processes that make previews and downloads.
         deployer: None unless the operator has given the node a key.
         pack_installer: Yields this build as one file that installs itself. Raises OSError.
+        while_slow: Repeats a step of joining while a seed is slow; see `joining/patience.py`.
     """
 
     disk: Disk
@@ -500,9 +502,13 @@ class Machine:
     own_host: Callable[[str], str] = str
     environments: Environments = field(default_factory=NoEnvironments)
     installation: Installation = field(default_factory=SameInstallation)
+    installer: str = ""
     platform: str = ""
     build: str = ""
     meter: Meter = field(default_factory=NoMeter)
+    while_slow: Callable[
+        [Sequence[Address], Callable[[int], Awaitable[object]]], Awaitable[object]
+    ] = lambda _, attempt: attempt(1)
     log: Log = field(default_factory=NoLog)
     options: Callable[[], Sequence[Setting]] = tuple
     start_exporter: StartExporter = no_exporter

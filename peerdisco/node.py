@@ -311,6 +311,7 @@ class Node:
         )
         runner.environments = self._machine.environments
         runner.installation = self._machine.installation
+        runner.installer = self._machine.installer
         runner.offer(config.memory_bytes, config.gpus, config.labels)
         return runner
 
@@ -442,9 +443,10 @@ class Node:
         await self.storage.wait_started()
         reopened = self.layout_group.reopen()
         may_found = self.config.may_found and not reopened
-        if may_found and await self._founding.is_my_task(self.config.seeds):
+        seeds, while_slow = self.config.seeds, self._machine.while_slow
+        if may_found and await while_slow(seeds, lambda _: self._founding.is_my_task(seeds)):
             await self.layout_group.found()
-        await self.entrance.enter(self.config.seeds)
+        await while_slow(seeds, lambda _: self.entrance.enter(seeds))
         if not reopened and not self.entrance.knows_others and self.storage.layout.epoch == 0:
             await self.layout_group.found()
         await self.layout_group.known()

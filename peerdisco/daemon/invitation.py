@@ -17,6 +17,7 @@ from peerdisco.joining.adoption import adopt, has_joined_by, note_joined_by
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
 from peerdisco.joining.identity import KEY_BYTES, SECRET_PATH, load_secret
 from peerdisco.joining.joining import is_for, redeem_token
+from peerdisco.joining.patience import while_slow
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk, Machine
 from peerdisco.node import UDP_PORTS
@@ -95,21 +96,22 @@ async def _join(
     if known is None or not is_for(token, known):
         secret = await redeem_token(token, machine.wall_time, known)
         if secret != known:
-            if not await _udp_works(machine, config, secret, token.addresses):
-                raise no_datagrams(token.addresses)
+            seeds = token.addresses
+            await while_slow(seeds, lambda _: _check_udp(machine, config, secret, seeds))
             await adopt(machine, secret, token.addresses)
     await note_joined_by(machine.disk, token)
 
 
-async def _udp_works(
+async def _check_udp(
     machine: Machine, config: NodeConfig, secret: ClusterSecret, addresses: tuple[Address, ...]
-) -> bool:
+) -> None:
     sender = node_id_of_private(machine.entropy(KEY_BYTES))  # a temporary identity for this check
     seal = Seal(KeyRing([secret.gossip_key]), sender, machine.entropy(8))
     open_port = UDP_PORTS[config.udp]
     datagrams = await Datagrams.open(sender, seal, config.udp_host, config.peer_port, open_port)
     try:
-        return await Reachability(datagrams).reach(list(addresses), timeout=UDP_TIMEOUT_S)
+        if not await Reachability(datagrams).reach(list(addresses), timeout=UDP_TIMEOUT_S):
+            raise no_datagrams(addresses)
     finally:
         await datagrams.aclose()
 

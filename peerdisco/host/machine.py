@@ -17,6 +17,7 @@ from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.environments import HostEnvironments
 from peerdisco.host.exporters import start_exporter
 from peerdisco.host.installation import HostInstallation
+from peerdisco.host.installer import own_installer
 from peerdisco.host.installers import pack_installer
 from peerdisco.host.meter import HostMeter
 from peerdisco.host.own_build import own_build
@@ -25,6 +26,7 @@ from peerdisco.host.reserve import Reserve
 from peerdisco.host.store import SqliteStore
 from peerdisco.host.task_processes import HostProcesses
 from peerdisco.host.tls import MutualTls
+from peerdisco.joining.patience import while_slow
 from peerdisco.machine import Machine, NoEnvironments, SettingLookup, default_setting
 from peerdisco.overrides import with_overrides
 from peerdisco.private_dirs import MODE, make_private
@@ -70,7 +72,9 @@ def host_machine(
             platform=own_platform(),
             build=own_build(),
             installation=HostInstallation(root),
+            installer=own_installer(),
             meter=HostMeter(),
+            while_slow=while_slow,
             start_exporter=start_exporter,
             pack_installer=pack_installer,
         )

@@ -1,8 +1,8 @@
 """How a node finds its cluster: by the given seeds, or the members it knew before its restart.
 
 A node that was given seeds and has never been a member must reach one of them, by TCP and by UDP,
-within `JOIN_TIMEOUT_S`, or it reports which address did not respond. A node that has been a member
-keeps trying for as long as it runs.
+within `JOIN_TIMEOUT_S`, or it reports which address did not respond; a slow one gets longer. A node
+that has been a member keeps trying for as long as it runs.
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ from peerdisco.addresses import Address, format_address
 from peerdisco.connection_errors import reason_of
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.joining.names import resolve
+from peerdisco.joining.patience import while_slow
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE, fingerprint
 from peerdisco.security.secrets import ClusterSecret
@@ -38,7 +39,7 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 JOIN_PURPOSE = "join"
 JOIN_TIMEOUT_S = 15.0
-"""A join succeeds or fails within this time."""
+"""A join succeeds or fails within this time, unless a seed is slow (`patience.py`)."""
 
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0
@@ -125,14 +126,16 @@ def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, 
 async def redeem_token(
     token: Token, wall_time: Callable[[], float], own: ClusterSecret | None = None
 ) -> ClusterSecret:
-    """The secret of the cluster that issued the token; takes `REDEEM_TIMEOUT_S` at most.
+    """The secret of the cluster that issued the token; a slow seed gets ever more time.
 
     That is `own` if its cluster is at the token's address: the secret has changed since.
 
     Raises JoinRefused when the cluster does not accept the token, and otherwise JoinFailed that
     names each address and what happened there.
     """
-    return await _Redemption(token, wall_time, own).run()
+    return await while_slow(
+        token.addresses, lambda number: _Redemption(token, wall_time, own, number).run()
+    )
 
 
 def is_for(token: Token, secret: ClusterSecret) -> bool:
@@ -157,8 +160,9 @@ class _Redemption:
     """The attempts at all addresses of a token; the first response of its cluster decides."""
 
     def __init__(
-        self, token: Token, wall_time: Callable[[], float], own: ClusterSecret | None
+        self, token: Token, wall_time: Callable[[], float], own: ClusterSecret | None, number: int
     ) -> None:
+        self._extra_s = (number - 1) * TCP_TIMEOUT_S
         self._token = token
         self._wall_time = wall_time
         self._own = own
@@ -168,7 +172,10 @@ class _Redemption:
 
     async def run(self) -> ClusterSecret:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(REDEEM_TIMEOUT_S), asyncio.TaskGroup() as tasks:
+            async with (
+                asyncio.timeout(REDEEM_TIMEOUT_S + self._extra_s),
+                asyncio.TaskGroup() as tasks,
+            ):
                 self._tasks = [
                     tasks.create_task(self._at_seed(seed, number * HEAD_START_S))
                     for number, seed in enumerate(self._token.addresses)
@@ -193,7 +200,7 @@ class _Redemption:
         self._failures[where] = TimeoutError()
         await asyncio.sleep(delay_s)
         try:
-            async with asyncio.timeout(TCP_TIMEOUT_S):
+            async with asyncio.timeout(TCP_TIMEOUT_S + self._extra_s):
                 self._decision = await self._redeem_at(address)
         except JoinFailed as error:
             self._decision = self._decision or error

@@ -118,6 +118,31 @@ async def test_a_member_recognises_its_cluster_behind_a_token_of_an_earlier_secr
         assert new == await redeem_token(parse_token(token_for(address), "pd1"), lambda: NOW, new)
 
 
+async def test_a_seed_that_is_only_slow_is_waited_for(monkeypatch):
+    """It needs longer for each connection than a first try waits."""
+
+    async def pipe(reader, writer):
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while data := await reader.read(4096):
+                writer.write(data)
+
+    async def late(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            await asyncio.sleep(0.25)
+            theirs, ours = await asyncio.open_connection(*address)
+            await asyncio.gather(pipe(reader, ours), pipe(theirs, writer))
+
+    monkeypatch.setattr("peerdisco.joining.joining.TCP_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("peerdisco.joining.patience.PROMPT_S", 0.02)
+    async with cluster() as address, await asyncio.start_server(late, "127.0.0.1") as slow:
+        token = parse_token(token_for(slow.sockets[0].getsockname()), "pd1")
+        assert SECRET == await redeem_token(token, lambda: NOW)
+        monkeypatch.setattr("peerdisco.joining.patience.PATIENCE_S", 0)
+        with pytest.raises(JoinFailed, match=r"accepts connections, but .* overloaded"):
+            await redeem_token(token, lambda: NOW)
+        await asyncio.sleep(0.3)
+
+
 def test_a_token_identifies_its_cluster():
     token = parse_token(token_for(("127.0.0.1", 1), expires_at=0), "pd1")
     assert is_for(token, SECRET)

@@ -1,0 +1,69 @@
+"""Tells a seed that is only slow from one that cannot be reached, and waits for the former.
+
+The kernel accepts connections for a busy process, whereas a firewall lets none through.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+from peerdisco.addresses import Address, format_address
+from peerdisco.errors import JoinFailed
+from peerdisco_common.background import background
+
+PATIENCE_S = 120.0
+"""No further try begins after this time."""
+PROMPT_S = 1.0
+"""A seed that takes longer for a TLS handshake is slow."""
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
+    """Repeat a step of joining, with the numbers from 1, while it fails and a seed is slow."""
+    loop = asyncio.get_running_loop()
+    started_at, numbers = loop.time(), itertools.count(1)
+    while True:
+        slow: list[Address] = []
+        async with background() as spawn:
+            for seed in seeds:
+                spawn(_watch(seed, slow))
+            try:
+                return await attempt(next(numbers))
+            except Exception as error:  # else it would leave in a group
+                failure = error
+        if not slow or type(failure) is not JoinFailed:
+            raise failure
+        names, waited_s = ", ".join(map(format_address, slow)), loop.time() - started_at
+        if waited_s > PATIENCE_S:
+            raise JoinFailed(
+                f"could not join: {names} accepts connections, but has not responded in time for "
+                f"{waited_s:.0f} s. That machine or this one is overloaded, or another program has "
+                "the port: start this node again when both are less busy."
+            ) from failure
+        logger.warning("seed_is_slow address=%s still_trying=true", names)
+
+
+async def _watch(seed: Address, slow: list[Address]) -> None:
+    """Note a seed once it is slow. A step that ends promptly causes no connection."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
+    while seed not in slow:
+        await asyncio.sleep(PROMPT_S)
+        with suppress(OSError):
+            _, writer = await asyncio.open_connection(*seed)
+            try:
+                async with asyncio.timeout(PROMPT_S):
+                    await writer.start_tls(context)
+            except TimeoutError:
+                slow.append(seed)
+            finally:
+                writer.transport.abort()
