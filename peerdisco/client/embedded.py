@@ -1,4 +1,4 @@
-"""A one-node cluster inside the client's process, for programs that find no other.
+"""A one-node cluster inside the client's process, for programs that find no other or ask for it.
 
 The node has its own thread, its own event loop and a temporary data directory; it is stopped, and
 its data deleted, when the process exits. It survives no failure, and prints a notice at its start.
@@ -13,7 +13,7 @@ from peerdisco.client.transport.forking import at_exit
 from peerdisco.daemon.platforms import require_node_platform
 
 
-def start() -> Address:
+def start(*, is_asked_for: bool = False) -> Address:
     """Start the node and return its HTTP address. Raises PeerdiscoError if it fails to start."""
     require_node_platform("an embedded node")
     # Importing the daemon loads the whole product; programs that use a cluster never do.
@@ -21,8 +21,9 @@ def start() -> Address:
 
     node = start_embedded()
     at_exit(node.close)
+    why = "" if is_asked_for else "PEERDISCO is not set and this machine runs no node; "
     sys.stderr.write(
-        "peerdisco: PEERDISCO is not set and this machine runs no node; started an "
+        f"peerdisco: {why}started an "
         f"embedded node at http://{format_address(node.http_address)}, which stops when "
         "this program exits\n"
     )

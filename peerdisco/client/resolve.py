@@ -2,8 +2,9 @@
 
 `peer=`, else the environment variable PEERDISCO, else `peer` in a configuration file, else Disco's
 variable DISCO_MASTER, else this machine's node on 127.0.0.1:8989, else an embedded one-node cluster
-that ends with this process. Equal values share one `Cluster`. A node of this machine with an open
-port needs a token: its own user finds one in `identity/client`.
+that ends with this process, which `:embedded:` asks for in any case. Equal values share one
+`Cluster`. A node of this machine with an open port needs a token: its own user finds one in
+`identity/client`.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
     import ssl
 
 VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
+EMBEDDED = ":embedded:"
+"""As a peer, this process's own node. No host can have that name."""
 PROBE_TIMEOUT_S = 10.0
 """Generous: if a busy node were taken for none, data would go to an embedded node and be lost."""
 CLUSTERS_MAX = 16
@@ -44,13 +47,16 @@ Peer = str | Cluster | None
 """A cluster, its address or client string, or None for the default."""
 
 _starting = ModuleLock()
+_started: list[Cluster] = []
+"""The embedded node, once there is one."""
 
 
 def connect(peer: Peer = None) -> Cluster:
     """The cluster of `peer`: `host:port` of any node, or a client string.
 
     Default: `PEERDISCO`, else `peer` in a configuration file, else `DISCO_MASTER`, else this
-    machine's node, else an embedded node that ends with this process.
+    machine's node, else an embedded node that ends with this process. `":embedded:"` asks for that
+    one, although another node runs.
 
     Nothing is sent yet, except to find out whether a node runs on this machine. Raises BadPeer,
     NoCluster when this machine's node asks for a client string or does not respond, and
@@ -59,8 +65,10 @@ def connect(peer: Peer = None) -> Cluster:
     if isinstance(peer, Cluster):
         return peer
     open_standard_streams()  # before a socket takes the descriptor of a closed stream
-    text = (peer or configured_peer()).strip()
+    text = (peer or _configured()).strip()
     with _starting:
+        if text == EMBEDDED:
+            return _embedded(is_asked_for=True)
         find_one = partial(_cluster, _with_own_token(parse_target(text))) if text else _default
         if find_one().session.is_replaced:
             # Objects of the old cluster keep failing; new ones use the cluster that is there now.
@@ -74,7 +82,12 @@ def find(peer: Peer = None) -> Cluster:
     """Like `connect`, but never starts an embedded node: for commands that look at a cluster."""
     if isinstance(peer, Cluster):
         return peer
-    text = (peer or configured_peer()).strip()
+    text = (peer or _configured()).strip()
+    if text == EMBEDDED:
+        raise NoCluster(
+            f"the peer is {EMBEDDED}, a node that exists only within one program: name a cluster, "
+            "or the address that a running program has printed"
+        )
     if text:
         return _cluster(_with_own_token(parse_target(text)))
     with suppress(TimeoutError):
@@ -84,7 +97,11 @@ def find(peer: Peer = None) -> Cluster:
 
 
 def configured_peer() -> str:
-    """The peer set in the environment, else in the configuration files; empty if there is none."""
+    """The peer set in the environment, else in the files; empty if none, or the embedded one."""
+    return "" if (text := _configured()) == EMBEDDED else text
+
+
+def _configured() -> str:
     named = os.environ.get(VARIABLE)
     if named is None:
         entry = read_configuration().get(PEER)
@@ -95,7 +112,7 @@ def configured_peer() -> str:
 def has_default() -> bool:
     """Whether programs find a cluster without an embedded node."""
     try:
-        return bool(configured_peer() or is_node(LOCAL) or _own_node())
+        return bool(_configured() or is_node(LOCAL) or _own_node())
     except TimeoutError:
         return True
 
@@ -179,13 +196,19 @@ def _default() -> Cluster:
         raise NoCluster(
             "this machine's node requires TLS, so clients need a client string: set "
             "PEERDISCO to the value that the node printed after `Use:` when it started, which "
-            "is also in `identity/client` in its data directory"
+            "is also in `identity/client` in its data directory. For a node of the program's own, "
+            f"set PEERDISCO={EMBEDDED}"
         )
-    from peerdisco.client.embedded import start
+    return _embedded()
 
-    embedded = _cluster(Target((start(),)))
-    embedded.ends_with_us = True
-    return embedded
+
+def _embedded(*, is_asked_for: bool = False) -> Cluster:
+    if not _started:
+        from peerdisco.client.embedded import start
+
+        _started.append(_cluster(Target((start(is_asked_for=is_asked_for),))))
+        _started[0].ends_with_us = True
+    return _started[0]
 
 
 @lru_cache(maxsize=CLUSTERS_MAX)

@@ -1,6 +1,8 @@
 """Which cluster a program uses if it names none."""
 
 import socket
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -12,7 +14,7 @@ from peerdisco.client import NoCluster, embedded, resolve
 def listener(monkeypatch):
     """Listens where a node of this machine would."""
 
-    def start():
+    def start(**_):
         raise AssertionError("an embedded node, although there may be one")
 
     monkeypatch.setenv(resolve.VARIABLE, "")
@@ -44,3 +46,20 @@ def test_an_unresponsive_node_is_not_replaced_by_an_embedded_one(listener, monke
     monkeypatch.setattr(resolve, "PROBE_TIMEOUT_S", 0.1)
     with pytest.raises(NoCluster, match="accepts connections but does not respond"):
         resolve.connect()
+
+
+def test_a_program_can_ask_for_an_embedded_node_although_another_one_runs(listener, monkeypatch):
+    """Its tasks reach that node, too, and start none of their own."""
+    monkeypatch.setenv(resolve.VARIABLE, ":embedded:")
+    program = f"""
+import peerdisco
+from peerdisco.client import resolve
+resolve.LOCAL = {listener.getsockname()}
+def port(_):
+    from peerdisco.client import resolve
+    return resolve.connect().session.addresses[0][1]
+assert [port(0)] == list(peerdisco.map(port, [0]))
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    with pytest.raises(NoCluster, match="only within one program"):
+        resolve.find()
