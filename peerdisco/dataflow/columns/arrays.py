@@ -12,6 +12,7 @@ from decimal import Decimal
 from importlib import import_module
 from itertools import chain
 from typing import Any
+from uuid import UUID
 
 from peerdisco.dataflow.columns.categories import decoded
 
@@ -31,6 +32,7 @@ _KINDS = (
     (dt.timedelta, "durations"),
     (_LISTS, "lists"),
     (dict, "dictionaries"),
+    (UUID, "UUIDs"),
 )
 
 
@@ -65,6 +67,8 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
         raise ValueError(f"it has both {kinds[0]} and {kinds[1]} (refused since 0.3.0)")
     if kinds == ["times of day with a zone"]:
         raise ValueError("a time of day would lose its zone")
+    if kinds == ["dates"] and any(one.__name__ == "NaTType" for one in types):
+        raise ValueError("NaT among dates would become the year 1, unlike None")
     if not nanoseconds and any(map(_has_nanoseconds, present)):
         raise ValueError("a time would lose its nanoseconds")
     for inner in _inner_values(kinds, present):

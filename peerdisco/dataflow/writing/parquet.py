@@ -54,7 +54,6 @@ class ParquetWriter:
         self._file: Any = None
         self._writer: Any = None
         self._tables: list[Any] = []
-        self._zones: dict[str, Any] = {}
         self.buffered_bytes = 0
         self.counts: list[int] = []
         self.shape = shape
@@ -63,7 +62,7 @@ class ParquetWriter:
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
         """Take a chunk of records, which may be empty."""
         try:
-            table = self._table_of(records, columns)
+            table = table_of(records, columns)
         except BadRecord as error:
             # Arrow may take these values among the others, such as a boolean after a float.
             if not isinstance(getattr(error.__cause__, "__cause__", None), pa.ArrowException):
@@ -79,7 +78,7 @@ class ParquetWriter:
 
     def _pieces(self, rows: Sequence[Any], columns: Sequence[str]) -> list[Any]:
         try:
-            return [self._table_of(rows, columns)]
+            return [table_of(rows, columns)]
         except BadRecord:
             if not (half := len(rows) // 2):
                 raise
@@ -87,15 +86,6 @@ class ParquetWriter:
 
     def _joined(self, tables: Sequence[Any]) -> Any:
         return widened(tables if self.shape is None else [self.shape, *tables])
-
-    def _table_of(self, records: Sequence[Any], columns: Sequence[str]) -> Any:
-        table = table_of(records, columns)
-        for place, field in enumerate(table.schema):
-            if pa.types.is_timestamp(field.type) and field.type.tz:  # as within one chunk
-                zone = self._zones.setdefault(field.name, field.type.tz)
-                column = table[place].cast(pa.timestamp(field.type.unit, zone))
-                table = table.set_column(place, field.name, column)
-        return table
 
     def add_table(self, table: Any) -> None:
         """Take the rows of an Arrow table, which may have none."""

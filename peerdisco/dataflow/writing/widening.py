@@ -1,7 +1,7 @@
 """Joins the chunks of a table as if Arrow had seen all their values at once.
 
-In one array Arrow takes integers among decimals, booleans among floats, and `{}` among other
-dictionaries, but it does not join arrays of these types. Next: `parquet.py`.
+In one array Arrow takes integers among decimals, booleans among floats, times of several zones and
+`{}` among other dictionaries, but it does not join arrays of these types. Next: `parquet.py`.
 """
 
 from __future__ import annotations
@@ -34,6 +34,10 @@ def widened(tables: Sequence[Any]) -> Any:
 def _table(table: Any, kinds: dict[str, list[Any]]) -> Any:
     for place, field in enumerate(table.schema):
         if field.name in kinds and _type(field.type, kinds[field.name], []) != field.type:
+            if pa.types.is_timestamp(field.type):
+                column = table[place].cast(_type(field.type, kinds[field.name], []))
+                table = table.set_column(place, field.name, column)
+                continue
             values = table[place].to_pylist()
             kind = _type(field.type, kinds[field.name], values)
             try:
@@ -53,6 +57,9 @@ def _type(kind: Any, others: list[Any], values: list[Any]) -> Any:
         return pa.int64()
     if types.is_integer(kind) and any(map(types.is_decimal, others)):
         return pa.decimal128(len(str(max(map(abs, present)))) if present else INTEGER_DIGITS)
+    if types.is_timestamp(kind) and kind.tz:  # the same moments, in the first zone
+        zones = (one.tz for one in others if types.is_timestamp(one) and one.tz)
+        return pa.timestamp(kind.unit, next(zones, kind.tz))
     if types.is_list(kind):
         inner = [one.value_type for one in others if types.is_list(one)]
         items = [item for value in present for item in value]

@@ -7,6 +7,7 @@ import datetime as dt
 import io
 import json
 import random
+import uuid
 from collections import Counter
 from contextlib import suppress
 from decimal import Decimal
@@ -150,6 +151,22 @@ def test_one_saved_file_gets_the_types_of_its_last_rows(tmp_path, pa, parquet, s
     expected = pa.table(list(map(list, zip(*rows, strict=True))), ["a", "b", "c"])
     assert expected == parquet.read_table(tmp_path / "a.parquet")
     assert ["a.parquet"] == [one.name for one in tmp_path.iterdir()]
+
+
+def test_tasks_may_yield_times_of_different_zones(tmp_path, pa, parquet):
+    times = [dt.datetime.fromisoformat(f"2026-03-20T08:00+0{hours}:00") for hours in (1, 2)]
+    with pytest.warns(UserWarning, match="rewritten"):
+        write(tmp_path, "parquet", *([(time, {"at": [time]})] for time in times))
+    expected = [{"key": time, "value": {"at": [time]}} for time in times]
+    assert expected == parquet.read_table(tmp_path).to_pylist()
+
+
+def test_values_that_arrow_would_change_are_refused(tmp_path, pa):
+    missing = pytest.importorskip("pandas").NaT
+    for values in ([1, uuid.UUID(int=1)], [dt.date(2026, 1, 1), missing]):
+        job = run(input=["raw://0"], map=given, params=[list(enumerate(values))])
+        with pytest.raises(Exception, match=r"uuid|NaT"):
+            job.result().save(tmp_path / "a.parquet")
 
 
 def test_only_columns_that_repeat_have_a_dictionary(tmp_path, pa, parquet):
