@@ -193,9 +193,14 @@ def _plain(value: Any) -> Any:
     return value
 
 
+def is_written_csv(export: Export) -> bool:
+    """Whether a job's `output` has written it as CSV, so that its dialect is known."""
+    return is_part(export.name) and export.name.endswith(".csv")
+
+
 def text_blocks(export: Export, sources: Sources) -> Iterator[bytes]:
     """The text in chunks, or the bytes of one other source. Parts of CSV have one header."""
-    has_headers = is_part(export.name) and export.name.endswith(".csv")
+    has_headers = is_written_csv(export)
     lacks_newline = False
     for number, file in enumerate(sources.files()):
         form, _ = identify(file)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import csv
 import io
+import sys
 from codecs import BOM_UTF8
 from collections.abc import Callable
 from itertools import islice
@@ -10,6 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 
 from peerdisco.dataflow import formats
 from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.texts.streams import joined
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
@@ -30,7 +33,12 @@ def download(export: Export, sources: Sources, link: Link) -> None:
     stored = contents.first_format(sources)
     is_parquet = stored is formats.PARQUET
     is_one_parquet = is_parquet and export.sources == 1 and not (export.form or export.columns)
-    if is_one_parquet or not contents.is_table(export, sources, stored):
+    is_table = not is_one_parquet and contents.is_table(export, sources, stored)
+    wants_whole_csv = export.form == "csv" and not export.columns
+    if not is_table and wants_whole_csv and contents.is_written_csv(export):
+        sink = _Sink(link.send, "csv")
+        _write_without_formulas(joined(contents.text_blocks(export, sources)), sink)
+    elif not is_table:
         if export.form or export.columns:
             raise BadRecord("it holds no records and no Parquet: leave out `format` and `columns`")
         sink = _Sink(link.send, "")
@@ -52,6 +60,18 @@ def _write(content: Content, form: str, file: BinaryIO) -> None:
     writer = TextWriter(form, lambda: file, Formulas(as_text=True))
     writer.errors = "backslashreplace"
     write_text(content, writer)
+
+
+def _write_without_formulas(stored: BinaryIO, sink: _Sink) -> None:
+    csv.field_size_limit(sys.maxsize)
+    formulas, line = Formulas(as_text=True), io.StringIO()
+    writer = csv.writer(line)
+    sink.write(BOM_UTF8)
+    for row in csv.reader(io.TextIOWrapper(stored, "utf-8", "backslashreplace", newline="")):
+        writer.writerow(formulas.checked(row))
+        sink.write(line.getvalue().encode())
+        line.seek(0)
+        line.truncate()
 
 
 def _write_parquet(content: Content, file: BinaryIO) -> None:

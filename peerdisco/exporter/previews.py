@@ -59,7 +59,8 @@ def preview(export: Export, sources: Sources) -> Preview:
     sample = utf8(file).read(SAMPLE_BYTES + 1)
     is_cut = len(sample) > SAMPLE_BYTES
     text = sample.decode(errors="backslashreplace")
-    return _of_rows(export.name, text, is_cut=is_cut) or _of_text(text)
+    found = _of_rows(export.name, text, is_cut=is_cut) or _of_text(text)
+    return replace(found, formats=("csv",)) if contents.is_written_csv(export) else found
 
 
 def _none(message: str) -> Preview:

@@ -187,11 +187,19 @@ async def test_a_browser_gets_a_page_for_a_download_that_fails(retried, web):
 
 async def test_a_job_that_has_written_a_tag_shows_that_tag(cluster, web):
     job = Job("writes", cluster).run(
-        input=["raw://a"], map=lambda *_: [("walrus", 1)], output="tag://zoo", output_format="csv"
+        input=["raw://a"],
+        map=lambda *_: [("walrus", "=1")],
+        output="tag://zoo",
+        output_format="csv",
     )
     job.wait()
     page = await eventually(web, f"/jobs/{job.name}/results", "walrus")
-    assert "/api/v1/tags/zoo/download" in page
+    path = "/api/v1/tags/zoo/download"
+    assert f'"{path}?format=csv"' in page
+    assert f'"{path}"' not in page
+    assert "walrus,'=1" in await (await web.get(f"{path}?format=csv")).text()
+    assert "key,value\nwalrus,=1\n" == await (await web.get(path)).text()
+    await eventually(web, "/data/zoo", "downloads the stored file")
 
 
 async def test_refreshes_do_not_render_an_ended_job_again(retried, web, monkeypatch):
