@@ -5,6 +5,7 @@
 #   make test-all         also what is slow by nature: browser, sshd, storms, every crash point
 #   make test-fast        only the tests that start no daemon
 #   make test-releases    the tests of earlier releases, against this code; ARGS=--sample for a few
+#   make test-deployments the Dockerfile under buildah, real Slurm, a bare host; as root on Debian
 # ARGS="-x tests/gossip" goes to pytest, and then only pytest runs.
 #   make check            format, lint and types
 #   make simulate SEED=17 one seeded cluster make bench NAME=walking
@@ -37,8 +38,8 @@ WITH_DAEMONS = peerdisco/end_to_end examples released simulations
 # Tests and storms start hundreds of interpreters: without byte code each would compile for seconds.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: demo test test-all test-fast test-releases check format reference screenshot simulate \
-  corpus swarm storms fuzz bench wheel lock clean
+.PHONY: demo test test-all test-fast test-releases test-deployments check format reference \
+  screenshot simulate corpus swarm storms fuzz bench wheel lock clean
 
 demo: $(STAMP)
 	@$(BIN)/peerdisco demo $(ARGS)
@@ -56,6 +57,9 @@ test-fast: $(STAMP)
 
 test-releases: $(DATA_STAMP)
 	$(BIN)/python -m tests.released.judge $(PYTEST_OPTIONS) $(ARGS)
+
+test-deployments: $(STAMP)
+	$(BIN)/python -m pytest -q --durations 3 tests/deploy/real_services.py $(ARGS)
 
 check: $(STAMP)
 	$(BIN)/ruff format --check .

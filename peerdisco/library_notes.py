@@ -24,6 +24,9 @@ UNLOADABLE = (
 
 WHERE_NEEDED = "on the nodes, or among the job's packages=[...]"
 
+DEPLOY = "peerdisco deploy --upgrade"
+"""With its host, the installer of a deployed node; see `host/installer.py`."""
+
 NAMES_SHOWN_MAX = 5
 ROWS_MAX = 20
 
@@ -44,19 +47,33 @@ def described(libraries: Iterable[Library]) -> str:
     )
 
 
-def remedy(libraries: Iterable[Library]) -> str:
-    """What to do about nodes that lack these."""
+def remedy(libraries: Iterable[Library], installers: Iterable[str]) -> str:
+    """What to do about nodes that lack these, and have these installers."""
     wanted = {f"{one.name}=={one.version}": None for one in libraries if one.name and one.version}
+    commands = _commands(installers, list(wanted) or ["PACKAGE"])
     if not wanted:
-        return "Install it there, or name its package in the job's packages=[...]"
+        return f"Install it there ({commands}), or name its package in the job's packages=[...]"
     return (
-        f"Install {'it' if len(wanted) == 1 else 'them'} there (pip install {' '.join(wanted)}), "
+        f"Install {'it' if len(wanted) == 1 else 'them'} there ({commands}), "
         'or let the job bring its libraries with packages="same"'
     )
 
 
+def _commands(installers: Iterable[str], packages: Sequence[str]) -> str:
+    """One for all deployed nodes, and one for each other installer. Earlier releases name none."""
+    known = sorted(dict.fromkeys(one or "pip install" for one in installers))
+    commands = [" ".join((one, *packages)) for one in known if not one.startswith(DEPLOY)]
+    if hosts := "".join(one.removeprefix(DEPLOY) for one in known if one.startswith(DEPLOY)):
+        commands.insert(0, " --with ".join((DEPLOY + hosts, *packages)))
+    return "; ".join(commands[:NAMES_SHOWN_MAX])
+
+
 def import_note(
-    module: str, libraries: Iterable[Library], node: str, environment: Environment | None
+    module: str,
+    libraries: Iterable[Library],
+    node: str,
+    environment: Environment | None,
+    installer: str = "",
 ) -> str:
     """The note for a task or an item that has failed to import a module."""
     known = [one for one in libraries if f"{one.module}.".startswith(f"{module}.")]
@@ -70,7 +87,7 @@ def import_note(
     elif environment is not None:
         note = f"The job's environment has no {name}: add it to the job's packages=[...]."
     else:
-        note = f"Node {node} cannot import {name}. {remedy(known)}."
+        note = f"Node {node} cannot import {name}. {remedy(known, [installer])}."
     if any(one.name for one in known):
         return note
     return (

@@ -57,6 +57,9 @@ def start(file):
     notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notices.bind(f"\0notify-{os.getpid()}")
     variables = {"HOME": user.pw_dir, "NOTIFY_SOCKET": f"@notify-{os.getpid()}"}
+    if "EnvironmentFile" in unit:
+        lines = shlex.split(Path(unit["EnvironmentFile"]).read_text())
+        variables |= dict(line.split("=", 1) for line in lines)
     with (FOLDER / "pid").open("w") as lock, (FOLDER / "journal").open("a") as journal:
         fcntl.flock(lock, fcntl.LOCK_EX)
         process = subprocess.Popen(

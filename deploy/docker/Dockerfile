@@ -7,10 +7,13 @@ ARG PYTHON=3.13
 # This stage has a compiler, for peerdisco's C module.
 FROM python:${PYTHON} AS build
 ARG EXTRAS=packages
+# More libraries for jobs, with spaces between them.
+ARG WITH=
 ARG UDP=aioudp
 COPY . /source
+# hadolint ignore=SC2086
 RUN python -m venv /opt/peerdisco \
-    && /opt/peerdisco/bin/pip install --no-cache-dir "/source[${EXTRAS}]" \
+    && /opt/peerdisco/bin/pip install --no-cache-dir "/source[${EXTRAS}]" ${WITH} \
     && if [ "${UDP}" != aioudp ]; then /opt/peerdisco/bin/pip uninstall --yes aioudp; fi
 
 FROM python:${PYTHON}-slim

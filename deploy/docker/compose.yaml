@@ -10,6 +10,9 @@ x-node: &node
     dockerfile: deploy/docker/Dockerfile
   command: [--secret-file, /run/secrets/cluster, --seeds, "node1,node2,node3"]
   secrets: [cluster]
+  # A node derives its slots from these. Without them, each would count on the whole machine.
+  cpus: ${NODE_CPUS:-1}
+  mem_limit: ${NODE_MEMORY:-2g}
   restart: unless-stopped
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

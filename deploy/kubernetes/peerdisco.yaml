@@ -64,6 +64,9 @@ spec:
           args:
             - --secret-file=/run/secrets/peerdisco/secret
             - --seeds=peerdisco-0.peerdisco,peerdisco-1.peerdisco,peerdisco-2.peerdisco,peerdisco
+            # Kubernetes kills the whole pod for one greedy task, so tasks have a lower limit.
+            # Keep this, times the cpus below, well under the memory there.
+            - --set=coordination.job.memory_bytes=1536M
           ports:
             - {name: clients, containerPort: 8989}
             - {name: peers-tcp, containerPort: 8990}

@@ -56,6 +56,23 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="PeerdiscoCannotLoseNode"}', value: 1}]
 
+  - name: lent nodes do not make three
+    interval: 1m
+    input_series:
+      - series: 'peerdisco_can_lose_nodes{job="peerdisco", instance="a"}'
+        values: 0x80
+      - series: 'peerdisco_members{job="peerdisco", instance="a", state="alive"}'
+        values: 3x80
+      - series: 'peerdisco_lasting_members{job="peerdisco", instance="a"}'
+        values: 1x39 3x40
+    promql_expr_test:
+      - eval_time: 39m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 71m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PeerdiscoCannotLoseNode"}', value: 1}]
+
   - name: a disk fills up
     interval: 1m
     input_series:

@@ -25,10 +25,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped: restart the node, or remove it."
 
+      # Nodes before 0.4.0 only count all members.
       - alert: PeerdiscoCannotLoseNode
         expr: |
           max by (job) (peerdisco_can_lose_nodes) == 0
-          and max by (job) (sum without (state) (peerdisco_members{state!="left"})) >= 3
+          and max by (job) (
+            peerdisco_lasting_members or sum without (state) (peerdisco_members{state!="left"})
+          ) >= 3
         for: 30m
         labels: {severity: warning}
         annotations:

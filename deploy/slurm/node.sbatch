@@ -22,6 +22,9 @@ trap 'rm -rf "$data"' EXIT
 # Slurm signals the node as well; its data must stay until it has stopped.
 trap : TERM
 
-# Keep --exit-after below --time, so that the node leaves before Slurm ends it.
-peerdisco --ephemeral --exit-when-idle 10m --exit-after 230m \
+# The node leaves before Slurm ends it. Slurm before 23.02 does not say when: there, keep these
+# hours equal to --time.
+now=$(date +%s)
+left=$((${SLURM_JOB_END_TIME:-now + 4 * 3600} - now))
+peerdisco --ephemeral --exit-when-idle 10m --exit-after "$((left * 23 / 24))s" \
     --data "$data" --join-file "$join_file" "$@"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 import sys
@@ -9,9 +10,9 @@ import tempfile
 import threading
 from collections.abc import Sequence
 from contextlib import closing
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
@@ -33,6 +34,8 @@ HOSTS_MAX = 200
 OWN_OPTIONS = ("--join", "--join-file", "--secret-file", "--deploy-key", "--deploy-hosts")
 FOR_ONE_HOST = ("--name", "--advertise")
 FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
+PACKAGE = re.compile(r"[^\W_][\w.-]*(\[[\w.,-]+\])?([<>=!~]=?[\w.*+!,<>=~-]+)?", re.ASCII)
+ARCHIVES = (".whl", ".zip", ".tar.gz")
 
 
 @click.command()
@@ -61,6 +64,24 @@ FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
     metavar="NAME,...",
     help="Extras to install, such as arrow,packages, or none [as before, else those that are "
     "installed here].",
+)
+@click.option(
+    "--with",
+    "packages",
+    multiple=True,
+    metavar="PACKAGE",
+    help="Also install this, such as s3fs or 'pandas==3.*'; repeatable. Hosts keep their earlier "
+    "ones.",
+)
+@click.option(
+    "--without", multiple=True, metavar="PACKAGE", help="Drop one of an earlier --with; repeatable."
+)
+@click.option(
+    "--env-file",
+    type=click.File(encoding="utf-8-sig"),
+    metavar="FILE",
+    help="The nodes' variables, as lines NAME=VALUE, in place of their earlier ones; /dev/null "
+    "for none [as before].",
 )
 @click.option("-i", "--identity", type=FILE, help="Log in with this private key only.")
 @click.option(
@@ -121,6 +142,9 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
         extras=_extras(asked["extras"]),
         options=options,
         keeps_options=asked["keep_options"],
+        packages=_packages(asked["packages"], "--with"),
+        without=_packages(asked["without"], "--without"),
+        variables=asked["env_file"] and _variables(asked["env_file"]),
         patterns=parse_patterns(patterns) if key_file else (),
         key=_private_key(key_file) if key_file else "",
     )
@@ -134,8 +158,8 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
         if asked["remove"]:
             rollout.remove(force=asked["force"])
         else:
-            builds = cache(partial(Build, folder=Path(folder)))
-            builds(wishes.extras)  # refuses wrong extras before any login
+            builds = cache(lambda extras, packages: Build(extras, Path(folder), packages))
+            builds(wishes.extras, wishes.packages)  # refuses wrong extras before any login
             rollout.deploy(builds, upgrade=asked["upgrade"])
         failed = [str(one.host) for one in targets if one.has_failed]
         _summarize(rollout, failed, output)
@@ -203,12 +227,43 @@ def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...
 def _check_combination(asked: dict[str, Any], options: Sequence[str]) -> None:
     if asked["remove"] and (asked["upgrade"] or asked["offer"] or options):
         raise click.UsageError("--remove takes neither --upgrade, --offer nor options for nodes")
+    if asked["remove"] and (asked["packages"] or asked["without"] or asked["env_file"]):
+        raise click.UsageError("--remove deletes nodes: leave out --with, --without and --env-file")
     if asked["force"] and not asked["remove"]:
         raise click.UsageError("--force is only for --remove")
 
 
 def _extras(text: str | None) -> tuple[str, ...] | None:
     return None if text is None else tuple(sorted({*text.split(",")} - {"", "none"}))
+
+
+def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
+    """Only names of an index: hosts keep them, so a path would go stale and a login be exposed."""
+    from peerdisco.deploy.build import package_name
+
+    lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", one.strip()) for one in given)
+    for line in lines:
+        if not PACKAGE.fullmatch(line) or line.endswith(ARCHIVES):
+            raise click.UsageError(
+                f"{option} takes one package by its name, such as s3fs or 'pandas==3.*'. For a "
+                "wheel of your own, also name its folder in PIP_FIND_LINKS"
+            )
+        if package_name(line) == "peerdisco":
+            raise click.UsageError(f"leave out {option} {line}: --extras chooses parts of that")
+    return lines
+
+
+def _variables(file: IO[str]) -> str:
+    """The text for the hosts. No message shows a value."""
+    from peerdisco.deploy.agent import Failed, parse_variables
+
+    try:
+        variables = parse_variables(file.read(), file.name)
+    except UnicodeError:
+        raise click.UsageError(f"--env-file: {file.name} is no text in UTF-8") from None
+    except Failed as error:
+        raise click.UsageError(f"--env-file: {error}") from None
+    return "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
 
 
 def _private_key(file: str) -> str:

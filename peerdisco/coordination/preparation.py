@@ -72,7 +72,8 @@ class Preparation:
             return
         missing = [one for one in libraries if one.need > Need.RUN and one.module not in found]
         if needed := tuple(one.module for one in missing if one.need is Need.LOAD):
-            self._become(Readiness(ReadyState.UNABLE, missing=needed))
+            installer = self._runner.installer
+            self._become(Readiness(ReadyState.UNABLE, missing=needed, installer=installer))
         else:
             modules = tuple(one.module for one in missing)
             self._become(Readiness(ReadyState.READY, "", modules, self._other_versions(found)))

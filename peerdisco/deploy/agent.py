@@ -6,6 +6,7 @@ All that it installs is in one directory:
     builds/NAME/    a virtual environment; it counts once it has the file `complete`
     current         a link to the one that runs
     state.json      the last setup that has worked, and the ids of its node and cluster
+    environment     the node's variables, in what sh and systemd read alike
     join, key       a join token, and the key with which the node deploys to others
     running, log    of a background process: its lock with its id, and what it prints
 """
@@ -13,6 +14,7 @@ All that it installs is in one directory:
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import json
 import os
 import platform
@@ -37,6 +39,7 @@ MARK = b"peerdisco-agent "
 UNIT, ACCOUNT = "peerdisco.service", "peerdisco"  # as in units.py
 SYSTEM_ROOT, SYSTEM_DATA = "/opt/peerdisco", "/var/lib/peerdisco"
 SYSTEM_LINK, USER_LINK = "/usr/local/bin/peerdisco", "~/.local/bin/peerdisco"
+VARIABLES = "environment"
 PYTHON = "{}.{}".format(*sys.version_info[:2])
 
 LOCK_TIMEOUT_S = 60.0
@@ -54,6 +57,10 @@ for name in sys.argv[1:]:
     importlib.import_module(name)
 print(importlib.import_module("peerdisco.native").missing)
 """
+
+_VARIABLE = re.compile(
+    r"""(?:export +)?([A-Za-z_]\w*)=((?:[^ '"\\$`]|'[^']*'|"[^"\\$`]*")*)(?: +#.*)?""", re.ASCII
+)
 
 Json = dict[str, Any]
 
@@ -95,6 +102,7 @@ class Agent:
             "needs_root": service == "system" and os.geteuid() != 0,
             "earlier_python": python if python and _works(python, "-I", "-c", "") else "",
             "user": pwd.getpwuid(os.geteuid()).pw_name,
+            "home": os.path.expanduser("~"),  # under sudo it is another
             "address": _address(),
         }
 
@@ -128,9 +136,10 @@ class Agent:
             "python": PYTHON,
             "interpreter": sys.executable,
             "system": f"{sys.platform} {platform.machine()}",
+            "library": _library(),
             "data": os.path.expanduser(data),
-            "home": os.path.expanduser("~"),
             "setup": setup,
+            "variables": digest(text) if (text := self._variables()) else "",
             "cluster": self._state.get("cluster", "") if setup and _has_data(setup) else "",
             "node": self._state.get("node", ""),
             "is_running": bool(setup) and "trying" not in self._state and self._is_running(),
@@ -162,14 +171,17 @@ class Agent:
         elif shutil.which("uv"):
             install = ["uv", "pip", "install", "--python", python]
         else:
-            raise Failed(f"it has neither pip nor uv: `apt install python{PYTHON}-venv`")
+            raise Failed(f"it has neither pip (in Debian's python{PYTHON}-venv) nor uv")
         _run(*install, "-q", "-c", str(constraints), *requirements)
 
-    def finish(self, build: str, modules: list[str]) -> str:
-        """Check a build and mark it complete. Returns why it has no compiled module, if so."""
+    def check(self, build: str, modules: list[str]) -> str:
+        """Import modules in a build. Returns why it has no compiled module, if so."""
+        return _run(str(self._build(build) / "bin/python"), "-I", "-c", _CHECK, *modules)
+
+    def finish(self, build: str) -> None:
+        """Give a build its command, and mark it complete."""
         folder = self._build(build)
         python = str(folder / "bin/python")
-        missing = _run(python, "-I", "-c", _CHECK, *modules)
         if self._service == "system":  # its user may not write byte code
             _works(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
         command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
@@ -179,23 +191,25 @@ class Agent:
         if not _works("sync", "-f", str(folder)):
             os.sync()
         (folder / "complete").touch()
-        return missing
 
-    def start(self, setup: Json, join: str, key: str) -> Json:
+    def start(self, setup: Json, host: str, join: str, key: str, variables: str | None) -> Json:
         """Run the node with a setup. If it does not start, go back to the last one that did.
 
-        This is one call, so that it ends well even if the connection breaks.
+        This is one call, so that it ends well even if the connection breaks. `host` is the
+        operator's name for this machine, and without `variables` the node keeps its own.
         """
-        before = self._state.get("setup")
+        before, earlier_variables = self._state.get("setup"), self._variables()
         self._prepare(setup)
         for name, secret in (("join", join), ("key", key)):
             if secret:
                 _write(self._root / name, secret, 0o600, self._owner())
-        self._state["trying"] = setup
+        self._state |= {"trying": setup, "host": host}
         self._save()
+        self._keep_variables(earlier_variables if variables is None else variables)
         try:
             facts = self._switch(setup)
         except Failed as error:
+            self._keep_variables(earlier_variables)
             raise Failed(f"{error}\n{self._go_back(before)}") from None
         del self._state["trying"]
         self._state |= {"setup": setup, "cluster": facts["cluster"], "node": facts["node"]}
@@ -225,6 +239,7 @@ class Agent:
         if self._link().is_symlink() and self._link().readlink().is_relative_to(self._root):
             self._link().unlink()
         shutil.rmtree(self._root / "builds", ignore_errors=True)
+        self._keep_variables("")
         for name in ("current", "join", "key", "running", "log", "log.old", "state.json", "lock"):
             (self._root / name).unlink(missing_ok=True)
         with suppress(OSError):  # data may be left in it
@@ -264,9 +279,23 @@ class Agent:
             login = ("--home-dir", SYSTEM_DATA, "--shell", "/usr/sbin/nologin")
             _run("useradd", "--system", "--user-group", "--no-create-home", *login, ACCOUNT)
         data = Path(setup["data"])
+        _require_access(self._root, "-x", "--directory")
+        _require_access(next(filter(Path.exists, data.parents)), "-x", "--data")
         data.mkdir(0o700, parents=True, exist_ok=True)
         if {entry.name for entry in data.iterdir()} <= {"lost+found"}:
             os.chown(data, *self._owner())
+        _require_access(data, "-w", "--data")
+
+    def _variables(self) -> str:
+        file = self._root / VARIABLES
+        return file.read_text("utf-8") if file.exists() else ""
+
+    def _keep_variables(self, text: str) -> None:
+        """The file is root's beside a system service: systemd reads it, and no job changes it."""
+        if text:
+            _write(self._root / VARIABLES, text, 0o600)
+        else:
+            (self._root / VARIABLES).unlink(missing_ok=True)
 
     def _switch(self, setup: Json) -> Json:
         self._stop()
@@ -333,6 +362,7 @@ class Agent:
                 stdout=output,
                 stderr=output,
                 cwd="/",
+                env=os.environ | parse_variables(self._variables(), str(self._root / VARIABLES)),
                 pass_fds=[running.fileno()],
                 start_new_session=True,
             )
@@ -399,6 +429,25 @@ class Agent:
         _write(self._root / "state.json", json.dumps(self._state, indent=2), 0o644)
 
 
+def parse_variables(text: str, file: str) -> dict[str, str]:
+    """Those of lines `NAME=VALUE`. Raises Failed for what programs would read in several ways."""
+    variables = {}
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if line and not line.startswith("#"):
+            if not (found := _VARIABLE.fullmatch(line)) or not line.isprintable():
+                raise Failed(
+                    f"line {number} of {file} is not NAME=VALUE. Nothing is expanded: put a value "
+                    "with spaces, quotes, $, ` or \\ between single quotes, on one line"
+                )
+            variables[found[1]] = "".join(shlex.split(found[2]))
+    return variables
+
+
+def digest(text: str) -> str:
+    """By which both sides compare a secret."""
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
 def _linked_roots() -> list[Path]:
     """Where the command's links say that a node is deployed, for one with its own directory."""
     links = (Path(one).expanduser() for one in (USER_LINK, SYSTEM_LINK))
@@ -437,6 +486,25 @@ def _is_public(program: str) -> bool:
     return all(one.stat().st_mode & 0o001 for one in (path, *path.parents))
 
 
+def _require_access(folder: Path, test: str, option: str) -> None:
+    """Let the service's user try: groups and access lists count, too."""
+    group = pwd.getpwnam(ACCOUNT).pw_gid
+    groups = os.getgrouplist(ACCOUNT, group)
+    words = ["test", test, str(folder)]
+    if subprocess.call(words, user=ACCOUNT, group=group, extra_groups=groups):  # noqa: S603 - no shell
+        what = "enter" if test == "-x" else "write to"
+        raise Failed(f"the service's user {ACCOUNT} cannot {what} {folder}: name another {option}")
+
+
+def _library() -> str:
+    """The end of what `host/own_platform.py` would say here."""
+    if sys.platform == "darwin":
+        return f"macos {platform.mac_ver()[0]}"
+    with suppress(OSError, ValueError):
+        return os.confstr("CS_GNU_LIBC_VERSION") or "musl"
+    return "musl"
+
+
 def _address() -> str:
     """The address at which ssh has reached this machine, unless a node would find it by itself."""
     host = [*os.environ.get("SSH_CONNECTION", "").split()[2:], ""][0].removeprefix("::ffff:")
@@ -468,7 +536,7 @@ def _client(setup: Json) -> str:
 
 
 def _write(path: Path, text: str, mode: int, owner: tuple[int, int] = (-1, -1)) -> None:
-    with tempfile.NamedTemporaryFile("w", dir=path.parent, delete=False) as file:
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=path.parent, delete=False) as file:
         file.write(text)
         file.flush()
         os.fchown(file.fileno(), *owner)

@@ -1,7 +1,8 @@
 """`Build`: the running installation of peerdisco and its libraries, as archives for other machines.
 
 The files are taken from where Python imports them, so a clone with changes, an installed wheel and
-a node that was itself deployed all give what runs. Neither side needs pip, a compiler or an index.
+a node that was itself deployed all give what runs. Neither side needs pip, a compiler or an index,
+except for further packages and for hosts with another Python or platform; see `fetching.py`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from importlib import metadata, util
 from pathlib import Path
 
 from peerdisco import __version__
+from peerdisco.deploy.fetching import Fetcher
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.own_build import PACKAGES, own_build
 from peerdisco.host.own_platform import own_platform
@@ -39,17 +41,21 @@ class Build:
     Args:
         extras: Those to include; None for all that are installed here.
         folder: Takes the archives, which are made when they are first needed.
+        packages: The requirements of `--with`, which always come from an index.
 
     Attributes:
         extras: Those that it includes.
         id: The version and the build, as nodes show them, and a hash for the rest that is sent:
             the compiled module and the versions of libraries.
         requirements: What peerdisco and its extras require, for a host that needs other files.
-        pins: `name==version` of these and of all that they require, as installed here.
+        pins: `name==version` of these and of all that they require, as installed here; also of
+            the `packages` that name no version.
         modules: What must be importable on a host.
     """
 
-    def __init__(self, extras: Sequence[str] | None, folder: Path) -> None:
+    def __init__(
+        self, extras: Sequence[str] | None, folder: Path, packages: Sequence[str] = ()
+    ) -> None:
         self._folder, self._lock = Path(tempfile.mkdtemp(dir=folder)), threading.Lock()
         own = _installed("peerdisco")
         if own is None:
@@ -59,10 +65,15 @@ class Build:
         self.requirements = [line for extra in ("", *self.extras) for line in by_extra[extra]]
         self._libraries = _closure(self.requirements)
         self.pins = [f"{name}=={one.version}" for name, one in sorted(self._libraries.items())]
-        direct = (_name(one).replace("-", "_") for one in self.requirements if ";" not in one)
+        self.packages = tuple(packages)
+        self.pins += filter(None, map(_pin, packages))
+        self._fetcher = Fetcher(self._folder, by_extra["packages"])
+        direct = (
+            package_name(one).replace("-", "_") for one in self.requirements if ";" not in one
+        )
         self.modules = [*IMPORTED, *filter(util.find_spec, direct)]
         self._own = dict(sorted(_own_files(own)))
-        digest = hashlib.sha256(" ".join(self.pins).encode())
+        digest = hashlib.sha256(" ".join((*self.pins, *packages)).encode())
         for name, file in self._own.items():
             if ".dist-info/" not in name:
                 digest.update(name.encode() + hashlib.sha256(file.read_bytes()).digest())
@@ -84,6 +95,13 @@ class Build:
         """The files of its libraries."""
         files = dict(pair for one in self._libraries.values() for pair in _files(one))
         return self._archive("libraries", files, {})
+
+    def fetched_archive(self, requirements: Sequence[str], python: str, platform: str) -> Path:
+        """The files of libraries for a host, from this machine's index."""
+        site = self._fetcher.install(requirements, self.pins, python, platform)
+        found = metadata.distributions(path=[str(site)])
+        files = dict(pair for one in found for pair in _files(one))
+        return self._archive(site.relative_to(self._folder).parts[0], files, {})
 
     def _archive(self, name: str, files: Files, texts: Mapping[str, bytes]) -> Path:
         path = self._folder / f"{name}.tar.gz"
@@ -111,7 +129,7 @@ def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) ->
     here = [
         extra
         for extra, lines in by_extra.items()
-        if extra and all(_installed(_name(line)) for line in lines)
+        if extra and all(_installed(package_name(line)) for line in lines)
     ]
     if missing := [extra for extra in extras or () if extra not in here]:
         raise PeerdiscoError(
@@ -124,16 +142,28 @@ def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) ->
 def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
     """What is installed of these and of all that they require. One too many does no harm."""
     found: dict[str, metadata.Distribution] = {}
-    waiting = list(map(_name, requirements))
+    waiting = list(map(package_name, requirements))
     while waiting:
         name = waiting.pop()
         if name not in (*found, "peerdisco") and (one := _installed(name)) is not None:
             found[name] = one
-            waiting += [_name(line) for line in one.requires or () if not _EXTRA.search(line)]
+            waiting += [
+                package_name(line) for line in one.requires or () if not _EXTRA.search(line)
+            ]
     return found
 
 
-def _name(requirement: str) -> str:
+def _pin(requirement: str) -> str:
+    """For a mere name, the version that programs here use, if indexes can have that."""
+    one = _installed(package_name(requirement))
+    if one is None or re.search("[<=>]", requirement):
+        return ""
+    is_own = "+" in one.version or one.read_text("direct_url.json")
+    return "" if is_own else f"{package_name(requirement)}=={one.version}"
+
+
+def package_name(requirement: str) -> str:
+    """That of its package, normalized."""
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement)[0]).lower()
 
 

@@ -35,12 +35,12 @@ class _Installer(Agent):
             self.create(name)
             self._add(name, "own", "libraries")
             with suppress(Failed):  # the imports decide
-                return self.finish(name, about["modules"])
+                return self.check(name, about["modules"])
         _say("fetching libraries from this machine's index, since the node's do not work here")
         self.create(name)
         self.fetch(name, about["requirements"], about["pins"])
         self._add(name, "own")
-        return self.finish(name, about["modules"])
+        return self.check(name, about["modules"])
 
     def _add(self, name: str, *parts: str) -> None:
         for part in parts:
@@ -66,8 +66,10 @@ def main() -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not (folder / "complete").exists():
                 _say(f"installing into {folder}")
-                if missing := _Installer(root, archive).install(folder.name, about):
+                installer = _Installer(root, archive)
+                if missing := installer.install(folder.name, about):
                     _say(f"without the compiled module, jobs take more CPU time: {missing}")
+                installer.finish(folder.name)
             program = _link(root, folder / "bin/peerdisco")
     _say(f"installed as {program}")
     if sys.argv[1:]:

@@ -58,13 +58,12 @@ class Rollout:
         """Make each host a running member; with `upgrade`, one that runs this build."""
         self._connect()
         for target in self._healthy():
-            if upgrade and target.setup is None:
-                target.fail("no node is deployed there: leave out --upgrade to add one", "install")
+            target.check(upgrade=upgrade)
         if self._peer and not any(one.cluster and not one.is_running for one in self._targets):
             self._reach()  # before anything is installed
         build = {one: one.choose_build(builds, upgrade=upgrade) for one in self._healthy()}
         wanted = {one: one.wanted(build[one], upgrade=upgrade) for one in build}
-        changed = [one for one in wanted if one.is_running and wanted[one] != one.setup]
+        changed = [one for one in wanted if one.needs_restart(wanted[one])]
         self._each(lambda one: one.install(build[one], wanted[one].build))
         for target in self._healthy():
             if target.cluster and target.is_running and target not in changed:

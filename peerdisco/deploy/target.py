@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-import hashlib
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from peerdisco.addresses import is_loopback
 from peerdisco.deploy import units
-from peerdisco.deploy.build import Build
+from peerdisco.deploy.agent import VARIABLES, digest
+from peerdisco.deploy.build import Build, package_name
 from peerdisco.deploy.ssh import Connection, HostFailed, HostKey, Ssh, UnknownKey
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host_names import Host
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
-from peerdisco_webui.present import size
+from peerdisco_webui.present import few, size
 from peerdisco_webui.rest.deployments import DeployState, DeployStep
 
 ALL_INTERFACES = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - with TLS and tokens
@@ -29,9 +30,10 @@ RUNS_AS = {
     "user": "as a user service",
     "process": "as a background process, until the machine restarts",
 }
+UNITS: dict[str, Callable[..., str]] = {"system": units.system_unit, "user": units.user_unit}
 
-Builds = Callable[[tuple[str, ...] | None], Build]
-"""Gives the build with some extras; see `Build`."""
+Builds = Callable[[tuple[str, ...] | None, tuple[str, ...]], Build]
+"""Gives the build with some extras and packages; see `Build`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,8 @@ class Wishes:
         options: For the nodes. Without any, a deployed node keeps its own; so with `python`,
             `extras` and `directory`.
         keeps_options: Whether it does so in any case.
+        packages: Requirements to add to those of a host; `without` has names to take out.
+        variables: The text of the nodes' file of variables; None to keep theirs.
         key: The private key with which the nodes deploy to the hosts of `patterns`.
         confirm: Whether the unknown key of a host is the right one.
     """
@@ -54,6 +58,9 @@ class Wishes:
     extras: tuple[str, ...] | None = None
     options: tuple[str, ...] = ()
     keeps_options: bool = False
+    packages: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()
+    variables: str | None = field(default=None, repr=False)
     key: str = field(default="", repr=False)
     patterns: tuple[Host, ...] = ()
 
@@ -68,6 +75,7 @@ class Setup(msgspec.Struct, frozen=True):
         http: The address at which its own host reaches the client port.
         is_open: Whether other machines do, too.
         python: The path of the interpreter from which the build was made.
+        packages: The requirements of all `--with`.
     """
 
     build: str
@@ -81,6 +89,7 @@ class Setup(msgspec.Struct, frozen=True):
     unit: str = ""
     python: str = ""
     extras: tuple[str, ...] | None = None
+    packages: tuple[str, ...] = ()
 
 
 class Target:
@@ -157,33 +166,49 @@ class Target:
         self.has_failed = True
         self._say("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
 
+    def check(self, *, upgrade: bool) -> None:
+        """Refuse what would leave the host other than the operator thinks."""
+        if upgrade and self.setup is None:
+            self.fail("no node is deployed there: leave out --upgrade to add one", "install")
+        had = self.setup.packages if self.setup else ()
+        if not upgrade and self.setup and self._packages() != had:
+            self.fail("other packages make another build: add --upgrade", "install")
+
     def choose_build(self, builds: Builds, *, upgrade: bool) -> Build:
-        """This installation with the extras that were asked for, else with those of the host."""
+        """This installation with the extras and packages that were asked for, or the host has."""
+        packages = self._packages()
         if self._wishes.extras is None and self.setup is not None:
             try:
-                return builds(self.setup.extras)
+                return builds(self.setup.extras, packages)
             except PeerdiscoError as error:
                 if upgrade:
                     raise PeerdiscoError(
                         f"{self.host} would lose an extra: {error}. Install it here, or name "
                         "those to keep with --extras"
                     ) from None
-        return builds(self._wishes.extras)
+        return builds(self._wishes.extras, packages)
 
     def wanted(self, build: Build, *, upgrade: bool) -> Setup:
         """The operator's part of the setup: what is there, and what was asked for."""
         old, wishes = self.setup or Setup(""), self._wishes
         if upgrade or self.setup is None:
             name, python = self._name_of(build), self._facts["interpreter"]
-            old = msgspec.structs.replace(old, build=name, python=python, extras=build.extras)
+            old = msgspec.structs.replace(
+                old, build=name, python=python, extras=build.extras, packages=build.packages
+            )
         is_kept = not wishes.options or (wishes.keeps_options and self.setup is not None)
         patterns = (one._replace(user=one.user or self._facts["user"]) for one in wishes.patterns)
         return msgspec.structs.replace(
             old,
             options=old.options if is_kept else wishes.options,
             patterns=",".join(map(str, patterns)) or old.patterns,
-            key=_digest(wishes.key)[:16] if wishes.key else old.key,
+            key=digest(wishes.key)[:16] if wishes.key else old.key,
         )
+
+    def needs_restart(self, wanted: Setup) -> bool:
+        """Whether its node runs, but with another setup or other variables."""
+        is_same = wanted == self.setup and self._variables() == self._facts["variables"]
+        return self.is_running and not is_same
 
     def install(self, build: Build, name: str) -> None:
         """Put a build beside those that are there."""
@@ -191,30 +216,25 @@ class Target:
             self.done("install", f"keeps the build {name}; --upgrade replaces it by {new}")
             return
         if name in self._facts["builds"]:
-            self.done("install", f"has {build.id} already")
+            self.done("install", f"has {_described(build)} already")
             return
         python = self._facts["python"]
         missing, why = None, f"those here are not for Python {python} on {self._facts['system']}"
         if build.fits(python, self._facts["system"]):
-            self._call("create", build=name)
             self._send(build, name, with_libraries=True)
             try:
-                missing = self._call("finish", build=name, modules=build.modules)
+                missing = self._call("check", build=name, modules=build.modules)
             except HostFailed as error:
                 why = f"those here do not work there ({str(error).splitlines()[-1].strip()})"
         if missing is None:
-            self.begin("install", f"fetching libraries from its index, since {why}")
-            self._call("create", build=name)
-            try:
-                self._call("fetch", build=name, requirements=build.requirements, pins=build.pins)
-            except HostFailed as error:
-                raise HostFailed(
-                    f"it needs libraries from an index, since {why}; {error}"
-                ) from None
             self._send(build, name, with_libraries=False)
-            missing = self._call("finish", build=name, modules=build.modules)
-        extras = f" with [{','.join(build.extras)}]" if build.extras else ""
-        notes = [f"{build.id}{extras} in {self._facts['root']}"]
+            self._fetch(build, name, f"libraries from its index, since {why}", has_libraries=False)
+        elif build.packages:
+            self._fetch(build, name, f"{few(build.packages)} from its index", has_libraries=True)
+        if missing is None or build.packages:
+            missing = self._call("check", build=name, modules=build.modules)
+        self._call("finish", build=name)
+        notes = [f"{_described(build)} in {self._facts['root']}"]
         if missing:
             notes.append(f"without the compiled module, so jobs take more CPU time: {missing}")
         if python != PYTHON:
@@ -234,12 +254,19 @@ class Target:
         what = "restarting the node" if self.is_running else "starting the node"
         if self.setup and self.setup.options not in ((), wanted.options):
             what += f" with new options in place of `{shlex.join(self.setup.options)}`"
+        if self._variables() != self._facts["variables"]:
+            what += ", with new variables" if self._variables() else ", without its variables"
         self.begin("start", what)
         # Without its token, a node that has lost its disk would found a cluster of its own.
         has_joined = bool(self.cluster) and "--join-file" in wanted.command
         setup = self._completed(wanted, joins=bool(join) or has_joined)
         answer = self._call(
-            "start", setup=msgspec.to_builtins(setup), join=join, key=self._wishes.key
+            "start",
+            setup=msgspec.to_builtins(setup),
+            host=str(self.host),
+            join=join,
+            key=self._wishes.key,
+            variables=self._wishes.variables,
         )
         self.setup, self.is_running = setup, True
         self.cluster, self.node, self.client = answer["cluster"], answer["node"], answer["client"]
@@ -268,15 +295,49 @@ class Target:
         return self._connection
 
     def _name_of(self, build: Build) -> str:
-        return f"{build.id}-py{self._facts['python']}-{_digest(self._facts['interpreter'])[:4]}"
+        return f"{build.id}-py{self._facts['python']}-{digest(self._facts['interpreter'])[:4]}"
+
+    def _packages(self) -> tuple[str, ...]:
+        lines = (*(self.setup.packages if self.setup else ()), *self._wishes.packages)
+        by_name = {package_name(line): line for line in lines}
+        dropped = list(map(package_name, self._wishes.without))
+        return tuple(by_name[name] for name in sorted(by_name) if name not in dropped)
+
+    def _variables(self) -> str:
+        """The hash of those that the node is to have; empty for none."""
+        text = self._wishes.variables
+        return str(self._facts["variables"]) if text is None else text and digest(text)
 
     def _send(self, build: Build, name: str, *, with_libraries: bool) -> None:
+        """Begin the build anew, with files of this installation."""
+        self._call("create", build=name)
         self.begin("install", "packing this installation")
         archives = [build.own_archive(), *([build.library_archive()] if with_libraries else [])]
+        self._unpack(name, *archives)
+
+    def _unpack(self, name: str, *archives: Path) -> None:
         self.begin("install", f"sending {size(sum(one.stat().st_size for one in archives))}")
         for archive in archives:
             self._call("unpack", archive, build=name)
         self.begin("install", "checking the installation")
+
+    def _fetch(self, build: Build, name: str, what: str, *, has_libraries: bool) -> None:
+        """Add the packages, and any libraries: from the host's index, else from this machine's."""
+        wanted = [*(() if has_libraries else build.requirements), *build.packages]
+        self.begin("install", f"fetching {what}")
+        try:
+            self._call("fetch", build=name, requirements=wanted, pins=build.pins)
+            return
+        except HostFailed as error:
+            refusal = f"it cannot get {what}: {error}"
+        self.begin("install", "that has failed; fetching them on this machine")
+        platform = f"{self._facts['system']} {self._facts['library']}"
+        try:
+            archive = build.fetched_archive(wanted, self._facts["python"], platform)
+        except PeerdiscoError as error:
+            raise HostFailed(f"{refusal}\nNor can this machine get them: {error}") from None
+        self._send(build, name, with_libraries=has_libraries)  # without what has failed halfway
+        self._unpack(name, archive)
 
     def _completed(self, wanted: Setup, *, joins: bool) -> Setup:
         """A setup with its command line and unit."""
@@ -299,7 +360,8 @@ class Target:
         if wanted.patterns:
             options += ["--deploy-key", f"{root}/key", "--deploy-hosts", wanted.patterns]
         words = (f"{root}/current/bin/peerdisco", data, options, f"{root}/join" if joins else None)
-        unit = {"system": units.system_unit, "user": units.user_unit}.get(self._facts["service"])
+        unit = UNITS.get(self._facts["service"])
+        variables = f"{root}/{VARIABLES}" if self._variables() else ""
         host = parse_address(http, DEFAULT_HTTP_PORT)[0]
         return msgspec.structs.replace(
             wanted,
@@ -307,7 +369,7 @@ class Target:
             http=ALL_INTERFACES.get(host, host),
             is_open=not is_loopback(host),
             command=tuple(units.node_command(*words)),
-            unit=unit(*words) if unit else "",
+            unit=unit(*words, variables_file=variables) if unit else "",
         )
 
     def _call(self, name: str, /, *archive: Any, **arguments: object) -> Any:
@@ -328,8 +390,10 @@ class Target:
         )
 
 
-def _digest(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()
+def _described(build: Build) -> str:
+    parts = [f"[{','.join(build.extras)}]"] if build.extras else []
+    more = " ".join((*parts, *build.packages))
+    return f"{build.id} with {more}" if more else build.id
 
 
 def is_storing(setup: Setup | None) -> bool:

@@ -23,7 +23,7 @@ Description=peerdisco node
 [Service]
 Type=notify
 ExecStart={command}
-TimeoutStartSec=5min
+{variables}TimeoutStartSec=5min
 Restart=on-failure
 RestartSec=5
 # Wrong options, or a refused join: a restart will not help.
@@ -43,6 +43,7 @@ After=network-online.target
 RequiresMountsFor={data}
 """
 
+# RestrictSUIDSGID would forbid `chmod g+s` on shared folders, and openat2, which tar needs.
 _ACCOUNT = """\
 # Not DynamicUser: its state directory is mounted noexec, and jobs run programs from there.
 User={user}
@@ -52,7 +53,6 @@ ProtectSystem=full
 ProtectControlGroups=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
-RestrictSUIDSGID=yes
 """
 
 _STATE = """\
@@ -78,6 +78,7 @@ def system_unit(
     options: Sequence[str] = (),
     join_file: str | None = None,
     user: str = SYSTEM_USER,
+    variables_file: str = "",
 ) -> str:
     """A unit for /etc/systemd/system. The user must exist, and be able to read the join file.
 
@@ -90,20 +91,37 @@ def system_unit(
     return _UNIT.format(
         ordering=_ORDERING.format(data=_quoted(data)),
         command=_exec_start(executable, data, options, join_file),
+        variables=_environment_file(variables_file),
         account=_ACCOUNT.format(user=user, state=state),
         target="multi-user.target",
     )
 
 
 def user_unit(
-    executable: str, data: str, options: Sequence[str] = (), join_file: str | None = None
+    executable: str,
+    data: str,
+    options: Sequence[str] = (),
+    join_file: str | None = None,
+    variables_file: str = "",
 ) -> str:
     """A unit for ~/.config/systemd/user. It outlives logins only after `loginctl enable-linger`.
 
     Raises ConfigurationError for what a unit cannot express.
     """
-    command = _exec_start(executable, data, options, join_file)
-    return _UNIT.format(ordering="", command=command, account="", target="default.target")
+    return _UNIT.format(
+        ordering="",
+        command=_exec_start(executable, data, options, join_file),
+        variables=_environment_file(variables_file),
+        account="",
+        target="default.target",
+    )
+
+
+def _environment_file(path: str) -> str:
+    """This setting takes no quotes, and a pattern in place of a path."""
+    if re.search(r"[*?[{\\]", path) or not path.isprintable():
+        raise ConfigurationError(f"systemd cannot read {path}: choose a path without * ? [ and {{")
+    return f"EnvironmentFile={path.replace('%', '%%')}\n" if path else ""
 
 
 def _exec_start(executable: str, data: str, options: Sequence[str], join_file: str | None) -> str:

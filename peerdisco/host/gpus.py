@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from itertools import takewhile
@@ -40,5 +41,6 @@ def _count(machine: Path) -> int:
     # That program creates the files at first use. Without it, procfs may show those of a
     # container's host, which the container cannot open.
     if not files and (machine / "usr/bin/nvidia-modprobe").exists():
-        files = list(machine.glob("proc/driver/nvidia/gpus/*"))
-    return len(files)
+        return len(list(machine.glob("proc/driver/nvidia/gpus/*")))
+    # A batch job sees the files of all devices, and its control group forbids those of others.
+    return sum(os.access(one, os.R_OK | os.W_OK) for one in files)

@@ -23,7 +23,7 @@ from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.program.files import sources_shown
 from peerdisco.worker.failed_record import describe_record
 from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed
-from peerdisco.worker.messages import escape_surrogates
+from peerdisco.worker.messages import RunTask, escape_surrogates
 from peerdisco.worker.ranged_file import InputError
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def add_note(error: BaseException, note: str) -> None:
         notes.append(note)
 
 
-def note_missing_module(error: BaseException, functions: Functions | None, node: str) -> None:
+def note_missing_module(error: BaseException, functions: Functions | None, task: RunTask) -> None:
     """Add advice to an exception that a missing library has caused."""
     cause = error if isinstance(error, ModuleNotFoundError) else error.__cause__
     spec = functions.spec if functions else None
@@ -110,7 +110,8 @@ def note_missing_module(error: BaseException, functions: Functions | None, node:
         return
     is_listed = any(one.module == cause.name for one in spec.libraries)
     if is_listed or "." not in cause.name:  # else the library is there
-        add_note(error, import_note(cause.name, spec.libraries, node, spec.environment))
+        note = import_note(cause.name, spec.libraries, task.node, spec.environment, task.installer)
+        add_note(error, note)
 
 
 def note_missing_integer(error: TypeError) -> None:

@@ -189,7 +189,7 @@ class ItemsTask(Task):
                 add_note(value.error, missing_note(self._request.node))
             if memmaps.is_refused_write(value.error):
                 add_note(value.error, memmaps.NOTE)
-            note_missing_module(value.error, self._job_functions, self._request.node)
+            note_missing_module(value.error, self._job_functions, self._request)
             if value.fails_task:
                 raise value.error
             return self._add_failure(value.error, results)

@@ -299,7 +299,7 @@ class _Attempt:
     def failed(self, error: BaseException, worker: str, warnings: tuple[str, ...]) -> Failed:
         entries = self._task.entries if self._task is not None else None
         task = self._request.assignment
-        note_missing_module(error, self._loaded, self._request.node)
+        note_missing_module(error, self._loaded, self._request)
         explained = explain(
             error,
             url=entries.url if entries is not None else "",

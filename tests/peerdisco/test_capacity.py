@@ -85,6 +85,13 @@ def test_gpus_are_found_on_machines_and_in_containers(tmp_path, files, environme
     assert devices.split() == list(allowed_gpus(environment, tmp_path))
 
 
+def test_a_gpu_whose_file_cannot_be_opened_is_not_counted(tmp_path):
+    (tmp_path / "dev").mkdir()
+    (tmp_path / "dev/nvidia0").symlink_to("closed")  # root could open a file of any mode
+    (tmp_path / "dev/nvidia1").touch()
+    assert ("0",) == allowed_gpus({}, tmp_path)
+
+
 def test_a_node_is_told_how_many_gpus_but_keeps_to_those_that_it_may_use(monkeypatch):
     monkeypatch.delenv(CUDA, raising=False)
     assert 100 == len(with_capacity(CONFIG, gpus="100").gpus)

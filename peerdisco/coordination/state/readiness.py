@@ -278,7 +278,8 @@ class NodeReadiness:
         """Why these nodes are unable, with the nodes of each reason, and what to do."""
         groups: dict[Readiness, list[str]] = {}
         for node in unable:
-            groups.setdefault(self._said[node], []).append(node)
+            said = self._said[node]
+            groups.setdefault(Readiness(said.state, said.text, said.missing), []).append(node)
         parts = [
             f"on {self._names(nodes)}: {said.text}"
             if said.text
@@ -288,7 +289,8 @@ class NodeReadiness:
         if len(groups) > REASONS_SHOWN_MAX:
             parts.append("the job's events have the reasons of the other nodes")
         if missing := self._libraries([module for said in groups for module in said.missing]):
-            return f"{'; '.join(parts)}. {remedy(missing)}"
+            installers = [self._said[node].installer for node in unable]
+            return f"{'; '.join(parts)}. {remedy(missing, installers)}"
         return "\n".join(["its environment cannot be built", *parts])
 
     def _libraries(self, modules: Collection[str]) -> list[Library]:

@@ -27,7 +27,7 @@ async def test_a_scrape_shows_what_was_stored(web):
     after = await scrape(web)
     assert after["peerdisco_stored_bytes_total",] == before["peerdisco_stored_bytes_total",] + 1234
     assert after["peerdisco_members", "alive"] == after["peerdisco_verdict", "warning"] == 1
-    assert after["peerdisco_slots",] == 2
+    assert (after["peerdisco_lasting_members",], after["peerdisco_slots",]) == (1, 2)
     assert after["peerdisco_cpu_seconds_total", "node"] > 0
 
 

@@ -21,6 +21,12 @@ from peerdisco.messages import (
     TaskError,
 )
 
+INSTALLERS = {
+    "n1": "peerdisco deploy --upgrade ada@n1",
+    "n2": "/venv/bin/python -m pip install",
+    "n3": "peerdisco deploy --upgrade n3",
+}
+"""The other nodes name none, like those of earlier releases."""
 SKLEARN = Library("sklearn", "scikit-learn", "1.5", Need.LOAD)
 ENVIRONMENT = Environment("3.11", "scikit-learn==1.5 --hash=sha256:0\n")
 WITH_GPU = [Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL, gpus=GPU)]
@@ -63,6 +69,7 @@ class Site:
                 self.held[name] -= 1
 
         execution.installation, execution.find, execution.prepare = execution, find, prepare
+        execution.installer = INSTALLERS.get(name, "")
 
     async def submit(self, name="a", tasks=8, libraries=(SKLEARN,), **more):
         inputs = [f"raw://w{number} all" for number in range(tasks)]
@@ -121,7 +128,9 @@ async def test_a_job_fails_at_once_if_no_node_has_its_library(site):
     await site.submit(tasks=1)
     assert (
         "the job can run on no node: n0, n1, n2, n3, n4 and 2 more cannot import sklearn (package "
-        "scikit-learn). Install it there (pip install scikit-learn==1.5), or let the job bring its "
+        "scikit-learn). Install it there (peerdisco deploy --upgrade ada@n1 n3 --with "
+        "scikit-learn==1.5; /venv/bin/python -m pip install scikit-learn==1.5; pip install "
+        "scikit-learn==1.5), or let the job bring its "
         'libraries with packages="same"\n(Not asked, since down or unreachable: n7)'
     ) == (await site.after(0.5)).error.message
     assert not site.used()

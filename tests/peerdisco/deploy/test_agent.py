@@ -1,8 +1,8 @@
-"""Which directories a deployment takes."""
+"""Which directories a deployment takes, and which variables."""
 
 import pytest
 
-from peerdisco.deploy.agent import Agent, Failed
+from peerdisco.deploy.agent import Agent, Failed, parse_variables
 
 
 def survey(root, file):
@@ -23,3 +23,15 @@ def test_kept_data_and_a_new_disk_are_no_obstacle(file, tmp_path):
 def test_a_directory_with_other_files_is_refused(file, tmp_path):
     with pytest.raises(Failed, match="files that no deployment made"):
         survey(tmp_path, file)
+
+
+def test_variables_are_read_as_a_shell_reads_them():
+    text = "# keys\r\nexport A=x/y+z= # why\r\n\nB='$ \\'\nC=\nD=a#b\n"
+    assert parse_variables(text, "f") == {"A": "x/y+z=", "B": "$ \\", "C": "", "D": "a#b"}
+
+
+@pytest.mark.parametrize("line", ["hush", "A=hush b", "A=$hush", "A='hush", 'A="hush\\n"'])
+def test_a_line_with_several_readings_is_refused_and_not_shown(line):
+    with pytest.raises(Failed, match="line 2 of f is not NAME=VALUE") as caught:
+        parse_variables(f"B=1\n{line}", "f")
+    assert "hush" not in str(caught.value)

@@ -7,6 +7,7 @@ import pytest
 
 from peerdisco.deploy.build import Build
 from peerdisco.errors import PeerdiscoError
+from tests.wheels import Wheels
 
 
 def test_an_extra_comes_with_its_programs_and_no_index_is_asked_for_peerdisco(
@@ -28,3 +29,19 @@ def test_an_extra_comes_with_its_programs_and_no_index_is_asked_for_peerdisco(
 def test_an_extra_that_is_not_here_is_refused(tmp_path):
     with pytest.raises(PeerdiscoError, match="'arow' is not installed here"):
         Build(["arow"], tmp_path)
+
+
+def test_what_is_fetched_for_a_host_fits_its_python_and_platform(tmp_path, monkeypatch):
+    index = Wheels(tmp_path)
+    for name, value in index.variables.items():
+        monkeypatch.setenv(name, value)
+    index.add("outer", "1.0", requires=["peerdisco", "inner; python_version == '3.14'"])
+    for glibc in (17, 39):
+        tag = f"cp314-cp314-manylinux_2_{glibc}_aarch64"
+        index.add("inner", f"{glibc}.0", tag=tag)
+    build = Build([], tmp_path, ["outer"])
+    with tarfile.open(build.fetched_archive(["outer"], "3.14", "linux aarch64 glibc 2.36")) as sent:
+        listed = {name for name in sent.getnames() if name.endswith("/METADATA")}
+    assert listed == {f"site/{one}.dist-info/METADATA" for one in ("outer-1.0", "inner-17.0")}
+    with pytest.raises(PeerdiscoError, match="inner"):
+        build.fetched_archive(["outer"], "3.14", "linux x86_64 glibc 2.36")

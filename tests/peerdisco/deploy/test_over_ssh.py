@@ -16,7 +16,7 @@ import pytest
 import peerdisco
 from peerdisco.jobpack import PYTHON
 from tests.ssh_hosts import START_TIMEOUT_S, network
-from tests.wheels import Wheels
+from tests.wheels import Wheels, build_wheel
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -32,6 +32,14 @@ gossip.probe_interval_s = 0.6
 JOB = """
 import peerdisco
 print(sorted(peerdisco.map(lambda number: number * 2, [1, 2, 3])))
+"""
+LACKING = """
+import peerdisco, pytest
+print(*peerdisco.map(lambda _: pytest.__version__, [1]))
+"""
+SECRET = "it's a $ecret #1"
+VARIABLES = """# of the store
+export KEY="it's"' a $ecret #1'
 """
 REST = """
 import json, sys, time
@@ -77,6 +85,15 @@ def nodes_on(host):
     return [line.split(maxsplit=2) for line in listed if "-m peerdisco --data" in line]
 
 
+def equipment(host):
+    """The KEY of a host's node, and the version of `tiny` that its Python imports."""
+    pid, _, line = nodes_on(host)[0]
+    variables = host.run("cat", f"/proc/{pid}/environ").stdout.split("\0")
+    code = "import tiny; print(tiny.__version__)"
+    version = host.run(line.partition(" -P")[0], "-c", code, check=False).stdout.strip()
+    return next((one[4:] for one in variables if one.startswith("KEY=")), ""), version
+
+
 def other_build(net, name, file, more):
     """The variables with which the operator runs a peerdisco that has more in one file."""
     copy = net.operator.folder / name / "peerdisco"
@@ -93,11 +110,18 @@ def test_a_cluster_is_made_grown_kept_upgraded_and_shrunk(net):
     for host in net.hosts:
         (host.folder / "etc/peerdisco").mkdir()
         (host.folder / "etc/peerdisco/config.toml").write_text(SETTINGS)
+    # Only the operator's machine and one host have an index with the package.
+    for machine in (net.operator, user):
+        (machine.folder / "wheels").mkdir()
+        build_wheel(machine.folder / "wheels", "tiny", "1.0")
+    (net.operator.folder / "variables").write_text(VARIABLES)
     make(net, system, user)
     add_by_rest(net, plain)
     assert [nodes_on(host)[0][1] for host in net.hosts] == ["peerdisco", "ada", "ada"]
     assert "can lose 1 of them" in net.peerdisco("status").stdout
     assert net.operator.run(sys.executable, "-c", JOB).stdout == "[2, 4, 6]\n"
+    lacking = net.operator.run(sys.executable, "-c", LACKING, check=False).stderr
+    assert re.search(r"peerdisco deploy --upgrade ada@node\d.* --with pytest==", lacking), lacking
     net.peerdisco("ddfs", "push", "kept", "/etc/hosts")
     repeat(net, plain)
     upgrade(net, user, plain)
@@ -106,6 +130,7 @@ def test_a_cluster_is_made_grown_kept_upgraded_and_shrunk(net):
 
 def make(net, system, user):
     offer = ("--offer", net.key, "ada@node?", "--extras", "none")
+    offer += ("--with", "tiny", "--env-file", "/srv/variables")
     first = Outcome(net, *NAMES[:2], "node1:2222", *offer, "--", "--labels", "first")
     assert (first.status, first.summary["failed"]) == (1, ["node1:2222"]), first.text
     assert "Connection refused" in first.last("node1:2222")["detail"]
@@ -113,7 +138,14 @@ def make(net, system, user):
     assert "enable-linger" in (user.folder / "ada/.fake-systemd/calls").read_text()
     assert "pd1." not in first.text
     assert "pdc1." not in first.text
-    for secret in (user.folder / OWN / "join", net.operator.folder / CONFIG):
+    assert equipment(system) == equipment(user) == (SECRET, "1.0")
+    fetched = [one["host"] for one in first.steps if "on this machine" in one["detail"]]
+    assert fetched == ["ada@node1"]
+    assert "$ecret" not in first.text + system.run("ps", "-eww", "-o", "args").stdout
+    found = system.run("grep", "-rlF", "$ecret #1", "/opt", "/etc/systemd").stdout
+    assert found == "/opt/peerdisco/environment\n"
+    files = (system.folder / "opt/peerdisco/environment", user.folder / OWN / "join")
+    for secret in (*files, net.operator.folder / CONFIG):
         assert secret.stat().st_mode & 0o777 == 0o600
 
 
@@ -136,8 +168,10 @@ def add_by_rest(net, new):
     assert [one["step"] for one in done["steps"]] == ["connect", "install", "start", "join"]
     members = json.loads(net.peerdisco("nodes", "--json").stdout)
     assert [one["name"] for one in members if one["id"] == done["node"]] == ["node3"]
-    # A deployed node passes on the very build that it was given.
-    assert len({next(one.folder.glob("**/peerdisco/builds/*")).name for one in net.hosts}) == 1
+    # A deployed node passes on the very build that it was given, but no packages.
+    builds = [next(one.folder.glob("**/peerdisco/builds/*")).name for one in net.hosts]
+    assert builds[0] == builds[1]
+    assert builds[0].split("-")[:2] == builds[2].split("-")[:2]
 
 
 def repeat(net, plain):
@@ -158,10 +192,12 @@ def upgrade(net, user, plain):
     newer = other_build(net, "newer", "daemon/daemon.py", f"import os\n{breaks}")
     (plain.folder / "broken").touch()
     before = nodes_on(user)
-    failed = Outcome(net, "--upgrade", "ada@node3", "ada@node2", **newer)
+    more = ("--env-file", "/srv/variables")
+    failed = Outcome(net, "--upgrade", "ada@node3", "ada@node2", *more, **newer)
     assert failed.summary["failed"] == ["ada@node3", "ada@node2"], failed.text
     assert "broken!\nThe node runs as before" in failed.last("ada@node3")["detail"]
     assert nodes_on(user) == before
+    assert equipment(plain) == ("", "")
 
     (plain.folder / "broken").unlink()
     upgraded = Outcome(net, "--upgrade", *NAMES[1:], **newer)
@@ -169,6 +205,7 @@ def upgrade(net, user, plain):
     order = [one["host"] for one in upgraded.steps if one["step"] == "start"]
     assert order == sorted(order)
     assert nodes_on(user)[0][2].split()[1:] == before[0][2].split()[1:]
+    assert equipment(user) == (SECRET, "1.0")
     for host in (user, plain):
         build = host.folder / Path(nodes_on(host)[0][2].split()[0]).parents[1].relative_to("/srv")
         assert breaks in next(build.glob("**/peerdisco/daemon/daemon.py")).read_text()
@@ -232,14 +269,14 @@ def test_each_host_says_why_it_cannot_be_used(net):
     net.operator.run("ssh", "-o", "BatchMode=yes", "node1", "true")
 
 
-def test_libraries_that_do_not_work_on_a_host_come_from_its_index(net):
+def test_libraries_that_do_not_work_on_a_host_come_from_its_index_or_the_operators(net):
     host = net.add_host()
     index = Wheels(host.folder)
     for line in requires("peerdisco"):
         if ";" not in line:
             index.add_installed(re.split(r"[^\w-]", line)[0])
     # What is sent lacks the libraries, as if they were linked to something of this machine.
-    lacking = "_all = _files\n_files = lambda one: _all(one) if one.name == 'peerdisco' else ()\n"
+    lacking = "Build.library_archive = lambda self: self._archive('none', {}, {})\n"
     build = other_build(net, "lacking", "deploy/build.py", lacking)
 
     with (host.folder / "etc/pip.conf").open("a") as settings:
@@ -247,7 +284,10 @@ def test_libraries_that_do_not_work_on_a_host_come_from_its_index(net):
     (host.folder / "python").symlink_to(f"bin/python{PYTHON}")
 
     chosen = ("--directory", "/srv/local disk", "--python", "/srv/python", "--extras", "none")
-    outcome = Outcome(net, "node1", *chosen, **build)
+    index.add("tiny", "1.0")
+    (net.operator.folder / "variables").write_text(VARIABLES)
+    more = ("--with", "tiny", "--env-file", "/srv/variables")
+    outcome = Outcome(net, "node1", *chosen, *more, **build)
     assert outcome.status == 0, outcome.text
     assert "fetching libraries from its index" in outcome.text
     assert (host.folder / "local disk/data/format").exists()
@@ -256,3 +296,13 @@ def test_libraries_that_do_not_work_on_a_host_come_from_its_index(net):
     before = nodes_on(host)
     again = Outcome(net, "--upgrade", "node1", **build)
     assert (again.status, nodes_on(host)) == (0, before), again.text
+    assert equipment(host) == (SECRET, "1.0")
+
+    assert "add --upgrade" in Outcome(net, "node1", "--without", "tiny", **build).text
+    # Without the host's index, the libraries come from that of the operator.
+    index.folder.rename(net.operator.folder / "wheels")
+    less = ("--without", "tiny", "--env-file", "/dev/null")
+    dropped = Outcome(net, "--upgrade", "node1", *less, **build)
+    assert dropped.status == 0, dropped.text
+    assert equipment(host) == ("", "")
+    assert not (host.folder / "local disk/environment").exists()

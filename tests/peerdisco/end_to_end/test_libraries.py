@@ -79,8 +79,8 @@ def test_a_job_fails_until_its_library_is_installed_and_then_runs_only_there(sit
         print(set(job.result()))
     """
     site.install("alpha", client="1.0")
-    advice = "one, two cannot import alpha (package py-alpha). Install it there (pip install py-a"
-    assert advice in site.run(program)[1]
+    advice = "one, two cannot import alpha (package py-alpha). Install it there ("
+    assert f"{advice}{sys.executable} -m pip install py-alpha==1.0)" in site.run(program)[1]
     site.install("alpha", two="1.0")
     assert ("{('two', '1.0')}\n", "") == site.run(program)
 
@@ -162,7 +162,7 @@ def test_later_calls_of_an_executor_bring_their_own_libraries(site):
             print(other.result(), repr(lacking.exception()), *lacking.exception().__notes__)
     """)
     assert out.startswith("1\n{'1.1'}\n1.1 ModuleNotFoundError(\"No module named 'epsilon'\")"), err
-    assert "pip install py-epsilon==1.0" in out
+    assert f"{sys.executable} -m pip install py-epsilon==1.0" in out
     assert 1 == err.count("py-delta  1.0     1.1 on two")
 
 

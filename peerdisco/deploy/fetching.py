@@ -1,0 +1,92 @@
+"""`Fetcher`: gets libraries from this machine's index for a host that cannot get them itself.
+
+uv unpacks the wheels here, so the host needs no installer. pip cannot do that: it judges what
+a package requires by the Python that runs it.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from peerdisco.client.packages.platforms import parse_platform
+from peerdisco.errors import PeerdiscoError
+from peerdisco.host import uv
+from peerdisco.host.environments.programs import shown
+
+TIMEOUT_S = 1800.0
+LINES_MAX = 8
+
+
+class Fetcher:
+    """Fetches once for all hosts of a kind. Threads may share it. Raises PeerdiscoError.
+
+    Args:
+        folder: Takes all that is fetched.
+        tools: The requirements that bring uv, which pip fetches if this machine has none.
+    """
+
+    def __init__(self, folder: Path, tools: Sequence[str]) -> None:
+        self._folder, self._tools, self._lock = folder, tools, threading.Lock()
+        self._sites: dict[tuple[str, ...], Path] = {}
+
+    def install(
+        self, requirements: Sequence[str], pins: Sequence[str], python: str, platform: str
+    ) -> Path:
+        """A site-packages with these, for a Python such as 3.11 on a platform as nodes name it."""
+        key = (python, platform, *requirements)
+        with self._lock:
+            if key not in self._sites:
+                self._sites[key] = self._install(requirements, pins, python, platform)
+            return self._sites[key]
+
+    def _install(
+        self, requirements: Sequence[str], pins: Sequence[str], python: str, platform: str
+    ) -> Path:
+        target = parse_platform(platform)
+        if target is None or target.options is None:
+            raise PeerdiscoError(f"uv knows no wheels for {platform}: deploy from such a machine")
+        prefix = Path(tempfile.mkdtemp(dir=self._folder))
+        (prefix / "pins").write_text("\n".join(pins))
+        (prefix / "excluded").write_text("peerdisco")
+        settings = uv.Settings(prefix)
+        options, variables = settings.options, settings.variables
+        words = [self._uv(), "pip", "install", "--quiet", "--no-python-downloads", *options]
+        words += ["--python", sys.executable, "--python-version", python, *target.options]
+        words += ["--prefix", str(prefix), "--constraints", str(prefix / "pins")]
+        words += ["--excludes", str(prefix / "excluded"), "--color", "never", *requirements]
+        # A URL must stay on one line, to lose its credentials.
+        _run("uv", words, {**variables, **target.variables, "UV_NO_WRAP": "1"})
+        return next(prefix.glob("lib/*/site-packages"))
+
+    def _uv(self) -> str:
+        if found := uv.find_uv():
+            return found
+        folder = self._folder / "tools"
+        if not (folder / "bin/uv").exists():
+            pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(folder)]
+            _run(f"{uv.MISSING}. To fetch it, pip", [*pip, *self._tools], os.environ)
+        return str(folder / "bin/uv")
+
+
+def _run(name: str, words: Sequence[str], variables: Mapping[str, str]) -> None:
+    try:
+        done = subprocess.run(  # noqa: S603 - no shell
+            words,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            env=variables,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise PeerdiscoError(f"{name} has not ended within {TIMEOUT_S:.0f} s") from None
+    if done.returncode:
+        lines = done.stderr.strip().splitlines()[-LINES_MAX:]
+        raise PeerdiscoError("\n  ".join([f"{name} has failed:", *map(shown, lines)]))
