@@ -102,7 +102,9 @@ outcome() {
 }
 
 job=$(lend)
-ada timeout 180 peerdisco map 'echo {} in Slurm job $SLURM_JOB_ID' ::: runs
+ada timeout 180 python -c '
+import os, peerdisco
+print("runs in Slurm job", *peerdisco.map(lambda name: os.getenv(name), ["SLURM_JOB_ID"]))'
 scancel "$job"
 outcome "$job"
 
@@ -126,9 +128,9 @@ echo KEY=hush >variables
 printf 'no-index = true\\nfind-links = ["%s"]\\n' "$WHEELS" >uv.toml
 UV_CONFIG_FILE=uv.toml "$OPERATOR" -m peerdisco deploy ada@10.78.0.1 -i key --known-hosts known \\
     --extras none --with tiny --env-file variables >&2
-code='import os, sys, tiny; print(sys.version[:4], tiny.__version__, os.getenv("KEY"))'
-python=/home/ada/.local/share/peerdisco/current/bin/python
-chroot root runuser -u ada -- $python -m peerdisco map "$python -c '$code' {}" ::: 1
+chroot root runuser -u ada -- /home/ada/.local/share/peerdisco/current/bin/python -c '
+import os, peerdisco, sys, tiny
+print(*peerdisco.map(lambda _: f"{sys.version[:4]} {tiny.__version__} {os.getenv("KEY")}", [0]))'
 """
 
 

@@ -269,6 +269,14 @@ def test_each_host_says_why_it_cannot_be_used(net):
     net.operator.run("ssh", "-o", "BatchMode=yes", "node1", "true")
 
 
+def test_data_that_the_user_of_a_service_cannot_reach_is_refused(net):
+    host = net.add_host(systemd=True, sudo=True)
+    (host.folder / "ada").chmod(0o700)
+    outcome = Outcome(net, "ada@node1", "--extras", "none", "--", "--data", "~/x")
+    assert "cannot enter /srv/ada: name another --data" in outcome.text
+    assert not (host.folder / "ada/x").exists()
+
+
 def test_libraries_that_do_not_work_on_a_host_come_from_its_index_or_the_operators(net):
     host = net.add_host()
     index = Wheels(host.folder)
