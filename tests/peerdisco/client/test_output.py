@@ -164,8 +164,8 @@ def test_tasks_may_yield_times_of_different_zones(tmp_path, pa, parquet):
 def test_values_that_arrow_would_change_are_refused(tmp_path, pa):
     missing = pytest.importorskip("pandas").NaT
     for values in ([1, uuid.UUID(int=1)], [dt.date(2026, 1, 1), missing]):
-        job = run(input=["raw://0"], map=given, params=[list(enumerate(values))])
-        with pytest.raises(Exception, match=r"uuid|NaT"):
+        job = run(input=["raw://0"], map=given, params=[[("key", values)]])
+        with pytest.raises(Exception, match=r"both UUIDs and numbers|NaT among dates"):
             job.result().save(tmp_path / "a.parquet")
 
 
