@@ -49,7 +49,7 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.coordination.state.view import before_ready, job_status, job_summary
 from peerdisco.coordination.voterless import VoterlessJobs
-from peerdisco.messages import ErrorKind, TaskError
+from peerdisco.messages import ErrorKind, JobSpec, TaskError
 from peerdisco_common.background import Bell, Spawn, background, each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.calls import A, Method, Nothing, Q
@@ -89,7 +89,10 @@ class _Hosted(JobGroup):
 
 
 class JobGroups:
-    """All groups of jobs on this node. `on_over` is called when a job is over."""
+    """All groups of jobs on this node.
+
+    `on_over` is called when a job is over, and `on_archived` only on the node of its coordinator.
+    """
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -104,6 +107,7 @@ class JobGroups:
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
         self.on_over: Callable[[str, bool], None] = lambda _job, _may_keep: None
+        self.on_archived: Callable[[JobSpec | None, JobPhase], None] = lambda _spec, _phase: None
         self.ended: Counter[str] = Counter()
         """How many jobs have ended while this node coordinated them, by their phase."""
 
@@ -342,6 +346,7 @@ class JobGroups:
                 await asyncio.sleep(pause)
         concerned = filter(coordinator.may_concern, self._ports.members.alive())
         await self._announce_over(hosted, [*concerned, *hosted.group.voters])
+        self.on_archived(hosted.replica.state.spec, hosted.replica.state.phase)
 
     async def _end_failed(self, hosted: _Hosted, error: Exception) -> None:
         """End a job whose coordinators crash; the next coordinator archives it."""

@@ -86,7 +86,7 @@ class Jobs:
         self._job_records = groups.job_records
         self._archive = Archive(ports.blobs, ports.tags, config.records_cached_max)
         self._finished = FinishedWork(ports, self._job_records)
-        self._folders = OutputFolders(ports, self._job_records, self._spec_and_pack)
+        self.folders = OutputFolders(ports, self._job_records, self._spec_and_pack)
         self.listing = Listing(ports, self._archive, config)
         self._submissions = asyncio.Semaphore(config.submissions_max)
         self._spawn: Spawn | None = None
@@ -95,7 +95,7 @@ class Jobs:
         """Run the tasks that outlive a call, until cancelled."""
         async with background() as spawn:
             self._spawn = spawn
-            self._folders.serve(spawn)
+            self.folders.serve(spawn)
             await self.listing.run()
 
     # Submission.
@@ -400,7 +400,7 @@ class Jobs:
             owners = [name, PINNED_INPUTS_TAG + name]
             if (job := await self._left_to_purge(name)) is not None:
                 await self._drop_finished(job.status)
-                await self._folders.clear(job)
+                await self.folders.clear(job)
                 stages = range(len(job.status.stages) if job.status.resumable_until else 0)
                 owners += [resume_tag(name, stage) for stage in stages]
             await self._archive.delete(name)

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from peerdisco.coordination import calls
+from peerdisco.coordination.errors import NoSuchJob
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Ports
@@ -30,6 +31,7 @@ from peerdisco.resources import resources_of
 from peerdisco.written_output import is_folder, resumed_writers
 from peerdisco_common.background import Spawn
 from peerdisco_common.codec import BadMessage
+from peerdisco_common.urls import FILE
 
 logger = logging.getLogger(__name__)
 
@@ -51,6 +53,7 @@ class OutputFolders:
         self._job_records = job_records
         self._finished = FinishedWork(ports, job_records)
         self._read_job = read_job
+        self._spawn: Spawn | None = None
 
     def serve(self, spawn: Spawn) -> None:
         """Take requests from now on."""
@@ -60,6 +63,7 @@ class OutputFolders:
             await asyncio.wait([spawn(self._discard(request, has_failed))], timeout=WAIT_S)
             return Response(ResponseCode.REFUSED if has_failed.is_set() else ResponseCode.OK)
 
+        self._spawn = spawn
         calls.serve(self._ports.rpc, calls.DISCARD, respond)
 
     async def clear(self, job: ArchivedJob) -> None:
@@ -74,12 +78,20 @@ class OutputFolders:
         if job.status.status is JobPhase.READY or not (names or job.status.stages[-2].opened):
             return
         unneeded = [one for one in (spec.name, *names) if await self._is_unneeded(one, spec.name)]
-        if not unneeded:
+        if unneeded:
+            await self._ask(spec, Discard(spec.name, tuple(unneeded)))
+
+    def ended(self, spec: JobSpec | None, phase: JobPhase) -> None:
+        """A job is archived: abort the uploads of its attempts, which a store would bill."""
+        if spec is None or self._spawn is None or phase is JobPhase.READY:
             return
+        if is_folder(spec.output) and not spec.output.startswith(FILE):
+            self._spawn(self._ask(spec, Discard(spec.name)))
+
+    async def _ask(self, spec: JobSpec, request: Discard) -> None:
         members, me = self._ports.members, self._ports.me
         need = resources_of(spec, len(spec.stages) - 2)
         nodes = suitable(need, members.alive(), members.capacities()) or [me]
-        request = Discard(spec.name, tuple(unneeded))
         for node in sorted(nodes, key=lambda node: node != me)[:NODES_MAX]:
             with suppress(OSError, BadMessage):
                 response = await calls.call(self._ports.rpc, node, calls.DISCARD, request, CALL_S)
@@ -98,6 +110,8 @@ class OutputFolders:
             spec, pack = await self._read_job(request.job)
             if spec is not None:
                 await self._ports.execution.discard(spec, pack, request.jobs)
+        except NoSuchJob:  # it was purged meanwhile
+            pass
         except Exception as error:  # of the storage, an environment or the worker
             logger.warning("event=discard_failed job=%s error=%r", request.job, error)
             has_failed.set()

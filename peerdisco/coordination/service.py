@@ -35,6 +35,7 @@ class Coordination:
         self.details = DetailReader(ports, config, self.jobs)
         self.items = ItemJobs(ports, config, self.jobs)
         self.groups.on_over = self.agent.over
+        self.groups.on_archived = self.jobs.folders.ended
 
     async def run(self) -> None:
         """Take part until cancelled. The rpc, groups and storage must be running."""

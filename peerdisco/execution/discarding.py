@@ -43,7 +43,7 @@ class Discarder:
     ) -> None:
         """Remove the temporary files and uploads of `jobs` from the folder of the job `spec`.
 
-        Raises OSError, BadMessage and NoEnvironment.
+        Without `jobs`, only its own uploads. Raises OSError, BadMessage and NoEnvironment.
         """
         name = f"%discard-{next(self._numbers)}"  # no job has such a directory
         directory, config = f"{SPOOL}/{name}", self._config
@@ -65,7 +65,7 @@ class Discarder:
                 directory,
                 config.memory_bytes_max,
                 f"{directory}/work",
-                check=Check(discards=tuple(jobs)),
+                check=Check(discards=tuple(jobs), aborts=not jobs),
             )
             await process.send(encode(request), _Unheard())
             while (frame := await process.receive()) is not None:

@@ -22,6 +22,8 @@ class CheckTask(Task):
     def steps(self) -> Generator[None, None, list[Segment]]:
         """Pauses between inputs."""
         assert self._request.check is not None
+        if self._request.check.aborts:
+            Folder(self._options.output, self._assignment.job).abort_uploads()
         for job in self._request.check.discards:
             Folder(self._options.output, job).discard()
         if self._request.check.manifest and self.parts is not None:

@@ -95,10 +95,12 @@ class Check(Message, frozen=True, array_like=True):
     Attributes:
         manifest: Of the parts in a folder to take over; without one it only observes.
         discards: Instead, the jobs whose temporary files it removes from the folder.
+        aborts: Instead, it aborts the unfinished uploads of its own job.
     """
 
     manifest: bytes = b""
     discards: tuple[str, ...] = ()
+    aborts: bool = False
 
 
 IN_FOLDER = "folder "

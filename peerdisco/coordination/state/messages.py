@@ -375,9 +375,12 @@ class Over(JobRequest, frozen=True, array_like=True):
 
 
 class Discard(JobRequest, frozen=True, array_like=True):
-    """Asks a node to remove what `jobs` have left in the output folder of an archived job."""
+    """Asks a node to remove what `jobs` have left in the output folder of an archived job.
 
-    jobs: tuple[str, ...]
+    Without `jobs` it only aborts the unfinished uploads of that job.
+    """
+
+    jobs: tuple[str, ...] = ()
 
 
 class Start(JobRequest, frozen=True, array_like=True):

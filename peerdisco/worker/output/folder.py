@@ -75,6 +75,16 @@ class Folder:
             if self._system.size(self._path(self._own, ours)) != size:
                 raise OSError(f"{theirs} has another size than it was written with")
 
+    def abort_uploads(self) -> None:
+        """Abort this job's unfinished uploads to S3; its complete files stay."""
+        if call := getattr(self._system, "call_s3", None):
+            bucket, _, prefix = self._path(self._own, "").partition("/")
+            with self._explained():
+                found = call("list_multipart_uploads", Bucket=bucket, Prefix=prefix)
+                for one in found.get("Uploads", ()):
+                    upload = {"Key": one["Key"], "UploadId": one["UploadId"]}
+                    call("abort_multipart_upload", Bucket=bucket, **upload)
+
     def discard(self) -> None:
         """Remove what this job has left."""
         self._discard(self._own)
