@@ -67,7 +67,7 @@ class Build:
         self.pins = [f"{name}=={one.version}" for name, one in sorted(self._libraries.items())]
         self.packages = tuple(packages)
         self.pins += filter(None, map(_pin, packages))
-        self._fetcher = Fetcher(self._folder, by_extra["packages"])
+        self._fetcher = Fetcher(self._folder, by_extra.get("packages", ["uv"]))
         direct = (
             package_name(one).replace("-", "_") for one in self.requirements if ";" not in one
         )
