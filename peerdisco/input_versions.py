@@ -17,6 +17,7 @@ from email.utils import parsedate_to_datetime
 from typing import IO, Any
 
 from peerdisco.splits import stamp_of_info
+from peerdisco_common.urls import split_chain
 
 TICK_S = 0.05
 COARSE_TICK_S = 2.0
@@ -56,7 +57,7 @@ class InputVersions:
         if not stamp and (changed := _seconds(info.get("mtime") or info.get("modify"))):
             created = _seconds(info.get("created"))  # of a local file, its ctime
             stamp = f"{changed} {created}" if self._is_past(max(changed, created)) else ""
-        self.note(url, f"{info.get('size')} {stamp}" if stamp and "::" not in url else "")
+        self.note(url, f"{info.get('size')} {stamp}" if stamp and not split_chain(url)[1] else "")
 
     def _is_past(self, changed_at: float) -> bool:
         return changed_at + (TICK_S if changed_at % 1 else COARSE_TICK_S) < self._began_at

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from itertools import takewhile
 from urllib.parse import unquote, urlsplit
 
-from peerdisco_common.urls import FILE, WEB, file_path
+from peerdisco_common.urls import FILE, WEB, file_path, split_chain
 
 NULL = "__HIVE_DEFAULT_PARTITION__"
 PARQUET = (".parquet", ".parq", ".pq")
@@ -44,7 +44,7 @@ def partition_folders(name: str) -> list[str]:
 
 def name_in_table(name: str) -> str:
     """The name of a file that was found in a folder, and so has its partition columns."""
-    first, chain, archive = name.partition("::")
+    first, chain, archive = split_chain(name)
     parts = first.split("/")
     if count := len(partition_folders(name)):
         parts.insert(-1 - count, ".")
@@ -67,4 +67,4 @@ def partition_values(name: str, texts: Iterable[str] = ()) -> dict[str, int | st
 def _path(name: str) -> str:
     if name.startswith(WEB):
         return unquote(urlsplit(name).path)
-    return file_path(name) if name.startswith(FILE) else name.partition("::")[0]
+    return file_path(name) if name.startswith(FILE) else split_chain(name)[0]

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.minio import PROGRAMS
+
 BENCHMARKS = Path(__file__).parent.parent / "benchmarks"
 PATIENCE_S = 280
 
@@ -70,6 +72,12 @@ def test_a_benchmark_measures(name, options, measured):
 def test_warm_environments_are_measured(wheels):
     options = "--only environment --size 0 --rounds 1"
     test_a_benchmark_measures("functions", options, ("warm_environment_x_plain",))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not (PROGRAMS.is_dir() and find_spec("s3fs")), reason="needs MinIO and s3fs")
+def test_a_commit_is_measured():
+    test_a_benchmark_measures("commit", "--parts 3 --delay-ms 1", ("s3fs_mv_per_part_s",))
 
 
 PEER = """

@@ -32,6 +32,9 @@ DIR = "dir://"
 TEXT = "text:"
 WEB = (HTTP, HTTPS)
 READ_BY_NODES = (BLOB, TAG, RAW, FILE, *WEB, JOB, DISCO, DIR)
+S3 = ("s3", "s3a")
+OBJECT_STORES = (*S3, "gs", "gcs", "abfs", "abfss", "az")
+"""Schemes of fsspec."""
 
 # Prefixes of tags; a job's name follows each.
 JOB_TAG = "disco:job:"
@@ -71,6 +74,15 @@ def has_scheme(text: str) -> bool:
 def is_foreign(text: str) -> bool:
     """Whether a name is a URL that a library or a function of the job has to open."""
     return _SCHEME.match(text) is not None and not text.startswith(READ_BY_NODES)
+
+
+def split_chain(url: str) -> tuple[str, str, str]:
+    """A URL of fsspec, `::`, and that of the archive which contains it; the last two may be empty.
+
+    In the name of an object or of a local file, `::` is a part of that name.
+    """
+    is_whole = url.partition("://")[0] in (*OBJECT_STORES, "file")
+    return (url, "", "") if is_whole else url.partition("::")
 
 
 def blob_url(blob: str) -> str:

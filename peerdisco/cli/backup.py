@@ -47,6 +47,12 @@ _patterns = click.argument("patterns", nargs=-1, metavar="[PATTERN]...")
 _exclude = click.option(
     "--exclude", multiple=True, metavar="PATTERN", help="Leave out these tags; may be repeated."
 )
+_cluster = click.option(
+    "--cluster",
+    "whose",
+    metavar="ID",
+    help="Whose backups, if TARGET has those of several.  [default: the one that is reached]",
+)
 _tokens = click.option(
     "--tokens",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -127,6 +133,7 @@ def create(backups: Backups, cluster: Cluster, output: Output, **options: Any) -
 @_patterns
 @_exclude
 @click.option("--backup", metavar="ID", help="Its id, or the beginning.  [default: the newest]")
+@_cluster
 @click.option("--prefix", default="", metavar="TEXT", help="Put this before the name of each tag.")
 @click.option("--overwrite", is_flag=True, help="Replace tags of the same names that differ.")
 @_tokens
@@ -141,7 +148,9 @@ def restore(backups: Backups, cluster: Cluster, output: Output, **options: Any) 
     were not restored.
     """
     with _reporting(output, "sent") as progress:
-        report = backups.restore(peer=cluster, progress=progress, **options)
+        report = backups.restore(
+            peer=cluster, cluster=options.pop("whose"), progress=progress, **options
+        )
     output.value(report, _summary(report, "sent"))
 
 
@@ -174,10 +183,13 @@ def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
             size(one.bytes),
             "incomplete" if one.problems else "complete",
             one.selection,
+            one.cluster or "unknown",
         )
         for one in found
     ]
-    output.table(("Backup", "Tags", "Size", "State", "Patterns"), rows, found)
+    head = ("Backup", "Tags", "Size", "State", "Patterns", "Cluster")
+    end = None if len({one.cluster for one in found}) > 1 else -1  # only if it tells them apart
+    output.table(head[:end], [row[:end] for row in rows], found)
     if not found and not output.json:
         click.echo("no backups are there", err=True)
 
@@ -185,15 +197,16 @@ def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
 @backup.command()
 @_target
 @click.argument("chosen", required=False, metavar="[ID]")
+@_cluster
 @_without_cluster
-def verify(backups: Backups, chosen: str | None, output: Output) -> None:
+def verify(backups: Backups, chosen: str | None, whose: str | None, output: Output) -> None:
     """Read all of a backup, and check each blob.
 
     The default is the newest. It needs no cluster. The exit code is 6 if some tags could not be
     restored from it.
     """
     with _reporting(output, "read") as progress:
-        report = backups.verify(chosen, progress=progress)
+        report = backups.verify(chosen, cluster=whose, progress=progress)
     output.value(report, _summary(report, "read"))
 
 
@@ -208,24 +221,32 @@ def verify(backups: Backups, chosen: str | None, output: Output) -> None:
     metavar="DURATION",
     help="Remove those that are older, as in 30d; with --keep, only those beyond both limits.",
 )
+@_cluster
 @click.option("--dry-run", is_flag=True, help="Only say what would be removed.")
 @_without_cluster
 def prune(backups: Backups, ids: tuple[str, ...], output: Output, **options: Any) -> None:
     """Remove backups, and the blobs that no other one needs.
 
-    --keep and --older-than apply to each set of patterns, and spare its newest backup and its
-    newest complete one. While a backup is running, the blobs stay until the next prune.
+    --keep and --older-than apply to one cluster, and there to each set of patterns. They spare its
+    newest backup, its newest complete one, and one that is much larger than all later ones. While
+    a backup is running, the blobs stay until the next prune.
     """
     from peerdisco_webui.present import size
 
-    pruned = backups.prune(ids, **options)
+    pruned = backups.prune(ids, cluster=options.pop("whose"), **options)
     verb = "would remove" if options["dry_run"] else "removed"
     blobs = (
         "a backup is running, or was killed a short time ago: blobs stay until the next prune"
         if pruned.postponed
         else f"{verb} {plural(pruned.blobs, 'blob')}, {size(pruned.bytes)}"
     )
-    output.value(pruned, "\n".join([*(f"{verb} backup {one}" for one in pruned.removed), blobs]))
+    lines = [*(f"{verb} backup {one}" for one in pruned.removed), blobs]
+    if pruned.others:
+        lines.append(
+            f"left {plural(len(pruned.others), 'backup')} of other or unknown clusters alone: see "
+            "`peerdisco backup list`"
+        )
+    output.value(pruned, "\n".join(lines))
 
 
 @contextmanager

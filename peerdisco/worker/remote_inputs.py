@@ -7,6 +7,7 @@ metadata before it is used, since most file systems do not notice a change betwe
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -17,6 +18,7 @@ from peerdisco.dataflow.texts.streams import READ_BYTES
 from peerdisco.file_versions import FileChanged
 from peerdisco.input_versions import InputVersions
 from peerdisco.splits import CHANGED, stamp_of_info
+from peerdisco.stores.urls import is_encoded, locate
 from peerdisco.worker.ranged_file import STREAMED_BYTES_MIN, open_ranged
 
 Schemes = Mapping[str, Callable[[str], BinaryIO]]
@@ -24,6 +26,8 @@ Schemes = Mapping[str, Callable[[str], BinaryIO]]
 
 VERSION_KEYS = ("size", "ETag", "etag", "generation", "version", "mtime", "modify", "created")
 """What file systems call the metadata that change when a file is written, but not when read."""
+ENCODED_BYTES_MAX = 64 << 20
+"""An object that its store unpacks has no ranges, and is read into memory."""
 
 
 class RemoteInputs:
@@ -53,7 +57,7 @@ class RemoteInputs:
             _copy(opener(url), self._files, copy)
             return self._files.open_read(copy)
         source = _Source(url, stamp, self._files, copy, partial(self.versions.note_info, url))
-        if source.size >= STREAMED_BYTES_MIN and source.open():
+        if not source.is_read_at_once and source.size >= STREAMED_BYTES_MIN and source.open():
             return open_ranged(source, url)
         return source.copy()
 
@@ -76,9 +80,7 @@ class _Source:
         copy: str,
         note: Callable[[Mapping[str, Any]], None],
     ) -> None:
-        from fsspec.core import url_to_fs  # the node may do without
-
-        self._system, self._path = url_to_fs(url)  # an archive closes when its system is collected
+        self._system, self._path = locate(url)  # an archive closes when its system is collected
         self._files = files
         self._copy = copy
         self._opened = ExitStack()
@@ -90,6 +92,15 @@ class _Source:
             raise OSError(CHANGED)
         self._has_stamp = bool(stamp)
         self.size: int = self._before.get("size") or 0
+        self._is_encoded = is_encoded(self._before)
+        if self._is_encoded and self.size > ENCODED_BYTES_MAX:
+            raise OSError(
+                f"it has a Content-Encoding and more than {ENCODED_BYTES_MAX >> 20} MiB, so it "
+                "cannot be read in ranges; remove that from its metadata: gzip is recognised anyway"
+            )
+        # The open files of fsspec end at the listed size, whatever the content has.
+        is_small = self._before.get("size") is not None and self.size < STREAMED_BYTES_MIN
+        self.is_read_at_once = self._is_encoded or (is_small and self._system.async_impl)
 
     def open(self) -> bool:
         """Prepare for `fetch`; False if the file system cannot seek."""
@@ -115,16 +126,24 @@ class _Source:
             return None  # whether it has only grown is seen in a copy
         if end < min(offset + size, self.size):
             raise OSError(f"it ended after {end} of {self.size} bytes")
+        if end > offset + size or (end >= self.size and self._goes_on()):
+            raise OSError(f"it has more than the {self.size} bytes that its store lists")
         return b"".join(parts)
 
     def copy(self) -> BinaryIO:
-        size = _copy(self._system.open(self._path, "rb"), self._files, self._copy)
+        if self.is_read_at_once:
+            file = io.BytesIO(self._system.cat_file(self._path))
+        else:
+            file = self._system.open(self._path, "rb")
+        size = _copy(file, self._files, self._copy)
         after = self._info()
         if self._has_changed(after):
             has_grown = self.size < (after.get("size") or 0) >= size
             if self._has_stamp or not (has_grown and self._begins()):
                 raise FileChanged("it", "changed")
-        if size < self.size:
+        elif size == self.size and not self.is_read_at_once and self._goes_on():
+            raise OSError(f"it has more than the {self.size} bytes that its store lists")
+        if size < self.size and not self._is_encoded:
             raise OSError(f"it ended after {size} of {self.size} bytes")
         return self._files.open_read(self._copy)
 
@@ -138,6 +157,14 @@ class _Source:
     def _has_changed(self, now: Mapping[str, Any]) -> bool:
         differs = any(self._before.get(key) != now.get(key) for key in VERSION_KEYS)
         return bool(self._before and now and differs)
+
+    def _goes_on(self) -> bool:
+        """Whether a server has a byte after the listed end, although the file has not grown."""
+        if self._system.async_impl:
+            with suppress(Exception):  # the usual answer
+                more = self._system.cat_file(self._path, start=self.size, end=self.size + 1)
+                return len(more) == 1 and not self._has_changed(self._info())
+        return False
 
     def _begins(self) -> bool:
         """Whether the copy is the beginning of the remote file."""

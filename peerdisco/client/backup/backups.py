@@ -2,24 +2,24 @@
 
 A target holds blobs, named by their content and shared by all its backups (`blob_files.py`), and a
 manifest for each backup, which is written last (`manifests.py`). No file is ever changed, so a
-backup that is broken off harms no other. `copying.py`, `restoring.py` and `upkeep.py` do the work.
+backup that is broken off harms no other. `history.py` says which replaces which; `copying.py`,
+`restoring.py` and `upkeep.py` do the work.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from peerdisco.client.backup import upkeep
 from peerdisco.client.backup.copying import Copier
-from peerdisco.client.backup.folders import Missing, Target
+from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.history import History, contents, dwarfs, expired
 from peerdisco.client.backup.manifests import (
     Backup,
-    Damaged,
     Manifest,
     SavedTag,
-    backup_ids,
     choose,
     new_id,
 )
@@ -27,7 +27,7 @@ from peerdisco.client.backup.reports import Progress, Pruned, Report, Tally
 from peerdisco.client.backup.restoring import Restorer
 from peerdisco.client.backup.selection import Selection
 from peerdisco.client.ddfs import DDFS
-from peerdisco.client.errors import BadInput, Incomplete
+from peerdisco.client.errors import BadInput, Incomplete, PeerdiscoError
 from peerdisco.client.resolve import Peer, find
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
@@ -44,11 +44,13 @@ class Backups:
     `create`, `restore` and `verify` return a report with `backup` (the id), the number of `tags`,
     and the `blobs` and `bytes` that they copied or read; their `progress` gets it while it grows.
     If some tags fail, they finish the others and raise Incomplete. A `backup` is an id or its
-    beginning, by default the newest.
+    beginning, by default the newest of a `cluster`. That is an id or its beginning too, by default
+    the only cluster that has backups here, or else the one that the program works with.
     """
 
     def __init__(self, target: str | os.PathLike[str]) -> None:
         self._target = Target(target)
+        self._cluster = ""
 
     def create(
         self,
@@ -70,7 +72,9 @@ class Backups:
             progress: Called often, from several threads in turn.
         """
         selection, tally = Selection.of(patterns, exclude), Tally(new_id(), progress)
-        Copier(_files(peer), self._target, selection, tokens, tally).run()
+        files = _files(peer)
+        self._cluster = _id_of(files)
+        Copier(files, self._target, selection, tokens, tally, self._cluster).run()
         return _complete(tally.report, "was made, but is incomplete")
 
     def restore(
@@ -79,6 +83,7 @@ class Backups:
         *,
         exclude: str | Iterable[str] = (),
         backup: str | None = None,
+        cluster: str | None = None,
         prefix: str = "",
         overwrite: bool = False,
         unprotected: bool = False,
@@ -92,6 +97,7 @@ class Backups:
             patterns: See `create`; by default all tags of the backup.
             exclude: See `create`.
             backup: Which one.
+            cluster: Whose newest one, if several clusters have backups here.
             prefix: Goes before the name of each tag, also where these tags refer to each other.
             overwrite: Replace tags of the same names that differ; by default they are problems.
             unprotected: Restore protected tags for which there is no token, without protection.
@@ -100,7 +106,8 @@ class Backups:
                 backup. Default: `DDFS_WRITE_TOKEN`.
             progress: See `create`.
         """
-        selection, chosen = Selection.of(patterns, exclude), self._choose(backup)
+        selection = Selection.of(patterns, exclude)
+        chosen = self._choose(backup, cluster, lambda: _id_of(_files(peer)), must_know=True)
         tally = Tally(chosen, progress)
         Restorer(
             files=_files(peer),
@@ -115,15 +122,23 @@ class Backups:
         ).run()
         return _complete(tally.report, "was not restored completely")
 
-    def verify(self, backup: str | None = None, *, progress: Progress | None = None) -> Report:
+    def verify(
+        self,
+        backup: str | None = None,
+        *,
+        cluster: str | None = None,
+        progress: Progress | None = None,
+    ) -> Report:
         """Read all of a backup, and compare each blob with its hash. It needs no cluster."""
-        tally = Tally(self._choose(backup), progress)
+        tally = Tally(self._choose(backup, cluster, self._own_cluster), progress)
         upkeep.verify(self._target, Manifest(self._target, tally.report.backup), tally)
         return _complete(tally.report, "cannot be restored completely")
 
     def tags(self, backup: str | None = None) -> Iterator[SavedTag]:
         """The tags of a backup: `name`, `urls`, `attributes`, `owner`, and the sizes of `blobs`."""
-        return Manifest(self._target, choose(self._target, backup)).tags()
+        return Manifest(
+            self._target, self._choose(backup, None, self._own_cluster, warns=False)
+        ).tags()
 
     def prune(
         self,
@@ -131,6 +146,7 @@ class Backups:
         *,
         keep: int | None = None,
         older_than_s: float | None = None,
+        cluster: str | None = None,
         dry_run: bool = False,
     ) -> Pruned:
         """Remove backups, and the blobs that no other one needs; it says which it has `removed`.
@@ -140,46 +156,117 @@ class Backups:
         Args:
             backups: Remove these.
             keep: Remove all but so many, of each set of patterns. The newest one and the newest
-                complete one always stay.
+                complete one always stay, and one with over twice the tags or bytes of all later.
             older_than_s: Remove those that are older; with `keep`, only those beyond both limits.
+            cluster: The limits apply to the backups of this one alone.
             dry_run: Change nothing.
         """
         if (keep is not None and keep < 1) or (older_than_s is not None and older_than_s < 0):
             raise BadInput("keep must be at least 1, and older_than_s at least 0")
-        choose(self._target, None)  # without any, the listing or the target may be wrong
+        history = self._history()  # without any backup, the listing or the target may be wrong
         named = [backups] if isinstance(backups, str) else backups
-        ids = {choose(self._target, one) for one in named}
+        ids, others = {choose(self._target, one) for one in named}, set[str]()
         if keep is not None or older_than_s is not None:
-            others = [one for one in self.list() if one.id not in ids]
-            ids.update(upkeep.expired(others, keep, older_than_s))
-        return upkeep.prune(self._target, sorted(ids), dry_run=dry_run)
-
-    def _choose(self, backup: str | None) -> str:
-        """Warns if the default is a backup of some tags, which could be taken for one of all."""
-        chosen = choose(self._target, backup)
-        if backup is not None:
-            return chosen
-        newest = Manifest(self._target, chosen).backup()
-        if newest.patterns or newest.exclude:
-            others = [one.id for one in self.list() if one.series != newest.series]
-            if others:
+            own = history.of(self._meant(history, cluster, self._own_cluster, must_know=True))
+            gone, large = expired([one for one in own if one.id not in ids], keep, older_than_s)
+            ids.update(one.id for one in gone)
+            others = {one.id for one in history.backups} - {one.id for one in own} - ids
+            for one in large:
                 warn(
-                    f"the newest backup, {chosen}, has only {newest.selection}; for other tags, "
-                    f"name another one, such as {others[-1]}: see `peerdisco backup list`"
+                    f"backup {contents(one)} stays, since all later ones are much smaller; if "
+                    f"that is intended, remove it: peerdisco backup prune TARGET {one.id}"
                 )
-        return chosen
+        pruned = upkeep.prune(self._target, sorted(ids), dry_run=dry_run)
+        pruned.others = sorted(others)
+        return pruned
+
+    def _history(self) -> History:
+        history = History(self._target)
+        if not history.backups and not history.damaged:
+            raise BadInput(f"{self._target.name} has no backups")
+        return history
+
+    def _own_cluster(self) -> str:
+        """That of the last `create`, or else the one that a job would reach; empty if none."""
+        with suppress(PeerdiscoError):
+            return self._cluster or _id_of(_files(None))
+        return ""
+
+    def _meant(
+        self, history: History, cluster: str | None, own: Callable[[], str], *, must_know: bool
+    ) -> str:
+        """The cluster whose backups are meant; empty if none has a name. Raises BadInput."""
+        if cluster is not None:
+            return history.cluster_named(cluster)
+        if len(clusters := history.clusters) < 2:
+            return "".join(clusters)
+        if (ours := own()) in clusters:
+            return ours
+        if must_know:
+            raise BadInput(
+                f"{self._target.name} has backups of the clusters {', '.join(clusters)}: name one "
+                "with --cluster; see `peerdisco backup list`"
+            )
+        return clusters[-1]
+
+    def _choose(
+        self,
+        backup: str | None,
+        cluster: str | None,
+        own: Callable[[], str],
+        *,
+        must_know: bool = False,
+        warns: bool = True,
+    ) -> str:
+        """The id of the backup that is meant. Warns if the default may not be what is wanted."""
+        if backup is not None:
+            return choose(self._target, backup)
+        history = self._history()
+        backups = history.of(self._meant(history, cluster, own, must_know=must_know))
+        for damaged, error in sorted(history.damaged.items()):
+            if not backups or damaged > backups[-1].id:  # it is probably the newest
+                raise error
+            warn(str(error))
+        if warns:
+            _warn_of_others(backups, history.backups if cluster is None else backups)
+        return backups[-1].id
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(self) -> list[Backup]:
-        """The backups, the oldest first: `id`, `patterns`, `tags`, `bytes` and `problems`."""
-        found = []
-        for backup in backup_ids(self._target):
-            try:
-                with suppress(Missing):  # pruned meanwhile
-                    found.append(Manifest(self._target, backup).backup())
-            except Damaged as error:
-                warn(str(error))
-        return found
+        """All, the oldest first: `id`, `cluster`, `patterns`, `tags`, `bytes`, `problems`."""
+        history = History(self._target)
+        for _, error in sorted(history.damaged.items()):
+            warn(str(error))
+        return history.backups
+
+
+def _warn_of_others(own: list[Backup], backups: list[Backup]) -> None:
+    """Name the backups that have what the newest of a cluster lacks."""
+    newest = own[-1]
+    see = "see `peerdisco backup list`"
+    unlike = [one.id for one in own if one.series != newest.series]
+    if unlike and (newest.patterns or newest.exclude):
+        warn(
+            f"the newest backup, {newest.id}, has only {newest.selection}; for other tags, "
+            f"name another one, such as {unlike[-1]}: {see}"
+        )
+    alike = [one for one in backups if one.series == newest.series]
+    if larger := [one for one in alike if dwarfs(one, newest)]:
+        warn(
+            f"the newest backup, {contents(newest)}, is much smaller than {contents(larger[-1])}; "
+            f"for that one, give its id: {see}"
+        )
+    elif foreign := [one.id for one in backups if one.cluster not in ("", newest.cluster)]:
+        warn(
+            f"backup {newest.id} is the newest of cluster {newest.cluster}; other clusters have "
+            f"backups there too, such as {foreign[-1]}: {see}"
+        )
+    elif backups[-1] != newest:
+        warn(f"the later backup {backups[-1].id} may be another cluster's, and is not taken: {see}")
+
+
+def _id_of(files: DDFS) -> str:
+    return files.cluster.status().facts.cluster
 
 
 def _files(peer: Peer) -> DDFS:

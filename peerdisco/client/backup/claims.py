@@ -17,6 +17,7 @@ from typing import Self
 
 from peerdisco.client.backup.folders import Target, TargetFailed
 from peerdisco.client.errors import PeerdiscoError
+from peerdisco.client.warnings import warn
 
 RUNNING = "running"
 RENEW_S = 30.0
@@ -51,8 +52,10 @@ class Claim:
     def __exit__(self, *_: object) -> None:
         self._ended.set()
         self._thread.join()
-        with suppress(TargetFailed):  # it expires
+        try:
             self._remove(keep=0)
+        except TargetFailed as error:
+            warn(f"{error}; it makes others wait for {EXPIRY_S / 60:.0f} minutes")
 
     def check(self) -> None:
         """Raises PeerdiscoError if others may have taken this program for dead."""

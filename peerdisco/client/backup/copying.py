@@ -11,11 +11,13 @@ import threading
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
+from typing import BinaryIO
 
 from peerdisco.client.backup.blob_files import BlobLocks, blob_path, blobs_in, verified, whole_blobs
 from peerdisco.client.backup.claims import Claim, Work, is_running
 from peerdisco.client.backup.folders import Target
-from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag, manifest_path
+from peerdisco.client.backup.history import History, contents, dwarfs
+from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco.client.backup.reports import Tally
 from peerdisco.client.backup.selection import Selection, inner_tags, is_asked_for, token_of
 from peerdisco.client.ddfs import DDFS
@@ -52,6 +54,7 @@ class Copier:
     selection: Selection
     tokens: Mapping[str, str] | None
     tally: Tally
+    cluster: str
     _present: dict[str, int] = field(default_factory=dict)
     _needed: dict[str, int] = field(default_factory=dict)
     _outside: list[str] = field(default_factory=list)
@@ -177,18 +180,18 @@ class Copier:
             if blob in self._present:
                 return
             try:
-                path, size = self.target.write(verified(blob, self._blocks(blob)))
+                with self.files.cluster.open_blob(blob) as file:
+                    size = len(file)
+                    self.target.write(blob_path(blob, size), verified(blob, self._blocks(file)))
             except NotFound:
                 return
-            self.target.move(path, blob_path(blob, size))
             self._present[blob] = size
         self.tally.add(blobs=1)
 
-    def _blocks(self, blob: str) -> Iterator[bytes]:
-        with self.files.cluster.open_blob(blob) as file:
-            for block in self._blob_pool.blocks(file):
-                self.tally.add(size=len(block))
-                yield block
+    def _blocks(self, file: BinaryIO) -> Iterator[bytes]:
+        for block in self._blob_pool.blocks(file):
+            self.tally.add(size=len(block))
+            yield block
 
     def _check_entries(self, tag: SavedTag) -> None:
         """Note the entries whose data is not in the backup."""
@@ -201,7 +204,8 @@ class Copier:
             self._outside.append(tag.name)
 
     def _commit(self, manifest: ManifestWriter, claim: Claim) -> None:
-        report = self.tally.report
+        """Write the manifest, and warn if it could be taken for a much larger backup."""
+        report, history = self.tally.report, History(self.target)
         backup = Backup(
             id=report.backup,
             patterns=self.selection.patterns,
@@ -209,8 +213,9 @@ class Copier:
             tags=report.tags,
             bytes=sum(self._needed.values()),
             problems=report.problems,
+            cluster=self.cluster,
+            order=history.next_order(),
         )
-        path = manifest.write(self.target, backup)
         self._present.clear()
         if not self._needed.items() <= whole_blobs(self.target).items():
             raise PeerdiscoError(
@@ -219,8 +224,15 @@ class Copier:
             )
         claim.check()
         self.target.sync()
-        self.target.move(path, manifest_path(backup.id))
+        manifest.write(self.target, backup)
         self.target.sync()
+        earlier = [one for one in history.backups if one.series == backup.series]
+        own = [one for one in earlier if one.cluster == self.cluster]
+        if earlier and dwarfs(last := (own or earlier)[-1], backup):
+            warn(
+                f"backup {contents(backup)} is much smaller than {contents(last)}, which a prune "
+                "will spare; if data is missing, restore it from that one with --backup"
+            )
 
 
 def _saved_tag(tag: TagView, blobs: dict[str, int]) -> SavedTag:

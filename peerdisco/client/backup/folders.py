@@ -1,7 +1,7 @@
 """The files of backups, in a local folder or behind an fsspec URL.
 
-A file is written under a name in `partial/` and moved when it is complete. An object store has no
-rename: there the move is a copy, which appears whole or not at all.
+A file appears whole or not at all. An object store does that by itself; elsewhere the file is
+written under a name in `partial/`, and moved when it is complete.
 """
 
 from __future__ import annotations
@@ -10,42 +10,44 @@ import io
 import os
 import re
 import secrets
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from glob import has_magic
+from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, BinaryIO, Protocol
 
 from peerdisco.client.errors import BadInput, PeerdiscoError
+from peerdisco.stores.objects import NoBucket
+from peerdisco.stores.store import NewFile
+from peerdisco.stores.urls import open_store
 from peerdisco_common.urls import FILE, file_path
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 PARTIAL = "partial"
-PARTIAL_NAME = re.compile(r"[0-9a-f]{32}\.part")
+PARTIAL_NAME = re.compile(r"[0-9a-f]{32}\.part(\.upload)?")
 NOT_OUTSIDE = ("ddfs://", "tag://")
 
 
 class Folder(Protocol):
     """Files by relative paths. Methods raise whatever the system behind it does."""
 
-    def files(self, folder: str) -> Iterator[tuple[str, int]]:
+    def files(self, folder: str) -> Iterable[tuple[str, int]]:
         """The last part of the name, and the size, of each file below a folder, if that exists."""
 
     def open(self, path: str) -> IO[bytes]:
         """A file for reading, seekable."""
 
-    def create(self, path: str) -> IO[bytes]:
+    def create(self, path: str) -> IO[bytes] | NewFile:
         """A new file for writing."""
 
-    def move(self, path: str, to: str) -> None:
-        """Give a closed file its name."""
+    def writing(self, path: str, scratch: str) -> AbstractContextManager[IO[bytes] | NewFile]:
+        """A file that appears whole, if the block succeeds; it may be at `scratch` until then."""
 
-    def remove(self, path: str) -> None:
-        """Delete a file."""
-
-    def sync(self) -> None:
-        """Make moves and deletions survive a power cut."""
+    def remove(self, paths: Sequence[str]) -> None:
+        """Delete those of these files that exist."""
 
 
 class TargetFailed(PeerdiscoError):
@@ -72,7 +74,7 @@ class Target:
         if text.startswith(FILE) or "://" not in text:
             self._folder = _Local(Path(file_path(text) if text.startswith(FILE) else text))
         else:
-            self._folder = _Remote(text, self.name)
+            self._folder = _remote(text, self.name)
 
     def files(self, folder: str) -> Iterator[tuple[str, int]]:
         """See `Folder`."""
@@ -87,44 +89,31 @@ class Target:
         with self.errors("read", path):
             return io.BufferedReader(_Reader(self, path, self._folder.open(path), check))
 
-    def write(self, blocks: Iterator[bytes]) -> tuple[str, int]:
-        """Write a partial file; its path, for `move`, and its size."""
-        path, size = f"{PARTIAL}/{secrets.token_hex(16)}.part", 0
-        with self.errors("write", path):
-            file = self._folder.create(path)
-        try:
+    def write(self, path: str, blocks: Iterable[bytes]) -> None:
+        """Write a file, which appears only if all its blocks come. Their errors pass unchanged."""
+        with ExitStack() as writing:
+            with self.errors("write", path):
+                scratch = f"{PARTIAL}/{secrets.token_hex(16)}.part"
+                file = writing.enter_context(self._folder.writing(path, scratch))
             for block in blocks:
                 with self.errors("write", path):
                     file.write(block)
-                size += len(block)
             with self.errors("write", path):
-                file.close()
-        except BaseException:
-            with suppress(Exception):
-                file.close()
-            with suppress(Exception):
-                self._folder.remove(path)
-            raise
-        return path, size
+                writing.close()
 
     def touch(self, path: str) -> None:
         """Create an empty file."""
         with self.errors("write", path):
             self._folder.create(path).close()
 
-    def move(self, path: str, to: str) -> None:
-        """See `Folder`."""
-        with self.errors("write", to):
-            self._folder.move(path, to)
-
     def remove(self, path: str) -> None:
         """Delete a file, if it exists."""
-        with suppress(Missing), self.errors("delete", path):
-            self._folder.remove(path)
+        with self.errors("delete", path):
+            self._folder.remove([path])
 
     def sync(self) -> None:
-        """See `Folder`."""
-        with self.errors("write", ""):
+        """Make new files and deletions survive a power cut."""
+        if isinstance(self._folder, _Local):
             self._folder.sync()
 
     @contextmanager
@@ -134,6 +123,8 @@ class Target:
             yield
         except PeerdiscoError:
             raise
+        except NoBucket as error:
+            raise BadInput(str(error)) from error
         except Exception as error:
             kind = Missing if isinstance(error, FileNotFoundError) else TargetFailed
             reason = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
@@ -192,13 +183,25 @@ class _Local:
     def create(self, path: str) -> IO[bytes]:
         return self._with_folder(path).open("xb")
 
-    def move(self, path: str, to: str) -> None:
-        _sync(self._root / path)
-        (self._root / path).replace(self._with_folder(to))
+    @contextmanager
+    def writing(self, path: str, scratch: str) -> Iterator[IO[bytes]]:
+        file = self.create(scratch)
+        try:
+            yield file
+            file.close()
+            _sync(self._root / scratch)
+            (self._root / scratch).replace(self._with_folder(path))
+        except BaseException:
+            with suppress(OSError):
+                file.close()
+            with suppress(OSError):
+                self.remove([scratch])
+            raise
 
-    def remove(self, path: str) -> None:
-        (self._root / path).unlink()
-        self._made.add((self._root / path).parent)
+    def remove(self, paths: Sequence[str]) -> None:
+        for path in paths:
+            (self._root / path).unlink(missing_ok=True)
+            self._made.add((self._root / path).parent)
 
     def sync(self) -> None:
         for folder in {above for one in list(self._made) for above in (one, one.parent)}:
@@ -224,68 +227,13 @@ def _sync(path: Path) -> None:
         os.close(descriptor)
 
 
-class _Remote:
-    """A folder that fsspec reaches."""
-
-    def __init__(self, url: str, name: str) -> None:
-        try:
-            from fsspec.core import url_to_fs
-        except ImportError as error:
-            raise BadInput(f"{name} needs fsspec: pip install fsspec") from error
-        try:
-            self._system, root = url_to_fs(url)
-        except Exception as error:
-            raise BadInput(f"cannot open {name}: {error}") from error
-        if re.search(r"[*?\[]", root):  # fsspec would move and delete by pattern
-            raise BadInput(f"the path of {name} must have none of the characters * ? [")
-        self._root = root.rstrip("/")
-        self._made: set[str] = set()
-
-    def files(self, folder: str) -> Iterator[tuple[str, int]]:
-        self._system.invalidate_cache()  # others write here too
-        with suppress(FileNotFoundError):
-            found = self._system.find(f"{self._root}/{folder}", detail=True, **self._strictly())
-            yield from ((path.rpartition("/")[2], info["size"]) for path, info in found.items())
-
-    def _strictly(self) -> dict[str, object]:
-        """Where fsspec walks the folders itself, it would skip those that it cannot list."""
-        from fsspec import AbstractFileSystem
-
-        walks = type(self._system).find is AbstractFileSystem.find and not self._system.async_impl
-        return {"on_error": _raise_unless_missing} if walks else {}
-
-    def open(self, path: str) -> IO[bytes]:
-        file: IO[bytes] = self._system.open(f"{self._root}/{path}", "rb")
-        return file
-
-    def create(self, path: str) -> IO[bytes]:
-        file: IO[bytes] = self._system.open(self._with_folder(path), "wb")
-        return file
-
-    def move(self, path: str, to: str) -> None:
-        self._system.mv(f"{self._root}/{path}", self._with_folder(to))
-
-    def remove(self, path: str) -> None:
-        self._system.rm_file(f"{self._root}/{path}")
-
-    def sync(self) -> None:
-        pass
-
-    def _with_folder(self, path: str) -> str:
-        file = f"{self._root}/{path}"
-        if (folder := file.rpartition("/")[0]) not in self._made:
-            bucket = folder.partition("/")[0]
-            if bucket and not self._made and not self._system.exists(bucket):
-                raise BadInput(f"{bucket} does not exist: create it first")  # s3fs would do so
-            try:
-                self._system.makedirs(folder, exist_ok=True)
-            except OSError:  # another thread may have been first
-                if not self._system.isdir(folder):
-                    raise
-            self._made.add(folder)
-        return file
-
-
-def _raise_unless_missing(error: OSError) -> None:
-    if not isinstance(error, FileNotFoundError):
-        raise error
+def _remote(url: str, name: str) -> Folder:
+    if not find_spec("fsspec"):
+        raise BadInput(f"{name} needs fsspec: pip install fsspec")
+    try:
+        store = open_store(url)
+    except Exception as error:
+        raise BadInput(f"cannot open {name}: {error}") from error
+    if has_magic(store.root):  # fsspec would take it for a pattern
+        raise BadInput(f"the path of {name} must have none of the characters * ? [")
+    return store

@@ -46,6 +46,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
         tags: How many it has.
         bytes: The size of their blobs, each counted once.
         problems: Why tags are missing or lack data, by their names; empty if it is complete.
+        cluster: The id of the cluster whose tags it has; empty if release 0.3.0 has made it.
+        order: Greater than that of each backup that the target had when it was completed.
     """
 
     format: int = FORMAT
@@ -55,6 +57,8 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     tags: _Count
     bytes: _Count
     problems: dict[str, str] = {}
+    cluster: str = ""
+    order: tuple[str, _Count] | None = None
 
     @property
     def series(self) -> tuple[frozenset[str], frozenset[str]]:
@@ -104,17 +108,16 @@ def manifest_path(backup: str) -> str:
 
 
 def backup_ids(target: Target) -> list[str]:
-    """The backups in a target, the oldest first."""
+    """The backups in a target, sorted by their ids."""
     names = (name for name, _ in target.files(MANIFESTS) if name.endswith(SUFFIX))
     return sorted(filter(_ID.fullmatch, (name.removesuffix(SUFFIX) for name in names)))
 
 
-def choose(target: Target, start: str | None) -> str:
-    """The only backup whose id begins with a text; for None the newest. Raises BadInput."""
-    ids = backup_ids(target)
-    if not ids:
+def choose(target: Target, start: str) -> str:
+    """The only backup whose id begins with a text. Raises BadInput."""
+    if not (ids := backup_ids(target)):
         raise BadInput(f"{target.name} has no backups")
-    found = ids[-1:] if start is None else [one for one in ids if start and one.startswith(start)]
+    found = [one for one in ids if start and one.startswith(start)]
     if len(found) != 1:
         raise BadInput(
             f"{target.name} has {'several backups' if found else 'no backup'} whose id begins "
@@ -134,12 +137,13 @@ class ManifestWriter:
         """Add a tag, whose blobs are in the target."""
         self._spool.write(self._compressor.compress(msgspec.json.encode(tag) + b"\n"))
 
-    def write(self, target: Target, backup: Backup) -> str:
-        """Write it as a partial file of the target; its path."""
+    def write(self, target: Target, backup: Backup) -> None:
+        """Write it, which makes the backup exist."""
         self._spool.write(self._compressor.flush())
         self._spool.seek(0)
         head = gzip.compress(msgspec.json.encode(backup) + b"\n")  # gzip files can be joined
-        return target.write(chain([head], iter(partial(self._spool.read, COPY_BYTES), b"")))[0]
+        rest = iter(partial(self._spool.read, COPY_BYTES), b"")
+        target.write(manifest_path(backup.id), chain([head], rest))
 
 
 class Manifest:

@@ -38,12 +38,15 @@ class Pruned(msgspec.Struct, kw_only=True):
         blobs: How many no other backup needed.
         bytes: Their size.
         postponed: Whether the blobs stay until the next prune, since a backup is running.
+        others: The ids of backups that the limits do not apply to, since they are, or may be,
+            of other clusters.
     """
 
     removed: list[str]
     blobs: int = 0
     bytes: int = 0
     postponed: bool = False
+    others: list[str] = []
 
 
 Progress = Callable[[Report], None]

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import nullcontext
-from datetime import UTC, datetime
 
 from peerdisco.client.backup.blob_files import (
     WrongContent,
@@ -15,7 +13,7 @@ from peerdisco.client.backup.blob_files import (
 )
 from peerdisco.client.backup.claims import Claim, Work, is_running
 from peerdisco.client.backup.folders import PARTIAL, PARTIAL_NAME, Missing, Target
-from peerdisco.client.backup.manifests import Backup, Manifest, backup_ids, manifest_path, start_of
+from peerdisco.client.backup.manifests import Manifest, backup_ids, manifest_path
 from peerdisco.client.backup.reports import Pruned, Tally
 from peerdisco.client.parallel import Pool
 
@@ -48,28 +46,6 @@ def verify(target: Target, manifest: Manifest, tally: Tally) -> None:
             tally.report.problems[tag.name] = fault
         else:
             tally.add(tags=1)
-
-
-def expired(backups: Sequence[Backup], keep: int | None, older_than_s: float | None) -> list[str]:
-    """Those that are beyond both limits, of backups that are listed from the oldest on.
-
-    Backups with other patterns do not replace each other, nor does an incomplete one replace the
-    last complete one.
-    """
-    now = datetime.now(UTC)
-    series: dict[object, list[Backup]] = {}
-    for backup in backups:
-        series.setdefault(backup.series, []).append(backup)
-    ids: list[str] = []
-    for some in series.values():
-        last_complete = [one.id for one in some if not one.problems][-1:]
-        ids += (
-            one.id
-            for one in some[: -(keep or 1)]
-            if one.id not in last_complete
-            and (older_than_s is None or (now - start_of(one.id)).total_seconds() > older_than_s)
-        )
-    return sorted(ids)
 
 
 def prune(target: Target, ids: list[str], *, dry_run: bool) -> Pruned:

@@ -22,6 +22,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, Stage
+from peerdisco.stores.urls import locate
 from peerdisco.written_output import (
     COMMIT,
     EXTENSIONS,
@@ -152,9 +153,7 @@ def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
     """The names in a folder, none if it cannot be listed here, and a reader of its `_SUCCESS`."""
     try:
         if is_foreign(folder):
-            from fsspec.core import url_to_fs
-
-            system, path = url_to_fs(folder)
+            system, path = locate(folder)
             system.invalidate_cache()
             files = {one.rstrip("/").rpartition("/")[2] for one in system.ls(path, detail=False)}
             return files - {""}, lambda: system.cat_file(f"{path.rstrip('/')}/{SUCCESS}")

@@ -12,9 +12,8 @@ from glob import has_magic
 
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.folders import table_files
-
-CHAIN = "::"
-"""Separates the URL of a file from that of the archive which contains it."""
+from peerdisco.stores.urls import locate
+from peerdisco_common.urls import split_chain
 
 
 def remote_files(url: str, in_table: Callable[[str], object] = lambda _: None) -> list[str]:
@@ -31,9 +30,7 @@ def remote_files(url: str, in_table: Callable[[str], object] = lambda _: None) -
 
 def _matching(pattern: str, in_table: Callable[[str], object]) -> list[str]:
     try:
-        from fsspec.core import url_to_fs
-
-        system, path = url_to_fs(pattern)
+        system, path = locate(pattern)
         system.invalidate_cache()  # fsspec reuses file systems, which keep their listings
         found = system.glob(path, detail=True)
     except Exception as error:  # the errors of fsspec's file systems have no common base
@@ -52,12 +49,10 @@ def _matching(pattern: str, in_table: Callable[[str], object]) -> list[str]:
 
 def _table(url: str, in_table: Callable[[str], object]) -> list[str]:
     """The files of a folder as Spark and pandas write it. Raises BadInput for any other."""
-    first, chain, archive = url.partition(CHAIN)
+    first, chain, archive = split_chain(url)
     folder = first.removesuffix("/")
     try:
-        from fsspec.core import url_to_fs
-
-        system, path = url_to_fs(url)
+        system, path = locate(url)
         found = [name for name in system.find(path) if not name.endswith("/")]
     except Exception as error:  # as in `_matching`
         raise BadInput(f"cannot list {url}: {type(error).__name__}: {error}") from error
@@ -77,7 +72,7 @@ def _url_of(match: str, pattern: str, path: str) -> str:
     """
     parts = path.lstrip("/").split("/")
     fixed = next((number for number, part in enumerate(parts) if has_magic(part)), len(parts) - 1)
-    first, chain, archive = pattern.partition(CHAIN)
+    first, chain, archive = split_chain(pattern)
     start, wildcards, end = first.rpartition("/".join(parts[fixed:]))
     matched = "/".join(match.lstrip("/").split("/")[fixed:])
     return wildcards and start + matched + end + chain + archive
@@ -85,16 +80,14 @@ def _url_of(match: str, pattern: str, path: str) -> str:
 
 def _is_folder(url: str) -> bool:
     with suppress(Exception):
-        from fsspec.core import url_to_fs
-
-        system, path = url_to_fs(url)
+        system, path = locate(url)
         system.invalidate_cache()
         return bool(system.isdir(path))
     return False
 
 
 def _folder(url: str) -> BadInput:
-    first, chain, archive = url.partition(CHAIN)
+    first, chain, archive = split_chain(url)
     return BadInput(
         f"{url} is a folder; pass the files in it, as in {first.removesuffix('/')}/*{chain}"
         f"{archive}, or with ** those of its subfolders too"

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import unquote, urlsplit
@@ -31,6 +32,7 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.stores.urls import open_store
 from peerdisco.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco_common.urls import FILE, has_scheme
 
@@ -144,12 +146,9 @@ def _delivered(cluster: Cluster, name: str, form: str) -> Iterator[Path]:
         if istag(name):
             _store(cluster, name, path)
             return
-        try:
-            from fsspec.core import url_to_fs
-        except ImportError as error:
-            raise BadInput(f"{name} needs fsspec: pip install fsspec") from error
-        files, place = url_to_fs(name)
-        files.put_file(str(path), place)
+        if not find_spec("fsspec"):
+            raise BadInput(f"{name} needs fsspec: pip install fsspec")
+        open_store(name).put(str(path))
 
 
 def _store(cluster: Cluster, tag: str, path: Path) -> None:

@@ -19,6 +19,7 @@ from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import Split
 from peerdisco.splits import ReadAt
+from peerdisco.stores.urls import is_encoded, locate
 from peerdisco.worker.remote_inputs import current_info, open_exact
 from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreign
 from peerdisco_webui.rest.file_names import readable
@@ -110,13 +111,13 @@ class _Survey:
             with path.open("rb") as file:
                 yield _File(path.stat().st_size, "", splits.reading_at(file))
         elif is_foreign(url):
-            from fsspec.core import url_to_fs
-
-            system, name = url_to_fs(url)
+            system, name = locate(url)
             if (size := system.size(name) or 0) <= self._small_bytes:  # from a pattern's listing
                 yield _File(size, "", _nothing)
                 return
-            info = current_info(system, name)
+            if is_encoded(info := current_info(system, name)):  # it has no ranges
+                yield _File(0, "", _nothing)
+                return
             with open_exact(system, name) as file:
                 yield _File(info["size"], splits.stamp_of_info(info), splits.reading_at(file))
         else:

@@ -28,7 +28,7 @@ from peerdisco.library_notes import described
 from peerdisco.messages import JobSpec, Library, Need
 from peerdisco.option_checks import SAME
 from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
-from peerdisco_common.urls import blob_id
+from peerdisco_common.urls import blob_id, split_chain
 
 if TYPE_CHECKING:
     from peerdisco.client.packages.cache import Resolution
@@ -102,7 +102,9 @@ class Packages:
         if self.follows_imports:
             from peerdisco.program.libraries import libraries_of_schemes  # slow to import
 
-            parts = (part for url in urls for part in url.split("::"))
+            parts = (
+                part for url in urls for part in (url.split("::") if split_chain(url)[1] else [url])
+            )
             self._of_urls = libraries_of_schemes({part.partition(":")[0] for part in parts})
 
     def check(self, spec: JobSpec) -> None:

@@ -52,7 +52,7 @@ class CommitTask(Task):
         if own.folder is not None:
             prepared = partial(_prepared, own, own.folder, shape, narrow)
             staged = dict(zip(names, (path for path, _ in parts), strict=True))
-            yield from own.folder.commit(staged, prepared, self._assignment.attempt)
+            yield from own.folder.commit(staged, prepared, self._assignment.attempt, self._warn)
         elif given := [local for label, local in self.arrived if label != MANIFEST]:
             for local, (_, count) in zip(given, parts, strict=True):
                 name = own.rewritten(partial(self._opened, local), shape)

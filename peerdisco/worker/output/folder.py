@@ -11,14 +11,15 @@ can be repeated, and none destroys the earlier output before `_SUCCESS` lists th
 from __future__ import annotations
 
 import io
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from glob import has_magic
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.library_notes import WHERE_NEEDED
+from peerdisco.stores.objects import NoBucket
+from peerdisco.stores.store import NewFile
+from peerdisco.stores.urls import open_store
 from peerdisco.table_folders import is_marker
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco.written_output import (
@@ -35,6 +36,9 @@ from peerdisco_common.urls import FILE, file_path
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
+BATCH_PARTS = 256
+"""How many are moved or removed between two pauses of a commit."""
+
 
 class Folder:
     """The folder as one job sees it. As `Files` it has the job's temporary files.
@@ -46,44 +50,36 @@ class Folder:
         self._url = url
         self._own = f"{TEMPORARY}/{mark_of(job)}"
         with self._explained():
-            from fsspec.core import url_to_fs  # the node may do without
-
-            self._system, path = url_to_fs(file_path(url) if url.startswith(FILE) else url)
-        self._root = path.rstrip("/")
+            self._store = open_store(FILE + file_path(url) if url.startswith(FILE) else url)
 
     def open_write(self, path: str) -> BinaryIO:
         with self._explained():
-            self._system.makedirs(self._path(self._own), exist_ok=True)
-            file = self._system.open(self._path(self._own, path), "wb")
+            file = self._store.create(f"{self._own}/{path}")
         return cast("BinaryIO", _Written(file, self._explained))
 
     @contextmanager
     def reading(self, path: str) -> Iterator[BinaryIO]:
         """A temporary file."""
-        with self._explained(), self._system.open(self._path(self._own, path), "rb") as file:
-            yield file
+        with self._explained(), self._store.open(f"{self._own}/{path}") as file:
+            yield cast("BinaryIO", file)
 
     def remove(self, path: str) -> None:
-        self._remove(f"{self._own}/{path}")
+        with self._explained():
+            self._store.remove([f"{self._own}/{path}"])
 
     def take_over(self, job: str, theirs: str, ours: str, size: int) -> None:
         """Make a temporary file of another job one of this job, if it still has that size."""
-        self._system.invalidate_cache()
+        source, target = f"{TEMPORARY}/{mark_of(job)}/{theirs}", f"{self._own}/{ours}"
         with self._explained():
-            self._system.makedirs(self._path(self._own), exist_ok=True)
-            self._move(f"{TEMPORARY}/{mark_of(job)}/{theirs}", f"{self._own}/{ours}")
-            if self._system.size(self._path(self._own, ours)) != size:
+            if errors := self._store.move({source: target}):
+                raise errors[source]
+            if self._store.size(target) != size:
                 raise OSError(f"{theirs} has another size than it was written with")
 
     def abort_uploads(self) -> None:
-        """Abort this job's unfinished uploads to S3; its complete files stay."""
-        if call := getattr(self._system, "call_s3", None):
-            bucket, _, prefix = self._path(self._own, "").partition("/")
-            with self._explained():
-                found = call("list_multipart_uploads", Bucket=bucket, Prefix=prefix)
-                for one in found.get("Uploads", ()):
-                    upload = {"Key": one["Key"], "UploadId": one["UploadId"]}
-                    call("abort_multipart_upload", Bucket=bucket, **upload)
+        """Abort this job's unfinished uploads; its complete files stay."""
+        with self._explained():
+            self._store.abort_uploads(self._own)
 
     def discard(self) -> None:
         """Remove what this job has left."""
@@ -97,10 +93,10 @@ class Folder:
                 self._discard(f"{TEMPORARY}/{mark}")
 
     def _discard(self, folder: str) -> None:
-        for name in self._names(folder):
-            self._remove(f"{folder}/{name}")
-        with suppress(WorkerFailed):  # an object store has no folders
-            self._remove_empty(folder)
+        with self._explained():
+            self._store.abort_uploads(folder)
+            self._store.remove([f"{folder}/{name}" for name in self._names(folder)])
+            self._store.remove_empty(folder)
 
     def check(self) -> list[str]:
         """The parts that it has. Raises BadFunctions if it has other files, which are not ours."""
@@ -117,37 +113,40 @@ class Folder:
         return list(filter(is_part, names))
 
     def commit(
-        self, parts: Mapping[str, str], prepared: Callable[[str], str], attempt: int
+        self,
+        parts: Mapping[str, str],
+        prepared: Callable[[str], str],
+        attempt: int,
+        warn: Callable[[str], None] = lambda _: None,
     ) -> Iterator[None]:
-        """Make temporary files the only parts, with a pause after each.
+        """Make temporary files the only parts, with pauses.
 
         `parts` has the temporary file of each by its name, and `prepared` returns the one to take
-        in its place.
+        in its place. `warn` hears of temporary files that stay.
         """
-        before, staged = self.check(), self._names(TEMPORARY)
+        before = self.check()
         listing = "".join(f"{name}\n" for name in parts).encode()
         try:
             if not self._lists(listing):
                 yield from self._move_in(parts, prepared)
-                with self.open_write(f"{SUCCESS}-{attempt}") as file:
+                scratch = f"{self._own}/{SUCCESS}-{attempt}"
+                with self._explained(), self._store.writing(SUCCESS, scratch) as file:
                     file.write(listing)
-                self._move(f"{self._own}/{SUCCESS}-{attempt}", SUCCESS)
         except Exception:
             if not self._lists(listing):  # else another attempt was first
                 self._move_out(parts)
                 raise
         self._require(list(parts), self._names(""))
-        for name in before:
-            if name not in parts:
-                self._remove(name)
-                yield
-        for mark in filter(is_mark, staged):
-            with suppress(WorkerFailed):  # an attempt that was stopped may still write there
-                for name in self._names(f"{TEMPORARY}/{mark}"):
-                    self._remove(f"{TEMPORARY}/{mark}/{name}")
-                self._remove_empty(f"{TEMPORARY}/{mark}")
-        with suppress(WorkerFailed):
-            self._remove_empty(TEMPORARY)
+        for some in _batches([name for name in before if name not in parts]):
+            with self._explained():
+                self._store.remove(some)
+            yield
+        for mark in filter(is_mark, self._names(TEMPORARY)):
+            try:
+                self._discard(f"{TEMPORARY}/{mark}")
+            except WorkerFailed as error:
+                warn(f"the output is complete, but its {TEMPORARY} stays and takes space: {error}")
+        self._store.remove_empty(TEMPORARY)
 
     def _move_in(self, parts: Mapping[str, str], prepared: Callable[[str], str]) -> Iterator[None]:
         staged = self._names(self._own)  # first, since another attempt may move them meanwhile
@@ -156,31 +155,33 @@ class Folder:
         self._require(list(waiting.values()), staged)
         ready = {}
         for name, path in waiting.items():  # before any is visible, since this may take long
-            with self._unless_there(name):
-                ready[name] = prepared(path)
+            try:
+                ready[f"{self._own}/{prepared(path)}"] = name
+            except WorkerFailed:
+                if name not in self._names(""):  # else another attempt has moved it
+                    raise
             yield
-        for name, path in ready.items():
-            with self._unless_there(name):
-                self._move(f"{self._own}/{path}", name)
+        for some in _batches(list(ready)):
+            self._move({path: ready[path] for path in some})
             yield
 
-    @contextmanager
-    def _unless_there(self, name: str) -> Iterator[None]:
+    def _move(self, paths: Mapping[str, str]) -> None:
         """A failure is none if another attempt has moved the part."""
-        try:
-            yield
-        except WorkerFailed:
-            with self._explained():
-                self._system.invalidate_cache()
-                is_there = self._system.exists(self._path(name))
-            if not is_there:
-                raise
+        with self._explained():
+            while errors := self._store.move(paths):
+                moved, first = set(self._names("")), next(iter(errors))
+                if paths[first] not in moved:
+                    raise errors[first]
+                paths = {path: paths[path] for path in errors if paths[path] not in moved}
 
     def _move_out(self, parts: Mapping[str, str]) -> None:
-        with suppress(WorkerFailed):
-            for name in self._names(""):
-                if name in parts:
-                    self._move(name, f"{self._own}/{parts[name]}")
+        with suppress(WorkerFailed), self._explained():
+            moved = {
+                name: f"{self._own}/{parts[name]}" for name in self._names("") if name in parts
+            }
+            errors = self._store.move(moved)
+            # A bucket with versions has two of a part that two attempts have copied.
+            self._store.remove([name for name in moved if name not in errors])
 
     def _require(self, wanted: Sequence[str], found: Sequence[str]) -> None:
         if missing := set(wanted) - set(found):
@@ -192,50 +193,25 @@ class Folder:
 
     def _lists(self, listing: bytes) -> bool:
         with self._explained(), suppress(FileNotFoundError):
-            self._system.invalidate_cache()
-            return bool(self._system.cat_file(self._path(SUCCESS)) == listing)
+            return self._store.read(SUCCESS) == listing
         return False
 
     def _names(self, folder: str) -> list[str]:
-        with self._explained(), suppress(FileNotFoundError):
-            self._system.invalidate_cache()
-            path = self._path(folder).rstrip("/")
-            if self._system.isfile(path):
-                raise BadFunctions(f"the output {shown(self._url)} is a file: name a folder")
-            found = (one.rstrip("/") for one in self._system.ls(path, detail=False))
-            # Object stores may list a folder as a part of itself.
-            return sorted(one.rpartition("/")[2] for one in found if one != path)
-        return []
-
-    def _move(self, source: str, target: str) -> None:
-        from fsspec import AbstractFileSystem
-
         with self._explained():
-            # The general `mv` copies and removes, too, but takes its paths for patterns.
-            if has_magic(self._root) and type(self._system).mv is AbstractFileSystem.mv:
-                self._system.cp_file(self._path(source), self._path(target))
-                self._system.rm_file(self._path(source))
-            else:
-                self._system.mv(self._path(source), self._path(target))
-
-    def _remove(self, name: str) -> None:
-        with self._explained(), suppress(FileNotFoundError):
-            self._system.rm_file(self._path(name))
-
-    def _remove_empty(self, folder: str) -> None:
-        if not self._names(folder):
-            with self._explained():
-                self._system.rmdir(self._path(folder))
-
-    def _path(self, *names: str) -> str:
-        return "/".join((self._root, *names))
+            try:
+                return self._store.names(folder)
+            except NotADirectoryError:
+                message = f"the output {shown(self._url)} is a file: name a folder"
+                raise BadFunctions(message) from None
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
         try:
             yield
-        except (BadFunctions, BadRecord, MemoryError):
+        except (BadFunctions, BadRecord, MemoryError, WorkerFailed):
             raise
+        except NoBucket as error:
+            raise BadFunctions(f"cannot write the output {shown(self._url)}: {error}") from None
         except Exception as error:  # the errors of fsspec's file systems have no common base
             reason = without_credentials(f"{type(error).__name__}: {error}", self._url)
             message = f"cannot write the output {shown(self._url)}: {reason}"
@@ -245,10 +221,14 @@ class Folder:
             raise WorkerFailed(message) from None
 
 
-class _Written(io.RawIOBase):
-    """A file of fsspec whose errors are explained, and which is on the disk when it is closed."""
+def _batches(names: list[str]) -> Iterator[list[str]]:
+    return (names[at : at + BATCH_PARTS] for at in range(0, len(names), BATCH_PARTS))
 
-    def __init__(self, file: Any, explained: Callable[[], Any]) -> None:
+
+class _Written(io.RawIOBase):
+    """A file whose errors are explained."""
+
+    def __init__(self, file: NewFile, explained: Callable[[], Any]) -> None:
         self._file = file
         self._explained = explained
 
@@ -264,8 +244,5 @@ class _Written(io.RawIOBase):
         if self.closed:
             return
         super().close()
-        not_local = suppress(io.UnsupportedOperation, AttributeError)
-        with self._explained(), self._file, not_local:
-            descriptor = self._file.fileno()
-            self._file.flush()
-            os.fsync(descriptor)
+        with self._explained():
+            self._file.close()

@@ -5,6 +5,7 @@ import zipfile
 
 import fsspec
 import pytest
+from fsspec.asyn import AsyncFileSystem
 from fsspec.registry import _registry
 from fsspec.utils import infer_storage_options
 
@@ -155,3 +156,43 @@ def test_a_pattern_matches_tags_as_files(files, servers, monkeypatch):
     monkeypatch.setitem(fsspec.config.conf, "ddfs", {"peer": servers.addresses[0]})
     files.pipe({"logs/a.txt": b"a\n", "logs/b.csv": b"b\n"})
     assert read("ddfs://logs/*.txt") == [("ddfs://logs/a.txt", "a\n")]
+
+
+class Misleading(AsyncFileSystem):
+    """Lists a size that is not that of the content, as stores do that unpack what they send."""
+
+    protocol = "misleading"
+    cachable = False
+
+    async def _info(self, path, **_):
+        listed, _, encoding = path.split("/")
+        return {"name": path, "type": "file", "size": int(listed), "contentEncoding": encoding}
+
+    async def _cat_file(self, path, start=None, end=None, **_):
+        return (b"%099d\n" % 0 * (int(path.split("/")[1]) // 100))[start:end]
+
+
+@pytest.mark.parametrize(
+    ("name", "outcome"),
+    [
+        ("100/500/gzip", 5),
+        ("900/500/gzip", 5),
+        ("2000000/3000000/gzip", 30_000),
+        ("100000000/500/gzip", "Content-Encoding"),
+        ("100/500/identity", 5),
+        ("900/500/identity", "ended after 500 of 900"),
+        ("2000000/3000000/identity", "more than the 2000000 bytes"),
+        ("3000000/2000000/identity", "ended after"),
+    ],
+)
+def test_content_of_another_size_than_is_listed_is_read_whole_or_refused(
+    name, outcome, monkeypatch
+):
+    monkeypatch.setitem(_registry, "misleading", Misleading)
+    monkeypatch.setattr(fsspec, "available_protocols", lambda: ["misleading"])
+
+    if isinstance(outcome, int):
+        assert outcome == len(read(f"misleading://{name}"))
+    else:
+        with pytest.raises(OSError, match=outcome):
+            read(f"misleading://{name}")

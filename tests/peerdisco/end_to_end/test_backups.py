@@ -216,8 +216,7 @@ def test_blobs_that_are_collected_before_their_tag_are_sent_again(files, own, ba
     blob = chunk_list_of(content).id
     push(files, own, b"x")
     backups.create(own, peer=files.cluster)
-    target = backups._target
-    target.move(target.write(iter([content]))[0], f"blobs/{blob[3:5]}/{blob}.{len(content)}")
+    backups._target.write(f"blobs/{blob[3:5]}/{blob}.{len(content)}", [content])
     forge(backups, urls=[[f"blob:{blob}"]], blobs={blob: len(content)})
     answers = [False, True]
     monkeypatch.setattr(files.cluster, "has_blob", lambda _: answers.pop())
@@ -391,6 +390,25 @@ def test_a_prune_spares_the_last_complete_backup_of_each_selection(files, own, b
     assert ([made[1]], 1, 4) == (planned.removed, planned.blobs, len(backups.list()))
     assert planned == backups.prune(keep=1)
     assert {b"other", b"2"} == {path.read_bytes() for path in blob_files(tmp_path)}
+
+
+def test_two_clusters_share_a_target(files, own, nodes, connect_to, peerdisco, three, tmp_path):
+    target, other = str(tmp_path / "backups"), nodes("other")
+    push(files, own + "payroll", b"full of data")
+    full = Backups(target).create(own + "*", peer=files.cluster).backup
+    push(DDFS(connect_to(other)), own + "scratch", b"x")
+    for is_first in (True, False):
+        done = peerdisco("backup", target, own + "*", peer=other.http)
+        assert (f"much smaller than {full}" in done.stderr) == is_first
+    pruned = peerdisco.json("backup", "prune", target, "--keep", "1", peer=other.http)
+    assert (1, [full]) == (len(pruned["removed"]), pruned["others"])
+    ours = files.cluster.status().facts.cluster
+    assert ours in peerdisco("backup", "list", target).stdout
+    assert full == peerdisco.json("restore", target, peer=three[0].http)["backup"]
+    assert full in peerdisco("restore", target, peer=other.http).stderr
+    assert full == peerdisco.json("restore", target, "--cluster", ours, peer=other.http)["backup"]
+    new = nodes("new")
+    assert "name one with --cluster" in peerdisco("restore", target, peer=new.http, code=2).stderr
 
 
 def test_a_prune_beside_a_backup_leaves_it_its_blobs(files, own, backups):

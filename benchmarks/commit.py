@@ -1,0 +1,78 @@
+"""The commit of a job's output on a real MinIO, behind a proxy that delays each answer.
+
+It replaces an output of as many parts, with a key for one prefix of a bucket with versions. Beside
+it, s3fs moves some parts one by one. MinIO is that of `make test-all`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parent.parent))
+
+from peerdisco.worker.output.folder import Folder
+from peerdisco.written_output import TEMPORARY, mark_of, part_names
+from tests.minio import BUCKET, PREFIX, SECRET, TEAM, minio, variables
+
+PLACE = f"{BUCKET}/{PREFIX}/out"
+SAMPLE = 20
+
+
+def delaying(endpoint: str, delay_s: float) -> str:
+    """The URL of a proxy, which lives as long as this program."""
+    loop = asyncio.new_event_loop()
+
+    async def relay(reader, writer, delay):
+        while data := await reader.read(1 << 16):
+            loop.call_later(delay, writer.write, data)
+        loop.call_later(delay, writer.close)
+
+    async def serve(reader, writer):
+        answers, requests = await asyncio.open_connection(*endpoint[7:].split(":"))
+        both = relay(reader, requests, 0), relay(answers, writer, delay_s)
+        await asyncio.gather(*both, return_exceptions=True)
+
+    server = loop.run_until_complete(asyncio.start_server(serve, "127.0.0.1", 0))
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    return f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+def commit_s(direct, job: str, count: int) -> float:
+    parts = {name: str(number) for number, name in enumerate(part_names(job, "csv", count))}
+    direct.pipe({f"{PLACE}/{TEMPORARY}/{mark_of(job)}/{one}": b"a,1\n" for one in parts.values()})
+    began = time.monotonic()
+    list(Folder(f"s3://{PLACE}", job).commit(parts, str, 1))
+    took = time.monotonic() - began
+    direct.invalidate_cache()
+    assert direct.find(PLACE) == [f"{PLACE}/{name}" for name in ("_SUCCESS", *parts)]
+    return round(took, 2)
+
+
+def main() -> None:
+    from s3fs import S3FileSystem
+
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--parts", type=int, default=1000)
+    parser.add_argument("--delay-ms", type=float, default=50)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, minio(Path(folder)) as endpoint:
+        os.environ.update(variables(delaying(endpoint, options.delay_ms / 1000), TEAM))
+        direct = S3FileSystem(key=TEAM, secret=SECRET, endpoint_url=endpoint)
+        figures = {f"{job}_s": commit_s(direct, job, options.parts) for job in ("new", "replacing")}
+        some, delayed, began = direct.find(PLACE)[:SAMPLE], S3FileSystem(), time.monotonic()
+        for path in some:
+            delayed.mv(path, f"{path}.moved")
+        figures["s3fs_mv_per_part_s"] = round((time.monotonic() - began) / len(some), 3)
+    print(json.dumps({**vars(options), **figures}))
+
+
+if __name__ == "__main__":
+    main()

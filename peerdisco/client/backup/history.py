@@ -1,0 +1,150 @@
+"""`History`: the backups of a target in their order and by their clusters. No clock decides either.
+
+Release 0.3.0 noted neither. Its backups are ordered by their ids, and one belongs to the cluster of
+a later backup only if that has data of most of its tags; else to a cluster without a name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import cached_property
+
+from peerdisco.client.backup.folders import Missing, Target
+from peerdisco.client.backup.manifests import (
+    Backup,
+    Damaged,
+    Manifest,
+    SavedTag,
+    backup_ids,
+    start_of,
+)
+from peerdisco.client.errors import BadInput
+from peerdisco.client.parallel import Pool
+from peerdisco_common.plural import plural
+
+SHRINKAGE_MAX = 2
+"""A backup does not replace one with more than this many times its tags or bytes."""
+
+
+class History:
+    """What a target has at one moment.
+
+    Attributes:
+        backups: The oldest first.
+        damaged: The errors of those that cannot be read, by their ids.
+    """
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self.damaged: dict[str, Damaged] = {}
+        ids = backup_ids(target)
+        found = list(map(self._read, ids[:1]))  # msgspec must not first meet a type in two threads
+        with Pool() as pool:
+            found += pool.map(self._read, ids[1:])
+        self.backups = sorted(filter(None, found), key=lambda one: (_order(one), one.id))
+
+    @property
+    def clusters(self) -> list[str]:
+        """Those that backups name; the one of the newest is last."""
+        newest_first = (one.cluster for one in reversed(self.backups) if one.cluster)
+        return list(dict.fromkeys(newest_first))[::-1]
+
+    def next_order(self) -> tuple[str, int]:
+        """The `order` of a backup that follows all these."""
+        after, number = max(map(_order, self.backups), default=("", 0))
+        return after, number + 1
+
+    def cluster_named(self, start: str) -> str:
+        """The only cluster whose id begins with a text. Raises BadInput."""
+        found = [one for one in self.clusters if start and one.startswith(start)]
+        if len(found) != 1:
+            many = "several clusters" if found else "no cluster"
+            raise BadInput(
+                f"{self._target.name} has backups of {many} whose id begins with {start!r}; see "
+                "`peerdisco backup list`"
+            )
+        return found[0]
+
+    def of(self, cluster: str) -> list[Backup]:
+        """The backups of a cluster; for "", that of the newest backup with each set of patterns."""
+        newest = {one.series: one for one in self.backups}
+        wanted = {cluster} if cluster else {self._owners[one.id] for one in newest.values()}
+        return [one for one in self.backups if self._owners[one.id] in wanted]
+
+    def _read(self, backup: str) -> Backup | None:
+        try:
+            with suppress(Missing):  # pruned meanwhile
+                return Manifest(self._target, backup).backup()
+        except Damaged as error:
+            self.damaged[backup] = error
+        return None
+
+    @cached_property
+    def _owners(self) -> dict[str, str]:
+        """The cluster of each backup. For one without a name stands the id of its last backup."""
+        owners = {one.id: one.cluster for one in self.backups}
+        following: dict[object, dict[str, str]] = {}
+        for one in reversed(self.backups):
+            later = following.setdefault(one.series, {})
+            if not one.cluster:
+                heirs = [owner for owner, other in later.items() if self._continues(other, one)]
+                owners[one.id] = heirs[0] if len(heirs) == 1 else one.id
+            later[owners[one.id]] = one.id
+        return owners
+
+    def _continues(self, later: str, earlier: Backup) -> bool:
+        with suppress(Damaged, Missing):
+            known = {mark for tag in Manifest(self._target, later).tags() for mark in _marks(tag)}
+            tags = Manifest(self._target, earlier.id).tags()
+            return 2 * sum(not known.isdisjoint(_marks(tag)) for tag in tags) > earlier.tags
+        return False
+
+
+def dwarfs(earlier: Backup, later: Backup) -> bool:
+    """Whether a later backup is too small to stand for an earlier one."""
+    return earlier.tags > SHRINKAGE_MAX * later.tags or earlier.bytes > SHRINKAGE_MAX * later.bytes
+
+
+def contents(backup: Backup) -> str:
+    """Its id and size, for messages."""
+    from peerdisco_webui.present import size
+
+    return f"{backup.id} ({plural(backup.tags, 'tag')}, {size(backup.bytes)})"
+
+
+def expired(
+    backups: Sequence[Backup], keep: int | None, older_than_s: float | None
+) -> tuple[list[Backup], list[Backup]]:
+    """Of one cluster's backups: those beyond both limits, and those that only their size spares.
+
+    Backups with other patterns do not replace each other, nor does an incomplete one replace the
+    last complete one.
+    """
+    now = datetime.now(UTC)
+    staying: dict[object, list[Backup]] = {}
+    gone, large = [], []
+    for one in reversed(backups):
+        later = staying.setdefault(one.series, [])
+        is_young = older_than_s is not None and (
+            (now - start_of(one.id)).total_seconds() <= older_than_s
+        )
+        is_last_complete = not one.problems and all(other.problems for other in later)
+        if len(later) < (keep or 1) or is_young or is_last_complete:
+            later.append(one)
+        elif all(dwarfs(one, other) for other in later):
+            later.append(one)
+            large.append(one)
+        else:
+            gone.append(one)
+    return gone, large
+
+
+def _order(backup: Backup) -> tuple[str, int]:
+    return backup.order or (backup.id, 0)
+
+
+def _marks(tag: SavedTag) -> list[int]:
+    """What two versions of a tag have in common, but hardly two tags of different clusters."""
+    return [hash((tag.name, data)) for data in tag.blobs or tag.urls]

@@ -1,0 +1,160 @@
+"""`ObjectStore`: a `Store` without folders or renaming, where a file appears whole or not at all.
+
+The libraries of such stores imitate folders, at a price: they create buckets, ask about what is
+above a prefix, take errors for absence, and ignore deletions that fail. Here only what the store
+really has is used, so a key needs rights below its prefix alone, and errors are the store's own.
+
+Next: `s3.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any
+
+from peerdisco.stores.store import NewFile, Store
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+REQUESTS_MAX = 32
+"""How many are under way at once."""
+
+
+class NoBucket(FileNotFoundError):
+    """The bucket of a URL does not exist."""
+
+
+class Upload(NewFile):
+    """An object, which exists once it is closed. `ended` is called when it is, or never will be."""
+
+    def __init__(self, file: Any, ended: Callable[[], None] = lambda: None) -> None:
+        super().__init__(file, ended)
+
+    def write(self, data: ReadableBuffer, /) -> None:
+        with self._or_discarded():
+            self._file.write(data)
+
+    def close(self) -> None:
+        with self._or_discarded():
+            self._file.close()
+        self._end()
+
+    def discard(self) -> None:
+        with suppress(Exception):
+            self._file.discard()
+        self._file.closed = True  # fsspec would complete it when it is collected
+        self._end()
+
+    def _end(self) -> None:
+        with suppress(Exception):  # whoever clears the folder says what stays, and why
+            self._remove()
+
+    @contextmanager
+    def _or_discarded(self) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            # An upload that has begun is not found when somebody has aborted it.
+            has_begun = getattr(self._file, "mpu", None) or getattr(self._file, "location", None)
+            self.discard()
+            if isinstance(error, FileNotFoundError) and not has_begun:
+                raise _no_bucket(self._file.path) from error
+            raise
+
+
+class ObjectStore(Store):
+    """Its file system is asynchronous."""
+
+    def create(self, path: str) -> NewFile:
+        return self._upload(path, path)
+
+    @contextmanager
+    def writing(self, path: str, scratch: str) -> Iterator[NewFile]:
+        file = self._upload(path, scratch)
+        try:
+            yield file
+        except BaseException:
+            file.discard()
+            raise
+        file.close()
+
+    def put(self, source: str) -> None:
+        try:
+            super().put(source)
+        except FileNotFoundError as error:
+            raise _no_bucket(self.root) from error
+
+    def move(self, paths: Mapping[str, str]) -> dict[str, Exception]:
+        """It copies. A source that cannot be deleted then stays, which is no error."""
+        ends = self._at_once(lambda source: self._copy(source, paths[source]), paths)
+        self._delete({source: end for source, end in ends.items() if isinstance(end, str)})
+        return {source: end for source, end in ends.items() if isinstance(end, Exception)}
+
+    def remove(self, paths: Sequence[str]) -> None:
+        if errors := self._delete(dict.fromkeys(paths, "")):
+            raise errors[0]
+
+    def remove_empty(self, folder: str) -> None:
+        """There are no folders."""
+
+    def _upload(self, path: str, scratch: str) -> NewFile:
+        del scratch
+        return Upload(self._system.open(self._path(path), "wb"))
+
+    def _listed(self, path: str) -> list[Any]:
+        found = list(self._system.ls(path, detail=True))
+        # An object is listed as itself; an empty one may stand for a folder.
+        if any(one["name"] == path and one["type"] == "file" and one["size"] for one in found):
+            raise NotADirectoryError(f"{path} is a file")
+        return found
+
+    @contextmanager
+    def _reading(self, path: str) -> Iterator[None]:
+        """AWS says "forbidden" of a missing object to a key that may not list the whole bucket."""
+        try:
+            yield
+        except PermissionError:
+            folder, _, name = path.rpartition("/")
+            if name not in self.names(folder):
+                raise FileNotFoundError(f"{self._path(path)} does not exist") from None
+            raise
+
+    async def _copy(self, source: str, target: str) -> str:
+        """Returns the version of the source, if it has one that should not be kept."""
+        await self._system._cp_file(self._path(source), self._path(target))
+        return ""
+
+    def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
+        """Delete objects, for good those with a version if that is allowed; the errors."""
+        ends = self._at_once(lambda path: self._system._rm_file(self._path(path)), versions)
+        errors = (end for end in ends.values() if isinstance(end, Exception))
+        return [error for error in errors if not isinstance(error, FileNotFoundError)]
+
+    def _at_once(
+        self, call: Callable[[str], Awaitable[Any]], paths: Iterable[str]
+    ) -> dict[str, Any]:
+        """The result or the error of a request about each path."""
+        from fsspec.asyn import sync
+
+        waiting, ends = iter(paths), {}
+
+        async def work() -> None:
+            for path in waiting:
+                try:
+                    ends[path] = await call(path)
+                except Exception as error:
+                    ends[path] = error
+
+        async def run() -> None:
+            await asyncio.gather(*(work() for _ in range(REQUESTS_MAX)))
+
+        sync(self._system.loop, run)
+        self._system.invalidate_cache()
+        return ends
+
+
+def _no_bucket(path: str) -> NoBucket:
+    return NoBucket(f"the bucket {path.partition('/')[0]} does not exist: create it first")

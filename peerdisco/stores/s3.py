@@ -1,0 +1,110 @@
+"""`S3Store`: what S3 adds to an `ObjectStore`: fewer requests, versions, and unfinished uploads.
+
+A large object is uploaded in parts, which are billed until the upload is completed or aborted. No
+listing shows them, and to ask for uploads needs a right on the whole bucket. So a small object, a
+*note*, names each upload while it lasts, and whoever removes a note aborts its upload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from peerdisco.stores.objects import REQUESTS_MAX, ObjectStore, Upload
+from peerdisco.stores.store import NewFile
+
+NOTE = ".upload"
+"""Ends the name of a note."""
+DELETIONS_MAX = 1000
+"""S3's limit for one request."""
+
+
+class S3Store(ObjectStore):
+    """Its file system is that of s3fs."""
+
+    def __init__(self, system: Any, root: str) -> None:
+        settings = {"max_pool_connections": REQUESTS_MAX, **system.config_kwargs}
+        options = {**system.storage_options, "config_kwargs": settings}
+        super().__init__(type(system)(**options), root)
+
+    def put(self, source: str) -> None:
+        try:
+            super().put(source)
+        except (KeyboardInterrupt, SystemExit):  # s3fs aborts its upload only after errors
+            key = self._object("")["Key"]
+            self._abort_listed(key, exact=True)
+            raise
+
+    def remove(self, paths: Sequence[str]) -> None:
+        for note in paths:
+            if note.endswith(NOTE):
+                with suppress(FileNotFoundError):  # the note, or its upload
+                    upload, _, path = self.read(note).decode().partition("\n")
+                    self._abort(self._object(path)["Key"], upload)
+        super().remove(paths)
+
+    def abort_uploads(self, folder: str) -> None:
+        self.remove([f"{folder}/{name}" for name in self.names(folder) if name.endswith(NOTE)])
+        self._abort_listed(self._object(folder)["Key"] + "/", exact=False)
+
+    def _upload(self, path: str, scratch: str) -> NewFile:
+        file = self._system.open(self._path(path), "wb")
+        begin, notes = file._initiate_upload, []
+
+        def begin_and_note() -> None:
+            begin()
+            if file.mpu:
+                notes.append(scratch + NOTE)
+                text = f"{file.mpu['UploadId']}\n{path}"
+                self._system.pipe_file(self._path(notes[0]), text.encode())
+
+        file._initiate_upload = begin_and_note  # the hook of fsspec's files
+        return Upload(file, lambda: self.remove(notes) if notes else None)
+
+    async def _copy(self, source: str, target: str) -> str:
+        """Without first asking for the size, as s3fs does: above 5 GB it needs an upload."""
+        call = self._system._call_s3
+        with suppress(OSError):
+            copy = await call(
+                "copy_object", CopySource=self._object(source), **self._object(target)
+            )
+            if "VersionId" in copy and "CopySourceVersionId" not in copy:  # as MinIO answers
+                return str((await call("head_object", **self._object(source))).get("VersionId", ""))
+            return str(copy.get("CopySourceVersionId", ""))
+        return await super()._copy(source, target)
+
+    def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
+        """Many with one request. What that leaves is tried by itself, which says why it fails."""
+        left, paths = dict(versions), list(versions)
+        for start in range(0, len(paths), DELETIONS_MAX):
+            keys = {
+                self._object(path)["Key"]: path for path in paths[start : start + DELETIONS_MAX]
+            }
+            objects = [
+                {"Key": key, "VersionId": versions[path]} if versions[path] else {"Key": key}
+                for key, path in keys.items()
+            ]
+            with suppress(OSError):  # not every store knows this request
+                for one in self._call("delete_objects", Delete={"Objects": objects}, of="Deleted"):
+                    left.pop(keys.get(one["Key"], ""), None)
+        return super()._delete(left)
+
+    def _abort_listed(self, key: str, *, exact: bool) -> None:
+        """Abort uploads that have no note, if the store lists them to this user."""
+        with suppress(OSError):
+            for one in self._call("list_multipart_uploads", Prefix=key, of="Uploads"):
+                if one["Key"] == key or not exact:
+                    self._abort(one["Key"], one["UploadId"])
+
+    def _abort(self, key: str, upload: str) -> None:
+        self._call("abort_multipart_upload", Key=key, UploadId=upload)
+
+    def _call(self, method: str, of: str = "", **arguments: object) -> list[Any]:
+        """A request about the bucket; the list in its answer that `of` names."""
+        answer = self._system.call_s3(method, Bucket=self._object("")["Bucket"], **arguments)
+        return list(answer.get(of, ()))
+
+    def _object(self, path: str) -> dict[str, str]:
+        bucket, key, _ = self._system.split_path(self._path(path))
+        return {"Bucket": bucket, "Key": key}

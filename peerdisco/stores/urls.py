@@ -1,0 +1,49 @@
+"""From a URL to its file system, for reading, or to its `Store`, for writing.
+
+Functions raise ImportError without fsspec or the library of the URL, and whatever that raises.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from peerdisco.stores.objects import ObjectStore
+from peerdisco.stores.s3 import S3Store
+from peerdisco.stores.store import Store
+from peerdisco_common.urls import OBJECT_STORES, S3, split_chain
+
+
+def locate(url: str) -> tuple[Any, str]:
+    """The file system of a URL, and the path there."""
+    from fsspec.core import url_to_fs  # programs and nodes may do without
+
+    if "::" not in url or split_chain(url)[1]:
+        system, path = url_to_fs(url)
+        return system, path
+    system = url_to_fs(url.partition("::")[0])[0]
+    return system, system._strip_protocol(url)
+
+
+def open_store(url: str) -> Store:
+    """The files below a URL."""
+    from fsspec.implementations.cached import CachingFileSystem
+
+    system, path = locate(url)
+    inner = system.fs if isinstance(system, CachingFileSystem) else system
+    if _speaks(inner, S3):
+        return S3Store(inner, path)
+    return ObjectStore(inner, path) if _speaks(inner, OBJECT_STORES) else Store(system, path)
+
+
+def is_encoded(info: Mapping[str, Any]) -> bool:
+    """Whether a store unpacks an object when it is read, so that its listed size says nothing."""
+    azure = getattr(info.get("content_settings"), "content_encoding", None)
+    return (info.get("contentEncoding") or azure or "identity") != "identity"
+
+
+def _speaks(system: Any, schemes: Sequence[str]) -> bool:
+    """Whether a file system is the usual one of one of these schemes, or is derived from it."""
+    protocols = (vars(kind).get("protocol") for kind in type(system).__mro__)
+    names = (name for one in protocols for name in (one if isinstance(one, tuple) else [one]))
+    return bool(system.async_impl) and any(name in schemes for name in names)

@@ -1,0 +1,84 @@
+"""Which backup replaces which: never across clusters, by a clock, or with much less in it."""
+
+import tempfile
+
+import pytest
+
+from peerdisco import Backups, BadInput
+from peerdisco.client.backup.blob_files import blob_path
+from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.history import History
+from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
+from peerdisco_dht.blobs.identity import chunk_list_of
+
+
+@pytest.fixture
+def backups(tmp_path, monkeypatch):
+    monkeypatch.setenv("PEERDISCO", "not an address")  # no cluster is this program's own
+    return Backups(tmp_path)
+
+
+@pytest.fixture
+def make(tmp_path):
+    """A backup on a day of the clock; without a cluster, as release 0.3.0 has made it."""
+
+    def made(day, cluster, **tags):
+        target = Target(tmp_path)
+        with tempfile.TemporaryFile() as spool:
+            manifest = ManifestWriter(spool)
+            for name, content in tags.items():
+                blob, size = chunk_list_of(content).id, len(content)
+                target.write(blob_path(blob, size), [content])
+                urls = ((f"blob:{blob}",),)
+                manifest.add(SavedTag(name=name, version=1, urls=urls, blobs={blob: size}))
+            backup = Backup(
+                id=f"202601{day:02}T000000.000Z-0000",
+                tags=len(tags),
+                bytes=sum(map(len, tags.values())),
+                cluster=cluster,
+                order=History(target).next_order() if cluster else None,
+            )
+            manifest.write(target, backup)
+        return backup.id
+
+    return made
+
+
+def test_the_newest_is_the_last_one_whatever_the_clocks_said(backups, make):
+    made = [make(20, "", a=b"1"), make(9, "aa", a=b"1"), make(5, "aa", a=b"2")]
+    assert made == [one.id for one in backups.list()]
+    assert made[2] == backups.verify().backup
+    assert sorted(made[:2]) == backups.prune(keep=1).removed
+
+
+def test_limits_apply_to_one_cluster_which_must_be_known(backups, make):
+    ours, theirs = [make(1, "aa", a=b"1"), make(2, "aa", a=b"2")], [make(3, "bb", a=b"3")]
+    theirs.append(make(4, "bb", a=b"4"))
+    with pytest.raises(BadInput, match="clusters aa, bb: name one with --cluster"):
+        backups.prune(keep=1)
+    with pytest.raises(BadInput, match="no cluster whose id begins with 'c'"):
+        backups.prune(keep=1, cluster="c")
+    pruned = backups.prune(keep=1, cluster="a")
+    assert (ours[:1], theirs) == (pruned.removed, pruned.others)
+    assert ours[1] == backups.verify(cluster="aa").backup
+
+
+@pytest.mark.parametrize("small", [{"a": b"1234"}, {"a": b"", "b": b"", "c": b"1"}])
+def test_a_much_smaller_backup_does_not_displace_the_last_full_one(backups, make, small):
+    full = [make(day, "aa", a=b"1", b=b"2", c=b"3") for day in (1, 2)]
+    later = [make(day, "aa", **small) for day in (3, 4)]
+    with pytest.warns(UserWarning, match=f"{full[1]} .* stays"):
+        assert [full[0], later[0]] == backups.prune(keep=1).removed
+    with pytest.warns(UserWarning, match=f"much smaller than {full[1]}"):
+        backups.verify()
+    assert [full[1]] == backups.prune(full[1]).removed
+
+
+@pytest.mark.parametrize("cluster", ["aa", ""])
+def test_backups_without_a_cluster_are_pruned_only_for_one_with_their_data(backups, make, cluster):
+    ours = make(1, "", a=b"1", b=b"2", c=b"3")
+    theirs = [make(day, "", a=b"7", b=b"8", c=b"3") for day in (2, 3)]
+    make(4, cluster, a=b"1", b=b"2", c=b"4")
+    pruned = backups.prune(keep=1)
+    assert ([ours], theirs) == (pruned.removed, pruned.others)
+    assert 3 == backups.verify(theirs[0]).tags
