@@ -378,10 +378,6 @@ async def read_spec(pack: bytes, pythons: Callable[[], Iterable[str]] = tuple) -
     return spec
 
 
-# msgspec analyses a type at its first use, and crashes if another thread uses it meanwhile.
-msgspec.msgpack.Decoder(Header)
-
-
 def _header(data: bytes) -> Header:
     source = _CountingReader(data)
     try:

@@ -39,10 +39,8 @@ class History:
     def __init__(self, target: Target) -> None:
         self._target = target
         self.damaged: dict[str, Damaged] = {}
-        ids = backup_ids(target)
-        found = list(map(self._read, ids[:1]))  # msgspec must not first meet a type in two threads
         with Pool() as pool:
-            found += pool.map(self._read, ids[1:])
+            found = list(pool.map(self._read, backup_ids(target)))
         self.backups = sorted(filter(None, found), key=lambda one: (_order(one), one.id))
 
     @property
