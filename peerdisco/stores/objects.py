@@ -87,10 +87,11 @@ class ObjectStore(Store):
         except FileNotFoundError as error:
             raise _no_bucket(self.root) from error
 
-    def move(self, paths: Mapping[str, str]) -> dict[str, Exception]:
+    def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
         """It copies. A source that cannot be deleted then stays, which is no error."""
         ends = self._at_once(lambda source: self._copy(source, paths[source]), paths)
-        self._delete({source: end for source, end in ends.items() if isinstance(end, str)})
+        copied = {source: end for source, end in ends.items() if isinstance(end, str)}
+        self._delete(copied if temporary else dict.fromkeys(copied, ""))
         return {source: end for source, end in ends.items() if isinstance(end, Exception)}
 
     def remove(self, paths: Sequence[str]) -> None:

@@ -103,8 +103,12 @@ class Store:
         """Copy a file of this machine to the URL itself."""
         self._system.put_file(source, self.root)
 
-    def move(self, paths: Mapping[str, str]) -> dict[str, Exception]:
-        """Move each source to its target; for those that were not moved, an error."""
+    def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
+        """Move each source to its target; for those that were not moved, an error.
+
+        Of a `temporary` source, which was written only once, no version is kept.
+        """
+        del temporary
         for number, (source, target) in enumerate(paths.items()):
             try:
                 self._rename(source, target)

@@ -179,9 +179,7 @@ class Folder:
             moved = {
                 name: f"{self._own}/{parts[name]}" for name in self._names("") if name in parts
             }
-            errors = self._store.move(moved)
-            # A bucket with versions has two of a part that two attempts have copied.
-            self._store.remove([name for name in moved if name not in errors])
+            self._store.move(moved, temporary=False)  # two attempts may have copied a part
 
     def _require(self, wanted: Sequence[str], found: Sequence[str]) -> None:
         if missing := set(wanted) - set(found):
