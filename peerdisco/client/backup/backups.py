@@ -18,6 +18,7 @@ from peerdisco.client.backup.folders import Target
 from peerdisco.client.backup.history import History, contents, dwarfs, expired
 from peerdisco.client.backup.manifests import (
     Backup,
+    Damaged,
     Manifest,
     SavedTag,
     choose,
@@ -108,6 +109,8 @@ class Backups:
         """
         selection = Selection.of(patterns, exclude)
         chosen = self._choose(backup, cluster, lambda: _id_of(_files(peer)), must_know=True)
+        if backup is None and cluster is None:
+            self._check_foreign(chosen, _id_of(_files(peer)), overwrite=overwrite)
         tally = Tally(chosen, progress)
         Restorer(
             files=_files(peer),
@@ -167,7 +170,13 @@ class Backups:
         named = [backups] if isinstance(backups, str) else backups
         ids, others = {choose(self._target, one) for one in named}, set[str]()
         if keep is not None or older_than_s is not None:
-            own = history.of(self._meant(history, cluster, self._own_cluster, must_know=True))
+            meant = self._meant(history, cluster, self._own_cluster, must_know=True)
+            if cluster is None and meant and self._own_cluster() not in ("", meant):
+                raise BadInput(
+                    f"the backups in {self._target.name} are those of another cluster than the one "
+                    f"that is reached here; to prune them, pass --cluster {meant}"
+                )
+            own = history.surely_of(meant)
             gone, large = expired([one for one in own if one.id not in ids], keep, older_than_s)
             ids.update(one.id for one in gone)
             others = {one.id for one in history.backups} - {one.id for one in own} - ids
@@ -179,6 +188,21 @@ class Backups:
         pruned = upkeep.prune(self._target, sorted(ids), dry_run=dry_run)
         pruned.others = sorted(others)
         return pruned
+
+    def _check_foreign(self, chosen: str, own: str, *, overwrite: bool) -> None:
+        """Warn of another cluster's backup if this one may have its own, which name no cluster."""
+        if (theirs := Manifest(self._target, chosen).backup().cluster) in ("", own):
+            return
+        history = self._history()
+        known = history.of(theirs)
+        if unknown := [one.id for one in history.backups if not one.cluster and one not in known]:
+            message = (
+                f"the newest backup, {chosen}, is of another cluster, and {unknown[-1]} may be of "
+                "this one: choose with --backup; see `peerdisco backup list`"
+            )
+            if overwrite:
+                raise BadInput(message)
+            warn(message)
 
     def _history(self) -> History:
         history = History(self._target)
@@ -236,6 +260,8 @@ class Backups:
         """All, the oldest first: `id`, `cluster`, `patterns`, `tags`, `bytes`, `problems`."""
         history = History(self._target)
         for _, error in sorted(history.damaged.items()):
+            if not isinstance(error, Damaged):
+                raise error
             warn(str(error))
         return history.backups
 
@@ -244,7 +270,8 @@ def _warn_of_others(own: list[Backup], backups: list[Backup]) -> None:
     """Name the backups that have what the newest of a cluster lacks."""
     newest = own[-1]
     see = "see `peerdisco backup list`"
-    unlike = [one.id for one in own if one.series != newest.series]
+    perhaps_own = (one for one in backups if one.cluster in ("", newest.cluster))
+    unlike = [one.id for one in perhaps_own if one.series != newest.series]
     if unlike and (newest.patterns or newest.exclude):
         warn(
             f"the newest backup, {newest.id}, has only {newest.selection}; for other tags, "
@@ -252,9 +279,10 @@ def _warn_of_others(own: list[Backup], backups: list[Backup]) -> None:
         )
     alike = [one for one in backups if one.series == newest.series]
     if larger := [one for one in alike if dwarfs(one, newest)]:
+        whose = "" if larger[-1] in own else " of another or an unknown cluster"
         warn(
-            f"the newest backup, {contents(newest)}, is much smaller than {contents(larger[-1])}; "
-            f"for that one, give its id: {see}"
+            f"the newest backup, {contents(newest)}, is much smaller than {contents(larger[-1])}"
+            f"{whose}; for that one, give its id: {see}"
         )
     elif foreign := [one.id for one in backups if one.cluster not in ("", newest.cluster)]:
         warn(

@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
 
-from peerdisco.client.backup.folders import Missing, Target
+from peerdisco.client.backup.folders import Missing, Target, TargetFailed
 from peerdisco.client.backup.manifests import (
     Backup,
     Damaged,
@@ -20,7 +20,7 @@ from peerdisco.client.backup.manifests import (
     backup_ids,
     start_of,
 )
-from peerdisco.client.errors import BadInput
+from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.parallel import Pool
 from peerdisco_common.plural import plural
 
@@ -38,7 +38,7 @@ class History:
 
     def __init__(self, target: Target) -> None:
         self._target = target
-        self.damaged: dict[str, Damaged] = {}
+        self.damaged: dict[str, PeerdiscoError] = {}
         with Pool() as pool:
             found = list(pool.map(self._read, backup_ids(target)))
         self.backups = sorted(filter(None, found), key=lambda one: (_order(one), one.id))
@@ -52,7 +52,7 @@ class History:
     def next_order(self) -> tuple[str, int]:
         """The `order` of a backup that follows all these."""
         after, number = max(map(_order, self.backups), default=("", 0))
-        return after, number + 1
+        return after, number + len(self.damaged) + 1
 
     def cluster_named(self, start: str) -> str:
         """The only cluster whose id begins with a text. Raises BadInput."""
@@ -71,11 +71,17 @@ class History:
         wanted = {cluster} if cluster else {self._owners[one.id] for one in newest.values()}
         return [one for one in self.backups if self._owners[one.id] in wanted]
 
+    def surely_of(self, cluster: str) -> list[Backup]:
+        """Without its last backups that name no cluster: it may only be a copy of their cluster."""
+        own = self.of(cluster)
+        last = {one.series: one for one in own if cluster and not one.cluster}
+        return [one for one in own if one not in last.values()]
+
     def _read(self, backup: str) -> Backup | None:
         try:
             with suppress(Missing):  # pruned meanwhile
                 return Manifest(self._target, backup).backup()
-        except Damaged as error:
+        except (Damaged, TargetFailed) as error:
             self.damaged[backup] = error
         return None
 
@@ -93,7 +99,7 @@ class History:
         return owners
 
     def _continues(self, later: str, earlier: Backup) -> bool:
-        with suppress(Damaged, Missing):
+        with suppress(Damaged, TargetFailed):
             known = {mark for tag in Manifest(self._target, later).tags() for mark in _marks(tag)}
             tags = Manifest(self._target, earlier.id).tags()
             return 2 * sum(not known.isdisjoint(_marks(tag)) for tag in tags) > earlier.tags
@@ -131,7 +137,7 @@ def expired(
         is_last_complete = not one.problems and all(other.problems for other in later)
         if len(later) < (keep or 1) or is_young or is_last_complete:
             later.append(one)
-        elif all(dwarfs(one, other) for other in later):
+        elif all(dwarfs(one, other) for other in later if one.problems or not other.problems):
             later.append(one)
             large.append(one)
         else:

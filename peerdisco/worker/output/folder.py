@@ -124,7 +124,7 @@ class Folder:
         `parts` has the temporary file of each by its name, and `prepared` returns the one to take
         in its place. `warn` hears of temporary files that stay.
         """
-        before = self.check()
+        before, staged = self.check(), self._names(TEMPORARY)  # later, the next job may be there
         listing = "".join(f"{name}\n" for name in parts).encode()
         try:
             if not self._lists(listing):
@@ -141,7 +141,7 @@ class Folder:
             with self._explained():
                 self._store.remove(some)
             yield
-        for mark in filter(is_mark, self._names(TEMPORARY)):
+        for mark in filter(is_mark, staged):
             try:
                 self._discard(f"{TEMPORARY}/{mark}")
             except WorkerFailed as error:

@@ -22,7 +22,7 @@ def backups(tmp_path, monkeypatch):
 def make(tmp_path):
     """A backup on a day of the clock; without a cluster, as release 0.3.0 has made it."""
 
-    def made(day, cluster, **tags):
+    def made(day, cluster, about=(), **tags):
         target = Target(tmp_path)
         with tempfile.TemporaryFile() as spool:
             manifest = ManifestWriter(spool)
@@ -37,6 +37,7 @@ def make(tmp_path):
                 bytes=sum(map(len, tags.values())),
                 cluster=cluster,
                 order=History(target).next_order() if cluster else None,
+                **dict(about),
             )
             manifest.write(target, backup)
         return backup.id
@@ -48,7 +49,7 @@ def test_the_newest_is_the_last_one_whatever_the_clocks_said(backups, make):
     made = [make(20, "", a=b"1"), make(9, "aa", a=b"1"), make(5, "aa", a=b"2")]
     assert made == [one.id for one in backups.list()]
     assert made[2] == backups.verify().backup
-    assert sorted(made[:2]) == backups.prune(keep=1).removed
+    assert [made[1]] == backups.prune(keep=1).removed
 
 
 def test_limits_apply_to_one_cluster_which_must_be_known(backups, make):
@@ -76,9 +77,36 @@ def test_a_much_smaller_backup_does_not_displace_the_last_full_one(backups, make
 
 @pytest.mark.parametrize("cluster", ["aa", ""])
 def test_backups_without_a_cluster_are_pruned_only_for_one_with_their_data(backups, make, cluster):
-    ours = make(1, "", a=b"1", b=b"2", c=b"3")
-    theirs = [make(day, "", a=b"7", b=b"8", c=b"3") for day in (2, 3)]
-    make(4, cluster, a=b"1", b=b"2", c=b"4")
-    pruned = backups.prune(keep=1)
-    assert ([ours], theirs) == (pruned.removed, pruned.others)
+    ours = [make(day, "", a=b"1", b=b"2", c=b"3") for day in (1, 2)]
+    theirs = [make(day, "", a=b"7", b=b"8", c=b"3") for day in (3, 4)]
+    make(5, cluster, a=b"1", b=b"2", c=b"4")
+    pruned, gone = backups.prune(keep=1), 1 if cluster else 2
+    assert (ours[:gone], ours[gone:] + theirs) == (pruned.removed, pruned.others)
     assert 3 == backups.verify(theirs[0]).tags
+
+
+def test_an_incomplete_backup_does_not_stand_for_the_last_full_one(backups, make):
+    full = make(1, "aa", a=b"1", b=b"2", c=b"3")
+    make(2, "aa", {"problems": {"c": "protected"}}, a=b"1", b=b"2")
+    make(3, "aa", a=b"1")
+    with pytest.warns(UserWarning, match=f"{full} .* stays"):
+        assert [] == backups.prune(keep=2).removed
+
+
+def test_a_backup_of_some_tags_is_not_taken_for_an_older_one_of_all(backups, make):
+    full = make(1, "", a=b"1", b=b"2")
+    make(2, "aa", {"patterns": ("a",)}, a=b"1")
+    with pytest.warns(UserWarning, match=f"has only a; .* such as {full}"):
+        backups.verify()
+
+
+def test_a_cluster_does_not_act_on_the_backups_of_the_only_other_one(backups, make, monkeypatch):
+    monkeypatch.setattr("peerdisco.client.backup.backups._files", lambda _: None)
+    monkeypatch.setattr("peerdisco.client.backup.backups._id_of", lambda _: "bb")
+    ours = make(1, "", b=b"0")
+    make(2, "aa", a=b"1")
+    make(3, "aa", a=b"2")
+    with pytest.raises(BadInput, match="to prune them, pass --cluster aa"):
+        backups.prune(keep=1)
+    with pytest.raises(BadInput, match=f"of another cluster, and {ours} may be of this one"):
+        backups.restore(overwrite=True)
