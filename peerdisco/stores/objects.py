@@ -9,7 +9,6 @@ Next: `s3.py`.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
@@ -138,6 +137,8 @@ class ObjectStore(Store):
         self, call: Callable[[str], Awaitable[Any]], paths: Iterable[str]
     ) -> dict[str, Any]:
         """The result or the error of a request about each path."""
+        import asyncio  # slow to import, and most programs need none
+
         from fsspec.asyn import sync
 
         waiting, ends = iter(paths), {}

@@ -218,7 +218,7 @@ async def test_a_task_lists_the_attempts_that_did_not_help(job, web):
     job.page = TaskList(tasks=(result,), total=1)
     html = await read(web, "/jobs/j/stages/0")
     assert "failed</span> on ada after 3.0 s: &lt;/script&gt;" in html
-    assert '<a href="/api/v1/blobs/b3-1">2.0 kB</a>' in html
+    assert '<a href="/api/v1/blobs/b3-1" title="Download the stored file">2.0 kB</a>' in html
 
 
 @pytest.mark.parametrize(
