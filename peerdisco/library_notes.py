@@ -65,7 +65,9 @@ def _commands(installers: Iterable[str], packages: Sequence[str]) -> str:
     commands = [" ".join((one, *packages)) for one in known if not one.startswith(DEPLOY)]
     if hosts := "".join(one.removeprefix(DEPLOY) for one in known if one.startswith(DEPLOY)):
         commands.insert(0, " --with ".join((DEPLOY + hosts, *packages)))
-    return "; ".join(commands[:NAMES_SHOWN_MAX])
+    shown = "; ".join(commands[:NAMES_SHOWN_MAX])
+    has_pip = known and all(one.endswith(" -m pip install") for one in known)
+    return f"pip install {' '.join(packages)}, with its Python: {shown}" if has_pip else shown
 
 
 def import_note(

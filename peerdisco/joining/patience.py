@@ -1,6 +1,7 @@
 """Tells a seed that is only slow from one that cannot be reached, and waits for the former.
 
-The kernel accepts connections for a busy process, whereas a firewall lets none through.
+The kernel accepts connections for a busy process, whereas a firewall lets none through. And a node
+has its port for UDP too, unlike another program that is silent there.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import itertools
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TypeVar
 
 from peerdisco.addresses import Address, format_address
@@ -46,8 +47,8 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
         if waited_s > PATIENCE_S:
             raise JoinFailed(
                 f"could not join: {names} accepts connections, but has not responded in time for "
-                f"{waited_s:.0f} s. That machine or this one is overloaded, or another program has "
-                "the port: start this node again when both are less busy."
+                f"{waited_s:.0f} s. That machine or this one is overloaded: start "
+                "this node again when both are less busy."
             ) from failure
         logger.warning("seed_is_slow address=%s still_trying=true", names)
 
@@ -64,6 +65,25 @@ async def _watch(seed: Address, slow: list[Address]) -> None:
                 async with asyncio.timeout(PROMPT_S):
                     await writer.start_tls(context)
             except TimeoutError:
-                slow.append(seed)
+                if await _takes_datagrams(seed):
+                    slow.append(seed)
             finally:
                 writer.transport.abort()
+
+
+async def _takes_datagrams(seed: Address) -> bool:
+    """Whether its machine does not refuse one. A node drops it unread."""
+    refused = asyncio.Event()
+
+    class Probe(asyncio.DatagramProtocol):
+        def error_received(self, exc: Exception) -> None:
+            if isinstance(exc, ConnectionRefusedError):
+                refused.set()
+
+    loop = asyncio.get_running_loop()
+    transport, _ = await loop.create_datagram_endpoint(Probe, remote_addr=seed)
+    with closing(transport), suppress(TimeoutError):
+        transport.sendto(b"\0")
+        async with asyncio.timeout(PROMPT_S):
+            await refused.wait()
+    return not refused.is_set()

@@ -79,8 +79,9 @@ def test_a_job_fails_until_its_library_is_installed_and_then_runs_only_there(sit
         print(set(job.result()))
     """
     site.install("alpha", client="1.0")
-    advice = "one, two cannot import alpha (package py-alpha). Install it there ("
-    assert f"{advice}{sys.executable} -m pip install py-alpha==1.0)" in site.run(program)[1]
+    advice = "one, two cannot import alpha (package py-alpha). Install it there (pip install py-a"
+    assert advice in (said := site.run(program)[1])
+    assert f"with its Python: {sys.executable} -m pip install py-alpha==1.0)" in said
     site.install("alpha", two="1.0")
     assert ("{('two', '1.0')}\n", "") == site.run(program)
 

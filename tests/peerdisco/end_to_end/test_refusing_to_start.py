@@ -123,9 +123,7 @@ def test_a_forged_or_expired_token_is_refused_by_the_cluster(three, new, peerdis
 
 
 def test_an_unresponsive_address_is_reported_in_time(three, new, peerdisco):
-    """With a full backlog the port drops what arrives, like a firewall."""
-    with socket.create_server((HOST, 0), backlog=0) as deaf, socket.socket() as waiting:
-        waiting.connect((HOST, port := deaf.getsockname()[1]))
+    with taken(socket.SOCK_STREAM) as port:
         token = join_token_of(three[0]).partition("@")[0] + f"@{HOST}:{port}"
         started = time.monotonic()
         done = peerdisco(*new.options("--join", token), code=UNREACHABLE)
