@@ -67,6 +67,10 @@ class Upload(NewFile):
 class ObjectStore(Store):
     """Its file system is asynchronous."""
 
+    def missing_bucket(self) -> str:
+        """Writing creates none, and raises NoBucket."""
+        return ""
+
     def create(self, path: str) -> NewFile:
         return self._upload(path, path)
 

@@ -79,6 +79,11 @@ class Store:
         with self._reading(path):
             return bytes(self._system.cat_file(self._path(path)))
 
+    def missing_bucket(self) -> str:
+        """The bucket that writing would create, if this is a store of an unknown kind."""
+        bucket = self.root.partition("/")[0]
+        return bucket if bucket and not self._system.exists(bucket) else ""
+
     def create(self, path: str) -> NewFile:
         """A file for writing."""
         file = self._system.open(self._with_folder(path), "wb")

@@ -19,7 +19,7 @@ from typing import IO, TYPE_CHECKING, BinaryIO, Protocol
 
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.stores.objects import NoBucket
-from peerdisco.stores.store import NewFile
+from peerdisco.stores.store import NewFile, Store
 from peerdisco.stores.urls import open_store
 from peerdisco_common.urls import FILE, file_path
 
@@ -102,8 +102,10 @@ class Target:
                 writing.close()
 
     def touch(self, path: str) -> None:
-        """Create an empty file."""
+        """Create an empty file. All work on a target begins so."""
         with self.errors("write", path):
+            if isinstance(self._folder, Store) and (bucket := self._folder.missing_bucket()):
+                raise BadInput(f"{bucket} does not exist: create it first")
             self._folder.create(path).close()
 
     def remove(self, path: str) -> None:

@@ -439,6 +439,20 @@ def test_a_missing_disk_is_not_replaced_by_a_folder(files, own, tmp_path):
         Backups(tmp_path / "disk/backups").create(own, peer=files.cluster)
 
 
+def test_a_store_of_an_unknown_kind_gets_no_new_bucket(files, own, monkeypatch):
+    from fsspec.implementations.memory import MemoryFileSystem
+    from fsspec.registry import _registry
+
+    class Buckets(MemoryFileSystem):
+        protocol = "buckets"
+        _strip_protocol = classmethod(lambda _, path: path.removeprefix("buckets://"))
+
+    monkeypatch.setitem(_registry, "buckets", Buckets)
+    push(files, own, b"x")
+    with pytest.raises(BadInput, match="mistyped does not exist"):
+        Backups("buckets://mistyped/backups").create(own, peer=files.cluster)
+
+
 def contents(folder):
     paths = (path for path in folder.rglob("*") if path.is_file())
     return {str(path.relative_to(folder)): path.read_bytes() for path in paths}
