@@ -18,8 +18,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 
+from peerdisco.spec.written_output import TEMPORARY, mark_of, part_names
 from peerdisco.worker.output.folder import Folder
-from peerdisco.written_output import TEMPORARY, mark_of, part_names
 from tests.minio import BUCKET, PREFIX, SECRET, TEAM, minio, variables
 
 PLACE = f"{BUCKET}/{PREFIX}/out"

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, Output, Stage
-from peerdisco.output_index import DATA, INDEX, Entry, count_of, entry_at
+from peerdisco.spec.output_index import DATA, INDEX, Entry, count_of, entry_at
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, field
 
-from peerdisco.addresses import Address
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
+from peerdisco_common.addresses import Address
 
 LOOPBACK = "127.0.0.1"
 TASK_MEMORY_BYTES = 256 << 20

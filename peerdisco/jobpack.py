@@ -21,9 +21,6 @@ from typing import IO, Any, NamedTuple, cast
 
 import msgspec
 
-from peerdisco import limits
-from peerdisco.foreign import DISCO_PACK
-from peerdisco.job_options import AUTO, Destination, sent_to, wire_version
 from peerdisco.messages import (
     AUTO_LABELS_MIN,
     BLOCK_LOGGED_BYTES_MAX,
@@ -42,9 +39,11 @@ from peerdisco.program.libraries import Imports, imports_of, libraries_of, merge
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.program.pickling import Contents, pickled
 from peerdisco.program.pickling import Unpicklable as Unpicklable
-from peerdisco.resources import check_resources, resources_of, wire_of_stages
-from peerdisco.splits import SPLITS_MAX
-from peerdisco.written_output import shown
+from peerdisco.spec import limits
+from peerdisco.spec.job_options import AUTO, DISCO_PACK, Destination, sent_to, wire_version
+from peerdisco.spec.resources import check_resources, resources_of, wire_of_stages
+from peerdisco.spec.splits import SPLITS_MAX
+from peerdisco.spec.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import BLOB, split_token
 

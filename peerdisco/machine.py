@@ -5,23 +5,28 @@ virtualise is passed in as one frozen value, `Machine`: files, the metadata stor
 randomness, transport security and the calendar. `peerdisco.host` makes the real one;
 `peerdisco_sim` makes a simulated one, and the node cannot tell them apart.
 
-This module holds only the interfaces. Start reading the real side in `peerdisco/host/`.
+This module holds the interfaces. Start reading the real side in `peerdisco/host/`.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import random
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from peerdisco.addresses import Address
 from peerdisco.messages import Environment, Library
-from peerdisco.resources import Variables
+from peerdisco.spec.resources import Variables
+from peerdisco_common.addresses import Address
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
 
 T = TypeVar("T")
+C = TypeVar("C", bound="DataclassInstance")
 Write = tuple[bytes, bytes | None]
 """One change of a store: a key and its new value, or None to delete the key."""
 
@@ -98,7 +103,7 @@ class Disk(Protocol):
         """How full the file system is.
 
         Commits and small files still work when it is full, as long as the metadata's reserve
-        lasts (`peerdisco/disk_space.py`).
+        lasts (`peerdisco/spec/disk_space.py`).
         """
 
 
@@ -473,12 +478,12 @@ class Machine:
             private key (both raw 32 bytes).
         from_own_user: Whether a local connection belongs to root or to the user that runs the node,
             given the addresses of its client and its server.
-        setting: Looks up the value of a setting; see `peerdisco.overrides`.
+        setting: Looks up the value of a setting; see `with_overrides`.
         own_host: The machine's current address, given its previous one; polled regularly.
         environments: Builds and keeps the environments of jobs.
         installation: The libraries of all other jobs.
         installer: The command that adds to those; see `host/installer.py`.
-        platform: Decides which wheels run here; see `host/own_platform.py`.
+        platform: Decides which wheels run here; see `host/hardware/own_platform.py`.
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
         meter: CPU and memory of the node and its tasks.
@@ -514,3 +519,24 @@ class Machine:
     start_exporter: StartExporter = no_exporter
     deployer: Deployer | None = None
     pack_installer: Callable[[], AsyncGenerator[bytes, None]] = no_installer
+
+
+def with_overrides(setting: SettingLookup, component: str, config: C) -> C:
+    """A configuration with each number, also in nested ones, replaced by its setting.
+
+    The setting is named like `raft.append_bytes_max`. A value keeps its type. The
+    configuration itself rejects conflicting values.
+    """
+    changes: dict[str, object] = {}
+    for one in dataclasses.fields(config):
+        name, value = f"{component}.{one.name}", getattr(config, one.name)
+        if dataclasses.is_dataclass(value) and not isinstance(value, type):
+            chosen: object = with_overrides(setting, name, value)
+        elif type(value) in (int, float):
+            chosen = setting(name, value)
+        else:
+            continue
+        if chosen is not value:
+            assert type(chosen) is type(value), f"{name} is a {type(value).__name__}"
+            changes[one.name] = chosen
+    return dataclasses.replace(config, **changes) if changes else config

@@ -11,7 +11,7 @@ import enum
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 
-from peerdisco.error_groups import ErrorGroup
+from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.codec import Message
 
 INPUTS_MAX = 100_000
@@ -133,12 +133,12 @@ class RunOptions(Message, frozen=True, array_like=True):
 
 
 KEYS_APART = "rows that a join should match may never meet"
-"""Begins a task's warning that clients always show; see `worker/key_kinds.py`."""
+"""Begins a task's warning that clients always show; see `worker/inputs/key_kinds.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
 """So do these; see `execution/reusing.py`."""
 FILES_LEFT = "items have left files in their working directory"
-"""Begins another; see `worker/item_files.py`."""
+"""Begins another; see `worker/items/files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
 """Likewise; see `dataflow/columns/parquet.py`."""
 FIRST_ITEMS = 100
@@ -195,7 +195,7 @@ class Block(Message, frozen=True, array_like=True):
 
 
 class Batch(Message, frozen=True, array_like=True):
-    """The items of one task, which are in one block; see `coordination/state/batches.py`.
+    """The items of one task, which are in one block; see `coordination/scheduling/batches.py`.
 
     Attributes:
         first: The number of the first one within the job.
@@ -355,7 +355,7 @@ class JobSpec(Message, frozen=True, array_like=True):
         input_names: For each input its name in `Job.run(inputs=...)`; empty without names.
         splits: The files that become several inputs, also if a tag lists them, each with the name
             of its input and its URL. Below wire 3 this is ignored, and each file is one input.
-        by_ranges: Whether its partitions are ranges of keys (`peerdisco/sampling.py`).
+        by_ranges: Whether its partitions are ranges of keys (`peerdisco/spec/sampling.py`).
         auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
         output: The tag or the folder that its tasks write, without credentials; may be empty.
         output_format: That of the files there.

@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from peerdisco import __version__
-from peerdisco.addresses import Address, format_address, is_loopback
+from peerdisco.access.client_access import ClientAccess, is_left_open
+from peerdisco.access.token_list import TokenList
 from peerdisco.api import Api
 from peerdisco.api.client_ports import client_ports
-from peerdisco.api.settings import SettingsApi
-from peerdisco.client_access import ClientAccess, is_left_open
+from peerdisco.api.cluster.settings import SettingsApi
 from peerdisco.config import DiscoClients, NodeConfig, UdpLibrary
 from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Ports
-from peerdisco.coordination.job_records import owner_of
+from peerdisco.coordination.catalog.job_records import owner_of
 from peerdisco.coordination.retention import Retention, RetentionConfig
 from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, Runner
@@ -34,15 +34,20 @@ from peerdisco.joining.ephemeral import Lifetime, check_directory
 from peerdisco.joining.founding import Founding
 from peerdisco.joining.identity import Identity, load_identity
 from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
+from peerdisco.joining.layout_group import LayoutGroup
 from peerdisco.joining.reachability import Reachability
-from peerdisco.layout_group import GROUP as LAYOUT_GROUP
-from peerdisco.layout_group import LayoutGroup
-from peerdisco.machine import Machine, Store
-from peerdisco.overrides import C, with_overrides
+from peerdisco.machine import C, Machine, Store, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import Entries
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
-from peerdisco.status.facts import BUILD_KEY, FACTS_KEY, NodeFacts, facts_of_workers, says_ephemeral
+from peerdisco.status.facts import (
+    BUILD_KEY,
+    FACTS_KEY,
+    LAYOUT_GROUP,
+    NodeFacts,
+    facts_of_workers,
+    says_ephemeral,
+)
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads, Weakest
 from peerdisco.status.lookout import Lookout
@@ -52,8 +57,9 @@ from peerdisco.status.reports import Outlook, Reports
 from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
 from peerdisco.status.usage import UsageReader
-from peerdisco.token_list import TokenList
+from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.codec import encode
+from peerdisco_common.rest.tokens import TokenKind
 from peerdisco_dht import PlannerConfig, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_election import (
     Groups,
@@ -75,7 +81,6 @@ from peerdisco_gossip import (
     open_aioudp_port,
     open_asyncio_port,
 )
-from peerdisco_webui.rest.tokens import TokenKind
 
 logger = logging.getLogger(__name__)
 

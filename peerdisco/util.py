@@ -12,7 +12,7 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import IO, Any, TypeVar
 
-from peerdisco.nan_keys import check_together
+from peerdisco.dataflow.nan_keys import check_together
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")

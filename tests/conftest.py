@@ -114,7 +114,7 @@ class Puts:
 
 @pytest.fixture
 def puts(monkeypatch):
-    from peerdisco.api.blobs import BlobsApi
+    from peerdisco.api.storage.blobs import BlobsApi
 
     put, seen = BlobsApi.put, Puts()
 

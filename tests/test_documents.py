@@ -13,8 +13,8 @@ from peerdisco.client import resolve
 from peerdisco.daemon.capacity import EMBEDDED_OPTIONS
 from peerdisco.daemon.settings import known_settings
 from peerdisco.disco.settings import DEFAULTS
-from peerdisco.host.task_processes import MATHS_THREADS
-from peerdisco.resources import THREAD_VARIABLES
+from peerdisco.host.processes.task_processes import MATHS_THREADS
+from peerdisco.spec.resources import THREAD_VARIABLES
 from peerdisco.worker.process.subprocesses import INHERITED
 from tests.test_architecture import PACKAGES, ROOT
 

@@ -20,7 +20,7 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.host.free_ports import free_ports
 from peerdisco.host.machine import host_machine

@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.errors import PeerdiscoError
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_sim.real.abilities import Abilities, find_abilities
 from peerdisco_sim.real.cluster import RealCluster, open_cluster
 from peerdisco_sim.real.daemons import Daemon
 from peerdisco_sim.real.namespaces import run_inside
 from peerdisco_sim.rules.linearizability import NEVER
 from peerdisco_sim.rules.list_append import Append, Read, judge
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 NODES = 5
 CLIENTS = 32

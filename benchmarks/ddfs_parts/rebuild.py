@@ -17,7 +17,7 @@ from pathlib import Path
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.demo.nodes import DaemonProcess
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 
 NODES = 10
 REPLICAS = 3

@@ -21,14 +21,14 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from peerdisco import DDFS, Job, JobError, connect
-from peerdisco.coordination.archive import named_at
+from peerdisco.coordination.catalog.archive import named_at
 from peerdisco.coordination.state.messages import ArchivedJob
 from peerdisco.demo.nodes import DaemonProcess, daemons
-from peerdisco.host.disk import HostDisk
-from peerdisco.host.store import SqliteStore
-from peerdisco.job_names import job_name
+from peerdisco.host.storage.disk import HostDisk
+from peerdisco.host.storage.store import SqliteStore
 from peerdisco.joining.identity import load_identity, save_secret
 from peerdisco.machine import Write
+from peerdisco.spec.job_names import job_name
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import JOB_TAG, blob_id, blob_url
 from peerdisco_dht import TAG_OWNER, Layout, StorageNode

@@ -22,7 +22,7 @@ from typing import Any
 
 from aiohttp import web
 
-from peerdisco.host.store import SqliteStore
+from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
 from peerdisco.peers import Peers
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private

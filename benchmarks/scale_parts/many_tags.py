@@ -14,7 +14,7 @@ from pathlib import Path
 from ddfs_parts.common import connect
 from scale_parts._cluster import cpu_s, three_nodes
 
-from peerdisco.host.store import SqliteStore
+from peerdisco.host.storage.store import SqliteStore
 from peerdisco_common.codec import encode
 from peerdisco_dht.registers.messages import ZERO, NameEntry
 from peerdisco_dht.registers.rows import NAMES

@@ -21,9 +21,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from peerdisco.host.disk import HostDisk
 from peerdisco.host.memory import reduce_gc
-from peerdisco.host.store import SqliteStore
+from peerdisco.host.storage.disk import HostDisk
+from peerdisco.host.storage.store import SqliteStore
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,

@@ -14,17 +14,17 @@ from typing import Any
 
 
 def keep_importable(package: str, moved: Mapping[str, str]) -> None:
-    """`moved` has the present name of each module by its earlier one, both within the package."""
-    homes = {f"{package}.{old}": f"{package}.{new}" for old, new in moved.items()}
-    finder: Any = _Finder(homes)  # the base classes in `importlib.abc` take long to import
+    """`moved` maps each earlier name within the package to the new one, relative or absolute."""
+    finder: Any = _Finder(package, moved)  # the base classes in `importlib.abc` import slowly
     sys.meta_path.append(finder)  # last, so it is asked only for what does not exist
 
 
 class _Finder:
     """Makes a module with the public names of its successor, and the folders that it was in."""
 
-    def __init__(self, homes: Mapping[str, str]) -> None:
-        self._homes = homes
+    def __init__(self, package: str, moved: Mapping[str, str]) -> None:
+        self._package = package
+        self._homes = {f"{package}.{old}": new for old, new in moved.items()}
 
     def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
         is_folder = any(old.rpartition(".")[0] == name for old in self._homes)
@@ -37,5 +37,5 @@ class _Finder:
 
     def exec_module(self, module: ModuleType) -> None:
         if home := self._homes.get(module.__name__):
-            names = vars(import_module(home))
+            names = vars(import_module(home, self._package))
             vars(module).update({name: one for name, one in names.items() if name[0] != "_"})

@@ -11,11 +11,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
-from peerdisco.api.activity import ActivityApi
-from peerdisco.api.blobs import BlobsApi
-from peerdisco.api.cache import CacheApi
-from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.deployments import DeploymentsApi
+from peerdisco.access.client_access import ClientAccess
+from peerdisco.api.cluster.activity import ActivityApi
+from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.cluster.deployments import DeploymentsApi
+from peerdisco.api.cluster.installer import InstallerApi
+from peerdisco.api.cluster.metrics import MetricsApi
+from peerdisco.api.cluster.nodes import NodesApi
+from peerdisco.api.cluster.raft import RaftApi
+from peerdisco.api.cluster.settings import SettingsApi
+from peerdisco.api.cluster.tokens import Issuer, TokensApi
 from peerdisco.api.disco.blobs import DiscoBlobs
 from peerdisco.api.disco.jobs import DiscoJobs
 from peerdisco.api.disco.nodes import DiscoNodes
@@ -23,33 +28,27 @@ from peerdisco.api.disco.tags import DiscoTags
 from peerdisco.api.disco.wire import proxied
 from peerdisco.api.exporting import Exporting
 from peerdisco.api.exports import ExportsApi
-from peerdisco.api.files import FilesApi
-from peerdisco.api.installer import InstallerApi
-from peerdisco.api.items import ItemsApi
-from peerdisco.api.job_details import JobDetailsApi
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.metrics import MetricsApi
-from peerdisco.api.nodes import NodesApi
-from peerdisco.api.outputs import OutputsApi
-from peerdisco.api.raft import RaftApi
-from peerdisco.api.rerun import RerunApi
-from peerdisco.api.settings import SettingsApi
-from peerdisco.api.space import SpaceApi
-from peerdisco.api.storage import StorageApi
-from peerdisco.api.submissions import Submissions
-from peerdisco.api.tags import TagsApi
-from peerdisco.api.tasks import TasksApi
-from peerdisco.api.tokens import Issuer, TokensApi
-from peerdisco.client_access import ClientAccess
+from peerdisco.api.jobs.cache import CacheApi
+from peerdisco.api.jobs.items import ItemsApi
+from peerdisco.api.jobs.job_details import JobDetailsApi
+from peerdisco.api.jobs.jobs import JobsApi
+from peerdisco.api.jobs.outputs import OutputsApi
+from peerdisco.api.jobs.rerun import RerunApi
+from peerdisco.api.jobs.submissions import Submissions
+from peerdisco.api.jobs.tasks import TasksApi
+from peerdisco.api.storage.blobs import BlobsApi
+from peerdisco.api.storage.files import FilesApi
+from peerdisco.api.storage.space import SpaceApi
+from peerdisco.api.storage.tags import TagsApi
+from peerdisco.api.storage.upkeep import StorageApi
 from peerdisco.config import NodeConfig
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.retention import Retention
 from peerdisco.execution import Runner
 from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
-from peerdisco.layout_group import LayoutGroup
-from peerdisco.machine import Machine
-from peerdisco.overrides import with_overrides
+from peerdisco.joining.layout_group import LayoutGroup
+from peerdisco.machine import Machine, with_overrides
 from peerdisco.reuse.entries import Entries
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads

@@ -12,11 +12,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from aiohttp import web
 
-from peerdisco.addresses import format_address
+from peerdisco.access.client_access import ClientAccess
 from peerdisco.api import Api
-from peerdisco.client_access import ClientAccess
 from peerdisco.config import DiscoClients, NodeConfig
 from peerdisco.errors import ConfigurationError
+from peerdisco_common.addresses import format_address
 from peerdisco_webui import make_app, serving
 from peerdisco_webui.http.security import is_discos
 

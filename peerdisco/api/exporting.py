@@ -18,10 +18,11 @@ from typing import NamedTuple, assert_never
 import msgspec
 from aiohttp import HttpVersion11, hdrs, web
 
-from peerdisco.api.blobs import BlobsApi, download_headers
-from peerdisco.api.outputs import RECOMPUTING, OutputsApi, ReadSegment
+from peerdisco.api.jobs.outputs import RECOMPUTING, OutputsApi, ReadSegment
+from peerdisco.api.storage.blobs import BlobsApi, download_headers
 from peerdisco.execution.config import ExportConfig
-from peerdisco.export_messages import (
+from peerdisco.machine import Exporter, StartExporter
+from peerdisco.spec.export_messages import (
     READ_BYTES_MAX,
     Export,
     FromExporter,
@@ -31,15 +32,14 @@ from peerdisco.export_messages import (
     Read,
     Refusal,
 )
-from peerdisco.machine import Exporter, StartExporter
-from peerdisco.written_output import FORMATS
+from peerdisco.spec.written_output import FORMATS
 from peerdisco_common.background import Spawn, background, both, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import convert, encode, load
+from peerdisco_common.rest import errors
+from peerdisco_common.rest.exports import Preview, PreviewKind
 from peerdisco_common.urls import BLOB, JOB, blob_id
 from peerdisco_webui.http.wire import slices
-from peerdisco_webui.rest import errors
-from peerdisco_webui.rest.exports import Preview, PreviewKind
 
 CLIENT_CHECK_INTERVAL_S = 0.25
 PREVIEWS_WAITING_MAX = 16

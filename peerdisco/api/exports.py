@@ -16,17 +16,36 @@ from aiohttp import hdrs, web
 from msgspec.structs import replace
 
 from peerdisco import jobpack
-from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.exporting import Exporting, Subject
-from peerdisco.api.jobs import WAIT_S_MAX, JobsApi, translated_jobs
+from peerdisco.api.jobs.jobs import WAIT_S_MAX, JobsApi, translated_jobs
 from peerdisco.api.masking import masked
-from peerdisco.api.tags import ENTRY_BYTES, TagsApi
+from peerdisco.api.storage.blobs import BlobsApi
+from peerdisco.api.storage.tags import ENTRY_BYTES, TagsApi
 from peerdisco.coordination import Coordination
 from peerdisco.coordination.state.messages import DoneBatch, DoneRequest
-from peerdisco.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
-from peerdisco.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
+from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, IMAGE_HEAD_BYTES, Export, image_type
+from peerdisco.spec.written_output import COMMIT, EXTENSIONS, FORMATS, is_part
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest import errors
+from peerdisco_common.rest.exports import (
+    FileKind,
+    FilePage,
+    FileView,
+    Preview,
+    PreviewKind,
+    TagCopies,
+)
+from peerdisco_common.rest.file_names import (
+    StoredFile,
+    file_id,
+    is_file,
+    printable_name,
+    readable,
+    safe_name,
+    stored_files,
+)
+from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import BLOB, blob_id, split_token
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import GRANTED, Access
@@ -40,25 +59,6 @@ from peerdisco_webui.http.wire import (
     query_seconds,
     tag_name,
 )
-from peerdisco_webui.rest import errors
-from peerdisco_webui.rest.exports import (
-    FileKind,
-    FilePage,
-    FileView,
-    Preview,
-    PreviewKind,
-    TagCopies,
-)
-from peerdisco_webui.rest.file_names import (
-    StoredFile,
-    file_id,
-    is_file,
-    printable_name,
-    readable,
-    safe_name,
-    stored_files,
-)
-from peerdisco_webui.rest.jobs import JobState, JobView
 
 FILES_DEFAULT, FILES_MAX = 100, 1000
 LISTINGS_CACHED_MAX = 8

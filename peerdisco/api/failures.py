@@ -6,6 +6,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 
+from peerdisco_common.rest import errors
 from peerdisco_dht import (
     BadName,
     Conflict,
@@ -19,7 +20,6 @@ from peerdisco_dht import (
     StorageFull,
     Unavailable,
 )
-from peerdisco_webui.rest import errors
 
 logger = logging.getLogger(__name__)
 

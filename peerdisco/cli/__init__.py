@@ -16,7 +16,7 @@ def main() -> None:
     from peerdisco.host.command_line import hide_secrets
 
     hide_secrets()  # before anything that takes long to import
-    from peerdisco.terminal import guard_terminal
+    from peerdisco_common.terminal import guard_terminal
 
     guard_terminal()
     from peerdisco.cli.start import peerdisco

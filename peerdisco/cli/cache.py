@@ -15,7 +15,7 @@ from peerdisco_common.plural import plural
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.cache import CachedStage
+    from peerdisco_common.rest.cache import CachedStage
 
 _owner = click.option("--owner", metavar="USER@HOST", help="Only the outputs of this owner's jobs.")
 
@@ -36,7 +36,7 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: O
     the one that its jobs have used last. Outside a terminal, times are dates in UTC.
     """
     from peerdisco.client.errors import Unavailable
-    from peerdisco_webui.present import moment, size, span
+    from peerdisco_common.display import moment, size, span
 
     now = time.time_ns() / 1e9
     when = (lambda at: span(abs(at - now)) if at else "?") if output.fancy else moment
@@ -104,7 +104,7 @@ def drop(
     since all jobs of that name share it. The results of jobs stay.
     """
     from peerdisco.client.errors import NotFound
-    from peerdisco_webui.present import many, size
+    from peerdisco_common.display import many, size
 
     is_part = task is not None or text is not None
     if bool(name) == everything or (is_part and everything):

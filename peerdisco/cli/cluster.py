@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.messages import MemberView
+    from peerdisco_common.rest.messages import MemberView
 
 
 @click.command()
@@ -48,7 +48,7 @@ def certificate(cluster: Cluster, output: Output) -> None:
 @client_command
 def list_nodes(cluster: Cluster, output: Output) -> None:
     """List the nodes of the cluster."""
-    from peerdisco_webui.present import gpus, memory, size
+    from peerdisco_common.display import gpus, memory, size
 
     members = cluster.members()
     rows = [
@@ -80,8 +80,8 @@ def list_nodes(cluster: Cluster, output: Output) -> None:
 
 def _builds(members: Sequence[MemberView]) -> str:
     """A line for each build: mostly all nodes run the same, so it takes no column."""
-    from peerdisco.terminal import escape_line
-    from peerdisco_webui.present import few, release
+    from peerdisco_common.display import few, release
+    from peerdisco_common.terminal import escape_line
 
     names: dict[str, list[str]] = {}
     for member in members:

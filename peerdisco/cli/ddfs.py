@@ -31,7 +31,7 @@ from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, R
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.ddfs import DDFS
-    from peerdisco_webui.rest.messages import TagView
+    from peerdisco_common.rest.messages import TagView
 
 JOBS_TAGS = (INPUT_TAG, PINNED_INPUTS_TAG, JOB_TAG, REUSE_TAG)
 """Prefixes of the tags in which jobs keep their inputs and results."""
@@ -269,7 +269,7 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 @tag_command
 def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> None:
     """Show version, entries, owner, tokens and stored size of tags."""
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     for name in expanded(files, tags, prefix=prefix):
         found = files.get(name)
@@ -411,7 +411,7 @@ for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
 
 def _indented(entries: list[list[str]], output: Output) -> str:
     """Entries, indented below their tag; on a terminal, files are shown by name."""
-    from peerdisco_webui.rest.file_names import file_name
+    from peerdisco_common.rest.file_names import file_name
 
     names = [file_name(entry) if output.fancy else None for entry in entries]
     shown = (str(name or "\t".join(entry)) for name, entry in zip(names, entries, strict=True))

@@ -16,13 +16,13 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from peerdisco.access.host_names import Host, parse_host, parse_patterns
 from peerdisco.cli.durations import duration
 from peerdisco.cli.output import Output, peer_command
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.configuration import user_file
-from peerdisco.host_names import Host, parse_host, parse_patterns
-from peerdisco.terminal import escape_text
-from peerdisco_webui.rest.deployments import DeployState, DeployStep
+from peerdisco_common.rest.deployments import DeployState, DeployStep
+from peerdisco_common.terminal import escape_text
 
 if TYPE_CHECKING:
     from peerdisco.deploy.rollout import Rollout

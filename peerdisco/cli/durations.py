@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peerdisco.durations import parse_duration
+from peerdisco_common.durations import parse_duration
 
 
 def duration(text: str | float) -> float:

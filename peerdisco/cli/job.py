@@ -18,10 +18,10 @@ from peerdisco.cli.job_purge import Selection, is_pattern, purge_selected, reten
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
-from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
-from peerdisco.option_checks import SCRIPT
-from peerdisco.sampling import STAGE_NAMES
-from peerdisco.terminal import escape_line
+from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco.spec.option_checks import SCRIPT
+from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco_common.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -165,7 +165,7 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
     from peerdisco.client.errors import BadJob
     from peerdisco.client.names import default_owner
     from peerdisco.reuse.names import plain_name
-    from peerdisco_webui.present import span
+    from peerdisco_common.display import span
 
     if (found := resolve_job(cluster, given)) == given:
         return found
@@ -189,7 +189,7 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
-    from peerdisco_webui.present import item_tally, moment, resume_hint, with_failures
+    from peerdisco_common.display import item_tally, moment, resume_hint, with_failures
 
     view = cluster.job(resolve_job(cluster, name))
     if output.json:
@@ -250,7 +250,7 @@ def tasks(
     output: Output,
 ) -> None:
     """Show the tasks of a STAGE of a job; default: its first."""
-    from peerdisco_webui.present import many, size, span
+    from peerdisco_common.display import many, size, span
 
     view = cluster.job(resolve_job(cluster, name))
     names = [one.name for one in view.stages]
@@ -303,7 +303,7 @@ def rerun(name: str, cluster: Cluster, output: Output) -> None:
 @client_command
 def events(name: str, offset: int, cluster: Cluster, output: Output) -> None:
     """Show the events of a job and what its functions printed."""
-    from peerdisco_webui.present import moment
+    from peerdisco_common.display import moment
 
     history = cluster.events(resolve_job(cluster, name), after=offset)
     lines = (f"{moment(event.at)}\t{event.node}\t{event.text}" for event in history)
@@ -427,7 +427,7 @@ def deref(
 def jobdict(name: str, cluster: Cluster, output: Output) -> None:
     """Print what a job was submitted with: its pipeline, inputs and settings."""
     from peerdisco.disco.core import Disco
-    from peerdisco.terminal import escape_separators
+    from peerdisco_common.terminal import escape_separators
 
     name = resolve_job(cluster, name)
     described = Disco(cluster).jobpack(name).jobdict

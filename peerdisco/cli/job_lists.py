@@ -14,7 +14,7 @@ from peerdisco.cli.output import client_command, progress_line
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.jobs import JobPage, JobSummary
+    from peerdisco_common.rest.jobs import JobPage, JobSummary
 
 WIDE_COLUMNS = 100
 """A narrower terminal has no room for the coordinators."""
@@ -68,7 +68,7 @@ def list_jobs(
     The size is what an ended job holds in DDFS, without copies: its results, uploaded inputs and
     functions.
     """
-    from peerdisco_webui.present import listed_name, moment, size, with_failures
+    from peerdisco_common.display import listed_name, moment, size, with_failures
 
     page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
     headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]
@@ -109,7 +109,7 @@ def find_jobs(
     with_sizes: bool = True,
 ) -> JobPage:
     """The newest jobs that match, from as many pages as that takes."""
-    from peerdisco_webui.rest.jobs import JobPage
+    from peerdisco_common.rest.jobs import JobPage
 
     jobs: list[JobSummary] = []
     after, incomplete, is_search = "", False, bool(states or owner)

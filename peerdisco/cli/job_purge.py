@@ -16,14 +16,14 @@ from peerdisco.cli.durations import duration
 from peerdisco.cli.job_lists import find_jobs
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, progress_line
-from peerdisco.terminal import escape_line
 from peerdisco_common.plural import plural
+from peerdisco_common.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.jobs import JobSummary
-    from peerdisco_webui.rest.space import RetentionView
+    from peerdisco_common.rest.jobs import JobSummary
+    from peerdisco_common.rest.space import RetentionView
 
 SHOWN_MAX = 10
 """Jobs that the question before a purge names."""
@@ -121,7 +121,7 @@ def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary
 
 
 def _confirm(jobs: Sequence[JobSummary]) -> None:
-    from peerdisco_webui.present import listed_name, with_failures
+    from peerdisco_common.display import listed_name, with_failures
 
     for job in jobs[:SHOWN_MAX]:
         state = with_failures(job.outcome or job.state, job)
@@ -132,7 +132,7 @@ def _confirm(jobs: Sequence[JobSummary]) -> None:
 
 
 def _amount(jobs: Sequence[JobSummary]) -> str:
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     known = [job.bytes for job in jobs if job.bytes >= 0]
     at_least = "" if len(known) == len(jobs) else "at least "
@@ -152,7 +152,7 @@ def retention() -> None:
 @client_command
 def show_retention(cluster: Cluster, output: Output) -> None:
     """Show the limits, and what the latest check has purged."""
-    from peerdisco_webui.present import moment
+    from peerdisco_common.display import moment
 
     view = cluster.retention()
     lines = [_policy(view)]
@@ -189,7 +189,7 @@ def off(cluster: Cluster, output: Output) -> None:
 
 
 def _policy(view: RetentionView) -> str:
-    from peerdisco_webui.present import span
+    from peerdisco_common.display import span
 
     age = re.sub(r" 0 \w+$", "", span(view.max_age_s or 0))  # not `30 d 0 h`
     limits = [f"{age} after their end"] if view.max_age_s else []

@@ -12,7 +12,7 @@ from peerdisco_common.plural import plural
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.upkeep import LayoutPlan, LayoutRequest
+    from peerdisco_common.rest.upkeep import LayoutPlan, LayoutRequest
 
 ACTIONS = ("drain", "remove", "add")
 
@@ -26,7 +26,7 @@ def layout() -> None:
 @client_command
 def show(cluster: Cluster, output: Output) -> None:
     """List the nodes of the layout and what they store."""
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     view = cluster.layout()
     rows = [
@@ -150,7 +150,7 @@ def find(key: str, cluster: Cluster, output: Output) -> None:
 
 
 def _request(action: str, what: str, *, force: bool = False) -> LayoutRequest:
-    from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
+    from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 
     if action != "replicas":
         return LayoutRequest(action=LayoutAction(action), node=what, force=force)
@@ -173,7 +173,7 @@ def _change(change: LayoutRequest, dry_run: bool, cluster: Cluster, output: Outp
 
 
 def _show_plan(plan: LayoutPlan, output: Output) -> None:
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     rows = [
         (n.name, n.partitions_before, n.partitions_after, n.blobs_in, size(n.bytes_in), n.id)

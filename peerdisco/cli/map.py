@@ -30,10 +30,10 @@ from peerdisco.client.items.item_job import ITEM_OPTIONS
 from peerdisco.client.resolve import VARIABLE, connect, find
 from peerdisco.dataflow.values.display import as_json
 from peerdisco.jobpack import is_named
-from peerdisco.sizes import parse_size
-from peerdisco.terminal import escape_line
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
+from peerdisco_common.sizes import parse_size
+from peerdisco_common.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output

@@ -19,7 +19,7 @@ import click
 import msgspec
 
 from peerdisco.cli.signals import exit_on_signals
-from peerdisco.terminal import escape_line, escape_separators, for_stream
+from peerdisco_common.terminal import escape_line, escape_separators, for_stream
 
 if TYPE_CHECKING:
     from peerdisco.client.job import Job

@@ -20,8 +20,8 @@ from peerdisco.client.job import Job
 from peerdisco.client.jobs.planning import options_in, warn_of_ignored
 from peerdisco.disco.imports import install
 from peerdisco.foreign.packs import is_disco_pack
-from peerdisco.job_options import OPTIONS, Source
-from peerdisco.terminal import unguarded_terminal
+from peerdisco.spec.job_options import OPTIONS, Source
+from peerdisco_common.terminal import unguarded_terminal
 
 if TYPE_CHECKING:
     from peerdisco.client.cluster import Cluster

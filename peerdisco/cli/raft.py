@@ -11,7 +11,7 @@ from peerdisco.cli.output import client_command
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.raft import GroupDetail
+    from peerdisco_common.rest.raft import GroupDetail
 
 
 @click.group()

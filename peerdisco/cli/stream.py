@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import click
 
 from peerdisco.cli.output import client_command
-from peerdisco.option_checks import number_or_auto, packages_flag, wheels_flag
+from peerdisco.spec.option_checks import number_or_auto, packages_flag, wheels_flag
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output

@@ -103,7 +103,7 @@ def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[
 
 def print_urls(urls: Sequence[Sequence[str]], output: Output) -> None:
     """Print one entry per line, its replicas separated by tabs; on a terminal, with file names."""
-    from peerdisco_webui.rest.file_names import file_name, readable
+    from peerdisco_common.rest.file_names import file_name, readable
 
     names = [str(file_name(entry) or "") for entry in urls]
     if output.fancy and any(names):

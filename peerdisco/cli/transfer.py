@@ -231,7 +231,7 @@ def pull(tag: str, folder: Path, overwrite: bool, files: DDFS, output: Output) -
     Pushed files come back byte for byte, chunked ones as one text. Equal names are numbered, newest
     first. If a file exists, nothing is written. It prints the paths.
     """
-    from peerdisco_webui.rest.file_names import printable_name
+    from peerdisco_common.rest.file_names import printable_name
 
     with warnings_printed(), progress_line() as show:
         paths = files.download(
@@ -267,7 +267,7 @@ def cat(
     from peerdisco.client.opening import open_any
     from peerdisco.client.storage.parts import skip_repeated_header
     from peerdisco.dataflow.errors import CorruptRecords, NoText
-    from peerdisco_webui.rest.file_names import file_name, is_file
+    from peerdisco_common.rest.file_names import file_name, is_file
 
     del output
     target = sys.stdout.buffer
@@ -336,7 +336,7 @@ def _entries(
     from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
     from peerdisco.client.storage.entries import as_stored
-    from peerdisco_webui.rest.disco_urls import blob_of
+    from peerdisco_common.rest.disco_urls import blob_of
 
     before = ""
     for name in expanded(files, names, prefix=prefix):

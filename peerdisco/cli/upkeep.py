@@ -15,7 +15,7 @@ from peerdisco_common.plural import plural
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
-    from peerdisco_webui.rest.upkeep import CollectionView, NodeStorage, PassView, RepairView
+    from peerdisco_common.rest.upkeep import CollectionView, NodeStorage, PassView, RepairView
 
 GC_POLL_S = 0.2
 COUNT_POLL_S = 1.0
@@ -36,7 +36,7 @@ _KIND = click.argument("kind", type=click.Choice(["owner", "prefix"]))
 @client_command
 def df(cluster: Cluster, output: Output) -> None:
     """Show the data on each node and what repair still has to send."""
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     view = cluster.storage()
     rows = [
@@ -67,7 +67,7 @@ def _state(node: NodeStorage) -> str:
 
 def _repair(repair: RepairView) -> str:
     """The bytes that repair has left to send, and the estimated time."""
-    from peerdisco_webui.present import size, span
+    from peerdisco_common.display import size, span
 
     if not repair.blobs_left:
         return "looking" if repair.walking else ""
@@ -80,7 +80,7 @@ def _repair(repair: RepairView) -> str:
 @client_command
 def scrub(now: bool, cluster: Cluster, output: Output) -> None:
     """Show how far each node has verified its copies. Counts corrupt ones."""
-    from peerdisco_webui.present import moment
+    from peerdisco_common.display import moment
 
     view = cluster.scrub() if now else cluster.scrubs()
     rows = [
@@ -98,7 +98,7 @@ def scrub(now: bool, cluster: Cluster, output: Output) -> None:
 
 
 def _pass(scrubbed: PassView | None) -> str:
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     if scrubbed is None:
         return ""
@@ -132,7 +132,7 @@ def du(
     output: Output,
 ) -> None:
     """Show the total size of the tags that begin with PREFIX. Each blob counts once."""
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     if by_prefix or sort or limit:
         if owner:
@@ -153,7 +153,7 @@ def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: 
 
     from peerdisco.cli.output import progress_line
     from peerdisco.client.errors import Unavailable
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     ask = partial(cluster.tag_tree, prefix, sort=sort, limit=limit)
     with progress_line() as show:
@@ -186,7 +186,7 @@ def quota() -> None:
 @client_command
 def show_quotas(cluster: Cluster, output: Output) -> None:
     """List all quotas and their current use."""
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     quotas = cluster.quotas()
     rows = [
@@ -236,7 +236,7 @@ def set_quota(
     output: Output,
 ) -> None:
     """Limit the tags of an owner, or those that begin with a prefix."""
-    from peerdisco_webui.rest.upkeep import QuotaKind, QuotaView
+    from peerdisco_common.rest.upkeep import QuotaKind, QuotaView
 
     if bytes_max is None and tags_max is None:
         raise click.UsageError("specify --bytes, --tags, or both")
@@ -265,7 +265,7 @@ def remove_quota(kind: str, name: str, cluster: Cluster, output: Output) -> None
 @client_command
 def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> None:
     """Delete blobs that no tag refers to, a day after they were found."""
-    from peerdisco_webui.rest.upkeep import CollectionAction
+    from peerdisco_common.rest.upkeep import CollectionAction
 
     if action == "status":
         _print_collection(cluster.collection(), output)
@@ -295,7 +295,7 @@ def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> N
 
 
 def _print_collection(view: CollectionView, output: Output) -> None:
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     blobs = plural(view.references, "blob")
     lines = [

@@ -21,8 +21,8 @@ from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import RESPONSE_TIMEOUT_S, Session
 from peerdisco.messages import Block
-from peerdisco_webui.rest.cache import CacheList, Dropped
-from peerdisco_webui.rest.jobs import (
+from peerdisco_common.rest.cache import CacheList, Dropped
+from peerdisco_common.rest.jobs import (
     DoneBatches,
     EventList,
     EventView,
@@ -35,7 +35,7 @@ from peerdisco_webui.rest.jobs import (
     ResumableStages,
     Submitted,
 )
-from peerdisco_webui.rest.messages import (
+from peerdisco_common.rest.messages import (
     OPERATION_HEADER,
     PROOF_HEADER,
     USER_HEADER,
@@ -56,16 +56,16 @@ from peerdisco_webui.rest.messages import (
     TagView,
     TokenValue,
 )
-from peerdisco_webui.rest.raft import GroupDetail, GroupList, GroupView, Recover, Recovery
-from peerdisco_webui.rest.space import (
+from peerdisco_common.rest.raft import GroupDetail, GroupList, GroupView, Recover, Recovery
+from peerdisco_common.rest.space import (
     JobNames,
     NeededJobs,
     RetentionPolicy,
     RetentionView,
     TreePage,
 )
-from peerdisco_webui.rest.tasks import JobTimeline, TaskList
-from peerdisco_webui.rest.upkeep import (
+from peerdisco_common.rest.tasks import JobTimeline, TaskList
+from peerdisco_common.rest.upkeep import (
     CollectionAction,
     CollectionRequest,
     CollectionView,

@@ -46,6 +46,9 @@ from peerdisco.client.tagging.tagnames import (
 )
 from peerdisco.client.tagging.walking import Visit, expand, find_tags, walk
 from peerdisco.client.transport.remote_file import RemoteFile
+from peerdisco_common.rest.disco_urls import as_disco
+from peerdisco_common.rest.file_names import file_name, printable_name, safe_name
+from peerdisco_common.rest.messages import BlobView, TagHistory, TagTokenKind, TagView
 from peerdisco_common.urls import (
     BLOB,
     DISCO,
@@ -55,9 +58,6 @@ from peerdisco_common.urls import (
     blob_id,
     has_scheme,
 )
-from peerdisco_webui.rest.disco_urls import as_disco
-from peerdisco_webui.rest.file_names import file_name, printable_name, safe_name
-from peerdisco_webui.rest.messages import BlobView, TagHistory, TagTokenKind, TagView
 
 if TYPE_CHECKING:
     from peerdisco.client.storage.chunk_contents import Reader

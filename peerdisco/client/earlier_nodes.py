@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from msgspec.structs import replace
 
 from peerdisco.client.errors import NotFound, Refused
-from peerdisco_webui.rest.jobs import JobPage, JobState, is_owner
+from peerdisco_common.rest.jobs import JobPage, JobState, is_owner
 
 _REMEDY = "upgrade it, or ask an upgraded node"
 

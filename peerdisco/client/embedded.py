@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import sys
 
-from peerdisco.addresses import Address, format_address
 from peerdisco.client.transport.forking import at_exit
 from peerdisco.daemon.platforms import require_node_platform
+from peerdisco_common.addresses import Address, format_address
 
 
 def start(*, is_asked_for: bool = False) -> Address:

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from peerdisco.errors import CommError, NoCluster, PeerdiscoError, TimedOut
-from peerdisco.terminal import escape_text
+from peerdisco_common.terminal import escape_text
 
 if TYPE_CHECKING:
     from peerdisco.client.backup.reports import Report
-    from peerdisco_webui.rest.jobs import ErrorView
+    from peerdisco_common.rest.jobs import ErrorView
 
 
 class JobError(PeerdiscoError):

@@ -45,14 +45,14 @@ from fsspec.config import apply_config
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
 
-from peerdisco.addresses import format_address
 from peerdisco.client.ddfs import DDFS, Urls
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.parts import Parts, TagFile
-from peerdisco_webui.rest.messages import BlobView, TagView
+from peerdisco_common.addresses import format_address
+from peerdisco_common.rest.messages import BlobView, TagView
 
 PROTOCOL = "ddfs"
 EXCLUSIVE, WRITE, READ = "xb", "wb", "rb"

@@ -11,12 +11,12 @@ import re
 from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit
 
-from peerdisco.addresses import format_address
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput, NotFound
+from peerdisco_common.addresses import format_address
+from peerdisco_common.rest.disco_urls import NO_NAME, blob_of, disco_blob_url
+from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, DIR, DISCO, blob_id
-from peerdisco_webui.rest.disco_urls import NO_NAME, blob_of, disco_blob_url
-from peerdisco_webui.rest.file_names import readable
 
 DISCO_PORT = "8989"
 """Where Disco's nodes listen, unless the environment has DISCO_PORT."""

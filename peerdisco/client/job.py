@@ -1,7 +1,7 @@
 """`Job`: functions and inputs go in, result URLs come out.
 
 A job can be submitted to any node and queried at any other. The client names it, so repeating the
-submission is harmless. Its options are described in `peerdisco/job_options.py`. Next:
+submission is harmless. Its options are described in `peerdisco/spec/job_options.py`. Next:
 `jobs/planning.py` and `jobs/packing.py`, which turn them into a job pack.
 """
 
@@ -16,7 +16,6 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
-from peerdisco import written_output
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
     BadJob,
@@ -49,10 +48,11 @@ from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
-from peerdisco.foreign import DISCO_PACK
 from peerdisco.messages import SLOT_KEPT
+from peerdisco.spec import written_output
+from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco.worker.process.main_shim import is_in_task
-from peerdisco_webui.rest.jobs import JobState, JobView
+from peerdisco_common.rest.jobs import JobState, JobView
 
 if TYPE_CHECKING:
     import pstats
@@ -445,7 +445,7 @@ class Job(Future):
         return ResultUrls(job.results, self.cluster, self._output)
 
     def _with_hint(self, error: JobError, job: JobView) -> JobError:
-        from peerdisco_webui.present import resume_hint
+        from peerdisco_common.display import resume_hint
 
         now = time.time_ns() / 1e9
         error.hint, error.shell_hint = resume_hint(job, now), resume_hint(job, now, in_shell=True)

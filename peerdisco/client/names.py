@@ -10,7 +10,7 @@ import socket
 import time
 
 from peerdisco.client.errors import BadJob
-from peerdisco.job_names import job_name
+from peerdisco.spec.job_names import job_name
 from peerdisco_common import urls
 
 _PREFIX = re.compile(r"[A-Za-z0-9_\-]{1,100}")

@@ -18,8 +18,8 @@ from peerdisco.client.errors import BadInput, NotFound, PeerdiscoError
 from peerdisco.client.indexes import over_http
 from peerdisco.util import call_reader
 from peerdisco_common import urls
-from peerdisco_webui.rest.disco_urls import blob_of
-from peerdisco_webui.rest.file_names import file_name, readable
+from peerdisco_common.rest.disco_urls import blob_of
+from peerdisco_common.rest.file_names import file_name, readable
 
 T = TypeVar("T")
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from peerdisco.addresses import Address, format_address
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NoCluster, WrongCluster
 from peerdisco.client.target import LOCAL, BadPeer, Target, parse_target
@@ -32,6 +31,7 @@ from peerdisco.client.transport.session import Session
 from peerdisco.host import own_client
 from peerdisco.host.configuration import PEER, read_configuration
 from peerdisco.host.streams import open_standard_streams
+from peerdisco_common.addresses import Address, format_address
 
 if TYPE_CHECKING:
     import ssl

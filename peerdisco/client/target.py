@@ -10,9 +10,9 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from peerdisco.addresses import Address, dns_name, is_loopback
 from peerdisco.errors import PeerdiscoError
 from peerdisco.security.tokens import CLIENT_PREFIX, BadToken, parse_token
+from peerdisco_common.addresses import Address, dns_name, is_loopback
 from peerdisco_common.urls import DISCO, HTTP, HTTPS
 
 DEFAULT_PORT = 8989

@@ -10,8 +10,8 @@ from urllib.parse import quote
 from peerdisco.client.errors import Refused
 from peerdisco.client.names import owner
 from peerdisco.client.transport.session import Session
-from peerdisco_webui.rest.messages import USER_HEADER, ClientString, JoinCommand, LoginLink
-from peerdisco_webui.rest.tokens import NewToken, Revoke, Revoked, TokenPage
+from peerdisco_common.rest.messages import USER_HEADER, ClientString, JoinCommand, LoginLink
+from peerdisco_common.rest.tokens import NewToken, Revoke, Revoked, TokenPage
 
 T = TypeVar("T", ClientString, JoinCommand, LoginLink)
 

@@ -4,7 +4,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from peerdisco.coordination.errors import JobRefused, JobUnreachable, NoNodeFits, NoSuchJob
-from peerdisco.coordination.state.config import CoordinationConfig, Policy
+from peerdisco.coordination.scheduling.config import CoordinationConfig, Policy
+from peerdisco.coordination.scheduling.scheduler import SchedulerConfig
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     ArchivedJob,
@@ -15,10 +16,9 @@ from peerdisco.coordination.state.messages import (
     RunningAttempt,
     StageStatus,
 )
-from peerdisco.coordination.state.scheduler import SchedulerConfig
 
 if TYPE_CHECKING:
-    from peerdisco.coordination.job_records import owner_of
+    from peerdisco.coordination.catalog.job_records import owner_of
     from peerdisco.coordination.ports import Ports
     from peerdisco.coordination.service import Coordination
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.state.messages import JobRecord, JobStatus, Keeper
 from peerdisco.coordination.state.state import JobState
@@ -18,7 +18,7 @@ from peerdisco.coordination.state.task_keys import finished_tasks
 from peerdisco.execution.paths import job_of, split_segment_url
 from peerdisco.messages import JobSpec, Stored
 from peerdisco.reuse.names import resume_tag
-from peerdisco.written_output import is_writing, resumed_writers
+from peerdisco.spec.written_output import is_writing, resumed_writers
 from peerdisco_common.urls import SEGMENT
 from peerdisco_dht.pacing import in_steps
 

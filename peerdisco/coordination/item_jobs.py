@@ -7,7 +7,7 @@ from peerdisco.coordination.errors import JobOver, JobRefused
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AddItems, DoneBatch, DoneBatches, DoneRequest
 from peerdisco.coordination.state.said import with_said

@@ -17,7 +17,9 @@ from dataclasses import dataclass, field
 
 from peerdisco.coordination import calls
 from peerdisco.coordination.calls import J
-from peerdisco.coordination.coordinator import Coordinator, Deposed
+from peerdisco.coordination.catalog.job_records import PREFIX, JobRecords
+from peerdisco.coordination.catalog.known_names import RecentChanges
+from peerdisco.coordination.catalog.quiet_nodes import next_report
 from peerdisco.coordination.details.description import described
 from peerdisco.coordination.details.live import LiveDetails
 from peerdisco.coordination.details.messages import (
@@ -28,12 +30,10 @@ from peerdisco.coordination.details.messages import (
     TaskPage,
     TasksRequest,
 )
-from peerdisco.coordination.job_records import PREFIX, JobRecords
-from peerdisco.coordination.known_names import RecentChanges
+from peerdisco.coordination.leader.coordinator import Coordinator, Deposed
 from peerdisco.coordination.ports import RAFT_ERRORS, STORAGE_ERRORS, Ports
-from peerdisco.coordination.quiet_nodes import next_report
 from peerdisco.coordination.replica import JobGroup, JobReplica, command
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobEnded, JobPhase
 from peerdisco.coordination.state.messages import (
     Form,

@@ -18,7 +18,8 @@ from functools import partial
 import msgspec
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.catalog.archive import Archive
+from peerdisco.coordination.catalog.listing import LIST_MAX, JobList, Listing
 from peerdisco.coordination.errors import (
     JobLost,
     JobOver,
@@ -31,10 +32,10 @@ from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.coordination.inputs.resolving import Unresolvable, check_limits, named_inputs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.leader_client import LeaderClient, Route
-from peerdisco.coordination.listing import LIST_MAX, JobList, Listing
 from peerdisco.coordination.output_folders import OutputFolders
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.placement import needs_of, refusal
 from peerdisco.coordination.state.giving_up import abandoned
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
@@ -50,7 +51,6 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
-from peerdisco.coordination.state.placement import needs_of, refusal
 from peerdisco.coordination.state.wire_versions import (
     SMALL_JOBS_WIRE,
     common_wire,

@@ -14,10 +14,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from peerdisco.coordination.calls import HEARTBEAT, J, unpack_body
+from peerdisco.coordination.catalog.job_records import PREFIX, JobRecords
 from peerdisco.coordination.errors import JobLost, JobOver, JobRefused, JobUnreachable, NoSuchJob
-from peerdisco.coordination.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import (
     Heartbeat,
     HeartbeatResponse,

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from urllib.parse import unquote
 
 from peerdisco import jobpack
+from peerdisco.coordination.catalog.listing import blobs_of
 from peerdisco.coordination.errors import JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
-from peerdisco.coordination.listing import blobs_of
 from peerdisco.coordination.ports import Ports
 from peerdisco_common.background import each
 from peerdisco_common.urls import (

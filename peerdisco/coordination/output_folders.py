@@ -13,10 +13,11 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from peerdisco.coordination import calls
+from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.errors import NoSuchJob
 from peerdisco.coordination.finished_work import FinishedWork
-from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.scheduling.placement import suitable
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     ArchivedJob,
@@ -25,10 +26,9 @@ from peerdisco.coordination.state.messages import (
     Response,
     ResponseCode,
 )
-from peerdisco.coordination.state.placement import suitable
 from peerdisco.messages import JobSpec
-from peerdisco.resources import resources_of
-from peerdisco.written_output import is_folder, resumed_writers
+from peerdisco.spec.resources import resources_of
+from peerdisco.spec.written_output import is_folder, resumed_writers
 from peerdisco_common.background import Spawn
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.urls import FILE

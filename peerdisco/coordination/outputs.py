@@ -15,11 +15,11 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.catalog.archive import Archive
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.kept_outputs import (
     KeptOutput,
     KeptOutputs,
@@ -45,7 +45,7 @@ from peerdisco.messages import (
     Output,
     TaskError,
 )
-from peerdisco.output_index import count_of, entry_at
+from peerdisco.spec.output_index import count_of, entry_at
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.urls import JOB, blob_id

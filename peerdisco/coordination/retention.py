@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.archive import named_at
+from peerdisco.coordination.catalog.archive import named_at
 from peerdisco.coordination.errors import JobUnreachable
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.needed import Needed
@@ -22,8 +22,8 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobSummary
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.display import moment, span
 from peerdisco_dht import Unavailable
-from peerdisco_webui.present import moment, span
 
 logger = logging.getLogger(__name__)
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
-from peerdisco.coordination.agent import Agent
+from peerdisco.coordination.agent.agent import Agent
 from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.coordination.item_jobs import ItemJobs
 from peerdisco.coordination.job_groups import JobGroups
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 
 
 class Coordination:

@@ -12,11 +12,11 @@ import logging
 from contextlib import suppress
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.catalog.archive import Archive
+from peerdisco.coordination.catalog.job_records import PREFIX, JobRecords, active_record
 from peerdisco.coordination.inputs.pins import InputPins
-from peerdisco.coordination.job_records import PREFIX, JobRecords, active_record
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import (
     ArchivedJob,

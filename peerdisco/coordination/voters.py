@@ -19,9 +19,9 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.ports import RAFT_OR_STORAGE_ERRORS, Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, ResponseCode
 from peerdisco.coordination.state.wire_versions import supporting_nodes
 from peerdisco_common.codec import BadMessage

@@ -6,16 +6,16 @@ import logging
 import os
 from dataclasses import replace
 
-from peerdisco.addresses import format_address
-from peerdisco.amounts import MEMORY_BYTES_MIN
 from peerdisco.config import TASK_MEMORY_BYTES, NodeConfig
 from peerdisco.daemon.startup import NAMES_BYTES_MAX
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.allowance import allowed_cores, allowed_memory
 from peerdisco.host.configuration import read_configuration
-from peerdisco.host.gpus import allowed_gpus
-from peerdisco.resources import GPU_VARIABLE, GPUS_MAX, checked_labels
-from peerdisco.sizes import parse_size
+from peerdisco.host.hardware.allowance import allowed_cores, allowed_memory
+from peerdisco.host.hardware.gpus import allowed_gpus
+from peerdisco.spec.amounts import MEMORY_BYTES_MIN
+from peerdisco.spec.resources import GPU_VARIABLE, GPUS_MAX, checked_labels
+from peerdisco_common.addresses import format_address
+from peerdisco_common.sizes import parse_size
 
 logger = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from peerdisco.addresses import is_loopback
 from peerdisco.host import own_client
+from peerdisco_common.addresses import is_loopback
 
 if TYPE_CHECKING:
     from peerdisco.node import Node

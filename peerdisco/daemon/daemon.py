@@ -25,8 +25,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from peerdisco import __version__
-from peerdisco.addresses import Address, format_address, is_loopback
-from peerdisco.client_access import local_users
+from peerdisco.access.client_access import local_users
 from peerdisco.config import LOOPBACK, DiscoClients, LocalUsers, NodeConfig, UdpLibrary
 from peerdisco.daemon.capacity import embedded_options, with_capacity
 from peerdisco.daemon.client_file import client_file
@@ -42,34 +41,35 @@ from peerdisco.daemon.startup import (
 )
 from peerdisco.errors import ConfigurationError, PeerdiscoError
 from peerdisco.host.data_directory import data_directory
-from peerdisco.host.deployer import host_deployer
 from peerdisco.host.free_ports import free_ports
-from peerdisco.host.local_tokens import published_token
-from peerdisco.host.logs import set_up_logging
-from peerdisco.host.machine import host_machine
-from peerdisco.host.memory import keep_freed_memory, reduce_gc
-from peerdisco.host.own_address import (
+from peerdisco.host.hardware.own_address import (
     ALL_INTERFACES,
     advertised_address,
     check_global,
     own_host,
     wait_for_route,
 )
+from peerdisco.host.local_tokens import published_token
+from peerdisco.host.logs import set_up_logging
+from peerdisco.host.machine import host_machine
+from peerdisco.host.memory import keep_freed_memory, reduce_gc
 from peerdisco.host.own_build import own_build
 from peerdisco.host.own_client import CLIENT_PATH
+from peerdisco.host.processes.deployer import host_deployer
 from peerdisco.host.service_manager import ServiceManager
 from peerdisco.host.worker_user import worker_user
 from peerdisco.joining.adoption import finish_adoption
 from peerdisco.joining.entrance import known_addresses
 from peerdisco.machine import Machine, Setting
 from peerdisco.node import Node, run_node
+from peerdisco.security.socket_owner import kernel_reports_users
 from peerdisco.security.tokens import (
     DEFAULT_HTTP_PORT,
     DEFAULT_PEER_PORT,
     BadToken,
     parse_address,
 )
-from peerdisco.socket_owner import kernel_reports_users
+from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_dht import NodeState
 
 logger = logging.getLogger(__name__)

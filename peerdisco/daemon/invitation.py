@@ -10,7 +10,6 @@ import logging
 import sys
 from dataclasses import dataclass
 
-from peerdisco.addresses import Address
 from peerdisco.config import NodeConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.joining.adoption import adopt, has_joined_by, note_joined_by
@@ -30,6 +29,7 @@ from peerdisco.security.tokens import (
     parse_address,
     parse_token,
 )
+from peerdisco_common.addresses import Address
 from peerdisco_gossip import Datagrams, KeyRing, Seal
 
 logger = logging.getLogger(__name__)

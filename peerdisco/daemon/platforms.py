@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from peerdisco.errors import ConfigurationError
-from peerdisco.minimum_versions import installed_here, outdated
+from peerdisco.program.minimum_versions import installed_here, outdated
 
 NODES = ("linux", "darwin")
 """Where a node runs; production is Linux, macOS is for development and embedded nodes."""

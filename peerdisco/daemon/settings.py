@@ -1,6 +1,6 @@
 """`--set NAME=VALUE`: any numeric setting of a component, such as `storage.repair_bytes_per_s`.
 
-The configuration class of each component documents its settings (see `peerdisco.overrides`).
+The configuration class of each component documents its settings (see `with_overrides`).
 Numbers may have the suffix K, M, G or T, powers of 1024.
 """
 
@@ -19,10 +19,9 @@ from peerdisco.coordination.retention import RetentionConfig
 from peerdisco.errors import ConfigurationError
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
-from peerdisco.machine import Setting, SettingLookup
-from peerdisco.overrides import with_overrides
+from peerdisco.machine import Setting, SettingLookup, with_overrides
 from peerdisco.reuse.sweeper import ReuseConfig
-from peerdisco.sizes import UNITS, parse_size
+from peerdisco_common.sizes import UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig

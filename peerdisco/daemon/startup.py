@@ -16,12 +16,12 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from peerdisco.addresses import Address, format_address
 from peerdisco.config import LOOPBACK
 from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.disk import sync_descriptor, sync_directory
+from peerdisco.host.storage.disk import sync_descriptor, sync_directory
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
+from peerdisco_common.addresses import Address, format_address
 
 FORMAT_FILE = "format"
 PORTS_FILE = "ports.json"

@@ -14,7 +14,7 @@ from typing import Any
 from peerdisco.dataflow.collect import CHUNK_BYTES, columns
 from peerdisco.dataflow.columns import ManyRecords
 from peerdisco.dataflow.errors import SHOWN_CHARACTERS_MAX, shown
-from peerdisco.terminal import escape_line
+from peerdisco_common.terminal import escape_line
 
 STEPS = (257, 1031, 4099, 16411)
 """One record in so many is sampled, fewer after each window. They are primes, so that a function

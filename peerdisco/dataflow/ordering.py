@@ -18,10 +18,10 @@ from peerdisco.dataflow.batches import read_batches
 from peerdisco.dataflow.collect import entry_bytes
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.nan_keys import has_nan, nan_last
 from peerdisco.dataflow.record_stream import Batch, BatchEncoder, RecordWriter
 from peerdisco.dataflow.runs import REPETITIONS_MIN, expand, new_counts, sorted_columns, sorted_runs
 from peerdisco.dataflow.snapshot_records import PLAIN
-from peerdisco.nan_keys import has_nan, nan_last
 from peerdisco.native import Counts
 
 SortKey = Callable[[Any], Any] | None

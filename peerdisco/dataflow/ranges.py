@@ -17,9 +17,9 @@ from typing import Any, Protocol
 from peerdisco import native
 from peerdisco.dataflow.collect import columns, entry_bytes
 from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.nan_keys import has_nan, nan_last
 from peerdisco.dataflow.ordering import sorted_batch
 from peerdisco.dataflow.record_stream import Batch
-from peerdisco.nan_keys import has_nan, nan_last
 
 KEY_BYTES = 1024
 """A sample has fewer keys if each takes more memory than this."""

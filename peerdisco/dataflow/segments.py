@@ -2,8 +2,8 @@
 
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
-node follow one another in one file (`peerdisco/output_index.py`); results have a file each. Next:
-`collect.py`, which decides when.
+node follow one another in one file (`peerdisco/spec/output_index.py`); results have a file each.
+Next: `collect.py`, which decides when.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import BinaryIO, NamedTuple
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.record_stream import MAGIC, Batch, BatchEncoder, Framed, end_mark
-from peerdisco.limits import check_label, check_outputs
-from peerdisco.output_index import DATA, Checksum
+from peerdisco.spec.limits import check_label, check_outputs
+from peerdisco.spec.output_index import DATA, Checksum
 
 HELD_RECORDS = 2048
 """Records per label that are encoded together: enough for a frame, few enough for the cache."""

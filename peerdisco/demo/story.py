@@ -21,8 +21,8 @@ from peerdisco.demo.nodes import DaemonProcess, daemons
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.util import kvgroup
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.jobs import JobView
 from peerdisco_common.urls import tag_url
-from peerdisco_webui.rest.jobs import JobView
 
 NODES = 3
 MAP_TASKS_MIN = 16

@@ -497,7 +497,7 @@ def _require_access(folder: Path, test: str, option: str) -> None:
 
 
 def _library() -> str:
-    """The end of what `host/own_platform.py` would say here."""
+    """The end of what `host/hardware/own_platform.py` would say here."""
     if sys.platform == "darwin":
         return f"macos {platform.mac_ver()[0]}"
     with suppress(OSError, ValueError):

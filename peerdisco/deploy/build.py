@@ -21,8 +21,8 @@ from pathlib import Path
 from peerdisco import __version__
 from peerdisco.deploy.fetching import Fetcher
 from peerdisco.errors import PeerdiscoError
+from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.host.own_build import PACKAGES, own_build
-from peerdisco.host.own_platform import own_platform
 from peerdisco.jobpack import PYTHON
 
 IMPORTED = ("peerdisco.cli.start", "peerdisco.daemon.daemon", "peerdisco.worker.__main__")

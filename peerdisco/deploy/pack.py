@@ -14,7 +14,7 @@ from typing import IO
 
 from peerdisco.deploy.build import Build
 from peerdisco.errors import PeerdiscoError
-from peerdisco.host.own_platform import own_platform
+from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.jobpack import PYTHON
 
 

@@ -12,7 +12,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 
-from peerdisco.addresses import is_loopback
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import NotFound, Refused, Unavailable
 from peerdisco.client.target import parse_http, parse_target
@@ -21,9 +20,10 @@ from peerdisco.deploy.ssh import HostFailed
 from peerdisco.deploy.target import Builds, Setup, Target, is_storing
 from peerdisco.errors import NoCluster, PeerdiscoError
 from peerdisco.security.tokens import ADDRESSES_MAX, CLIENT_PREFIX, JOIN_PREFIX, Token, parse_token
-from peerdisco_webui.present import few, size
-from peerdisco_webui.rest.messages import Level, MemberState
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
+from peerdisco_common.addresses import is_loopback
+from peerdisco_common.display import few, size
+from peerdisco_common.rest.messages import Level, MemberState
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 
 PARALLEL_HOSTS_MAX = 8
 POLL_S = 0.5

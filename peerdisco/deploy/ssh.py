@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
+from peerdisco.access.host_names import Host
 from peerdisco.deploy import agent
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.environments.interpreters import PLACES
-from peerdisco.host_names import Host
 from peerdisco.jobpack import PYTHON
 
 CONNECT_TIMEOUT_S = 20

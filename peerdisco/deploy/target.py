@@ -10,17 +10,17 @@ from typing import Any
 
 import msgspec
 
-from peerdisco.addresses import is_loopback
+from peerdisco.access.host_names import Host
 from peerdisco.deploy import units
 from peerdisco.deploy.agent import VARIABLES, digest
 from peerdisco.deploy.build import Build, package_name
 from peerdisco.deploy.ssh import Connection, HostFailed, HostKey, Ssh, UnknownKey
 from peerdisco.errors import PeerdiscoError
-from peerdisco.host_names import Host
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
-from peerdisco_webui.present import few, size
-from peerdisco_webui.rest.deployments import DeployState, DeployStep
+from peerdisco_common.addresses import is_loopback
+from peerdisco_common.display import few, size
+from peerdisco_common.rest.deployments import DeployState, DeployStep
 
 ALL_INTERFACES = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - with TLS and tokens
 """With the address at which the host itself reaches such a port."""

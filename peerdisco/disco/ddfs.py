@@ -22,9 +22,9 @@ from peerdisco.disco.settings import master as master_of
 from peerdisco.disco.util import iterify
 from peerdisco.disco.worker.files import describing
 from peerdisco.worker.streams import chained
+from peerdisco_common.rest.disco_urls import as_disco, disco_tag_url
+from peerdisco_common.rest.messages import TagView
 from peerdisco_common.urls import DISCO, RAW, unwrap_text, wrap_text
-from peerdisco_webui.rest.disco_urls import as_disco, disco_tag_url
-from peerdisco_webui.rest.messages import TagView
 
 Entries = list[list[str]]
 

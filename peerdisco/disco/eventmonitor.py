@@ -7,7 +7,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.client.jobs.progress import Lines
-from peerdisco.terminal import escape_line
+from peerdisco_common.terminal import escape_line
 
 if TYPE_CHECKING:
     from peerdisco.disco.job import Job

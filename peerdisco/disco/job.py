@@ -28,9 +28,9 @@ from peerdisco.disco.worker import simple
 from peerdisco.disco.worker.arguments import ELSEWHERE, WITHOUT_EFFECT, adapted, up_to_stage
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.stages import as_pipeline, overridden, own_items
-from peerdisco.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
+from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
-from peerdisco_webui.rest.jobs import JobState, JobView
 
 PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
 RESOURCES = frozenset({"cpus", "gpus", "labels", "cache"})

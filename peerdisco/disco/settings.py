@@ -6,10 +6,10 @@ import os
 import socket
 from typing import Any, cast
 
-from peerdisco.addresses import format_address
 from peerdisco.client.names import owner
 from peerdisco.client.resolve import Peer, configured_peer, connect
 from peerdisco.client.target import DEFAULT_PORT, LOCAL
+from peerdisco_common.addresses import format_address
 from peerdisco_common.urls import HTTP
 
 ADDRESS = ("DISCO_MASTER_HOST", "DISCO_PORT")

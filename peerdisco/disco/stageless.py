@@ -17,8 +17,8 @@ from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
-from peerdisco.job_options import CLASSIC_OPTIONS
-from peerdisco_webui.rest.jobs import JobView
+from peerdisco.spec.job_options import CLASSIC_OPTIONS
+from peerdisco_common.rest.jobs import JobView
 
 STAGE = "inputs-as-results"
 

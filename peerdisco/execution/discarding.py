@@ -16,8 +16,8 @@ from peerdisco.execution.paths import SPOOL
 from peerdisco.execution.spool import Spool
 from peerdisco.machine import Disk, Environments, Process, Processes
 from peerdisco.messages import Assignment, Failed, JobSpec
+from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.messages import Check, Completed, RunTask, decode_response, encode
-from peerdisco.written_output import COMMIT
 from peerdisco_dht import Blobs
 
 AT_ONCE_MAX = 2

@@ -16,16 +16,16 @@ from email.utils import parsedate_to_datetime
 import aiohttp
 from yarl import URL
 
-from peerdisco.addresses import format_address
-from peerdisco.connection_errors import reason_of
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import OtherVersion
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
-from peerdisco.input_versions import version_of_document
-from peerdisco.proxies import parsed, proxy_for, via_proxy
-from peerdisco.splits import CHANGED, stamp_of_headers
+from peerdisco.spec.input_versions import version_of_document
+from peerdisco.spec.splits import CHANGED, stamp_of_headers
+from peerdisco_common.addresses import format_address
+from peerdisco_common.connection_errors import reason_of
+from peerdisco_common.proxies import parsed, proxy_for, via_proxy
+from peerdisco_common.rest.errors import BadRequest
 from peerdisco_webui.http.wire import WINDOW_BITS, decompressed
-from peerdisco_webui.rest.errors import BadRequest
 
 WHOLE, PARTIAL = 200, 206
 ABOUT_RANGES = (PARTIAL, 400, 416, 501)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from peerdisco.messages import GPU, Resources
-from peerdisco.resources import Variables
+from peerdisco.spec.resources import Variables
 
 
 @dataclass(frozen=True, slots=True)

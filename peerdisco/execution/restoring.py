@@ -22,7 +22,15 @@ from peerdisco.execution.shuffle.messages import Selection
 from peerdisco.execution.spool import read_file
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Finished, Member, Output, Stored
-from peerdisco.output_index import DATA, ENTRY, INDEX, Checksum, count_of, digest_of, outputs_of
+from peerdisco.spec.output_index import (
+    DATA,
+    ENTRY,
+    INDEX,
+    Checksum,
+    count_of,
+    digest_of,
+    outputs_of,
+)
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id, blob_url

@@ -41,8 +41,8 @@ from peerdisco.messages import (
     Outcome,
     Stored,
 )
+from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.messages import IN_FOLDER, Check
-from peerdisco.written_output import COMMIT
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import WEB

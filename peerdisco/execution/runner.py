@@ -26,7 +26,6 @@ from itertools import accumulate, islice
 
 import msgspec
 
-from peerdisco.disk_space import says_no_space
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.discarding import Discarder
 from peerdisco.execution.downloads import Downloads, SourceFailed
@@ -76,7 +75,8 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.peers import Peers
-from peerdisco.resources import Taken, reserved, taken_by, task_variables
+from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.resources import Taken, reserved, taken_by, task_variables
 from peerdisco.worker.messages import (
     Check,
     Extent,

@@ -23,7 +23,8 @@ from peerdisco.execution.downloads import with_retries
 from peerdisco.execution.paths import is_segment_path
 from peerdisco.execution.spool import PIECE_BYTES, Spool, read_file
 from peerdisco.machine import Disk
-from peerdisco.output_index import (
+from peerdisco.peers import Peers
+from peerdisco.spec.output_index import (
     DATA,
     INDEX,
     PAGE_BYTES,
@@ -35,7 +36,6 @@ from peerdisco.output_index import (
     digest_of,
     entry_at,
 )
-from peerdisco.peers import Peers
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 

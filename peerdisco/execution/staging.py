@@ -41,8 +41,8 @@ from peerdisco.execution.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.execution.stamps import FIXED, Notes, can_change
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Bundle, Input
-from peerdisco.output_index import outputs_in
 from peerdisco.peers import Peers
+from peerdisco.spec.output_index import outputs_in
 from peerdisco.worker.messages import InputKind, LocalInput, Stream
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode

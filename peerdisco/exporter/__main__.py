@@ -12,13 +12,13 @@ from contextlib import suppress
 import msgspec
 
 from peerdisco.dataflow import errors
-from peerdisco.export_messages import Export, Piece, Refusal
 from peerdisco.exporter.downloads import download
 from peerdisco.exporter.link import Link, Sources
 from peerdisco.exporter.previews import preview
+from peerdisco.spec.export_messages import Export, Piece, Refusal
 from peerdisco.worker.process.children import die_with_parent
 from peerdisco_common.codec import decode
-from peerdisco_webui.rest.file_names import printable_name
+from peerdisco_common.rest.file_names import printable_name
 
 MESSAGE_CHARACTERS_MAX = 1000
 EXPECTED = (

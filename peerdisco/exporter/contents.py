@@ -24,9 +24,9 @@ from peerdisco.dataflow.values.item_results import Failure
 from peerdisco.dataflow.values.placeholders import Named, Placeholder
 from peerdisco.dataflow.writing.cells import COLUMNS
 from peerdisco.dataflow.writing.content import Content
-from peerdisco.export_messages import Export
 from peerdisco.exporter.link import Sources
-from peerdisco.written_output import is_part
+from peerdisco.spec.export_messages import Export
+from peerdisco.spec.written_output import is_part
 
 ITEM_COLUMNS = ("item", "value", "error")
 COLUMNS_MAX = 16_384

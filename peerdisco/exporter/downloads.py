@@ -16,10 +16,10 @@ from peerdisco.dataflow.texts.streams import joined
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
-from peerdisco.export_messages import Export, Piece
 from peerdisco.exporter import contents
 from peerdisco.exporter.link import Link, Sources
-from peerdisco.written_output import PARQUET
+from peerdisco.spec.export_messages import Export, Piece
+from peerdisco.spec.written_output import PARQUET
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

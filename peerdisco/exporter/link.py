@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, BinaryIO, cast
 
-from peerdisco.export_messages import LENGTH, READ_BYTES_MAX, FromExporter, Open, Opened, Read
+from peerdisco.spec.export_messages import LENGTH, READ_BYTES_MAX, FromExporter, Open, Opened, Read
 from peerdisco_common.codec import decode, encode
 
 if TYPE_CHECKING:

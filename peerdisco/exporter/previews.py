@@ -24,11 +24,11 @@ from peerdisco.dataflow.texts.streams import joined, peek
 from peerdisco.dataflow.values import display
 from peerdisco.dataflow.writing.cells import row_of, with_columns
 from peerdisco.dataflow.writing.content import Content
-from peerdisco.export_messages import IMAGE_BYTES_MAX, Export, image_type
 from peerdisco.exporter import contents
 from peerdisco.exporter.link import Sources
-from peerdisco.written_output import PARQUET
-from peerdisco_webui.rest.exports import Preview, PreviewKind
+from peerdisco.spec.export_messages import IMAGE_BYTES_MAX, Export, image_type
+from peerdisco.spec.written_output import PARQUET
+from peerdisco_common.rest.exports import Preview, PreviewKind
 
 ROWS_MAX = 50
 COLUMNS_MAX = 40

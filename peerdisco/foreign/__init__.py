@@ -4,6 +4,3 @@
 are pure. The task process that runs a worker is in `peerdisco/worker/foreign/task.py`;
 `docs/worker-protocol.md` is the guide for authors of workers.
 """
-
-DISCO_PACK = "disco_pack"
-"""The key under which a job's pickled functions hold such a pack instead of Python functions."""

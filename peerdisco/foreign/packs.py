@@ -17,8 +17,8 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 import msgspec
 
-from peerdisco.limits import STAGES_MAX, ZIP_ENTRIES_MAX
 from peerdisco.messages import INPUTS_MAX, Grouping, Stage
+from peerdisco.spec.limits import STAGES_MAX, ZIP_ENTRIES_MAX
 
 MAGIC = 0xD5C0
 VERSIONS = (1, 2)

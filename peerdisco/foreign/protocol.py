@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from peerdisco.foreign.frames import Frame, encode_frame, payload_of, text_of
-from peerdisco.limits import OverLimit, check_label, check_outputs
+from peerdisco.spec.limits import OverLimit, check_label, check_outputs
 
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200

@@ -24,7 +24,7 @@ from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.lines import FRAME_BYTES, LinesWriter
 from peerdisco.functions.ready import nop_map
 from peerdisco.functions.task import Task
-from peerdisco.job_options import BYTES, is_total
+from peerdisco.spec.job_options import BYTES, is_total
 
 BLOCK_BYTES = 1 << 16
 BLOCK_LINES = 1024

@@ -12,7 +12,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from peerdisco.library_notes import DEPLOY
+from peerdisco.spec.library_notes import DEPLOY
 
 CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 

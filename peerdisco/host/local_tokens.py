@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from peerdisco.addresses import Address
+from peerdisco_common.addresses import Address
 
 
 @contextlib.contextmanager

@@ -18,8 +18,8 @@ from typing import TextIO
 from aiohttp.http_exceptions import HttpProcessingError
 
 from peerdisco.machine import LogLine
-from peerdisco.terminal import escape_line, escape_text
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.terminal import escape_line, escape_text
 
 RATE_LIMIT_S = 60.0
 RECENT_LINES_MAX = 1000

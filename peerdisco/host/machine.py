@@ -11,26 +11,31 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from peerdisco.disk_space import reserve_of
 from peerdisco.execution.config import EnvironmentsConfig
-from peerdisco.host.disk import HostDisk, sync_directory
 from peerdisco.host.environments import HostEnvironments
-from peerdisco.host.exporters import start_exporter
-from peerdisco.host.installation import HostInstallation
+from peerdisco.host.hardware.meter import HostMeter
+from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.host.installer import own_installer
-from peerdisco.host.installers import pack_installer
-from peerdisco.host.meter import HostMeter
 from peerdisco.host.own_build import own_build
-from peerdisco.host.own_platform import own_platform
-from peerdisco.host.reserve import Reserve
-from peerdisco.host.store import SqliteStore
-from peerdisco.host.task_processes import HostProcesses
+from peerdisco.host.processes.exporters import start_exporter
+from peerdisco.host.processes.installation import HostInstallation
+from peerdisco.host.processes.installers import pack_installer
+from peerdisco.host.processes.task_processes import HostProcesses
+from peerdisco.host.storage.disk import HostDisk, sync_directory
+from peerdisco.host.storage.reserve import Reserve
+from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
 from peerdisco.joining.patience import while_slow
-from peerdisco.machine import Machine, NoEnvironments, SettingLookup, default_setting
-from peerdisco.overrides import with_overrides
-from peerdisco.private_dirs import MODE, make_private
-from peerdisco.socket_owner import SocketOwners
+from peerdisco.machine import (
+    Machine,
+    NoEnvironments,
+    SettingLookup,
+    default_setting,
+    with_overrides,
+)
+from peerdisco.security.private_dirs import MODE, make_private
+from peerdisco.security.socket_owner import SocketOwners
+from peerdisco.spec.disk_space import reserve_of
 from peerdisco.worker.foreign.user import WorkerUser
 
 TURNED_OFF = "environments are turned off for this node; start it without --no-environments"

@@ -1,6 +1,6 @@
 """Watches this node's address: its machine may move, or a clone of its disk may be started.
 
-How a node finds its address at the start is in `host/own_address.py`.
+How a node finds its address at the start is in `host/hardware/own_address.py`.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from peerdisco.addresses import format_address
 from peerdisco.errors import ConfigurationError
+from peerdisco_common.addresses import format_address
 from peerdisco_gossip import Membership
 
 logger = logging.getLogger(__name__)

@@ -8,13 +8,13 @@ start can complete a change that a power failure interrupted. How a secret is ob
 
 from __future__ import annotations
 
-from peerdisco.addresses import Address
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
 from peerdisco.machine import Disk, Machine, Store
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import Token
+from peerdisco_common.addresses import Address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 INTENT_PATH = "identity/adopting"

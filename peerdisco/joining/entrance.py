@@ -12,7 +12,6 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable
 
-from peerdisco.addresses import Address, format_address
 from peerdisco.errors import JoinFailed
 from peerdisco.joining.joining import JOIN_TIMEOUT_S
 from peerdisco.joining.names import is_name, resolve_all
@@ -21,6 +20,7 @@ from peerdisco.machine import Disk
 from peerdisco.messages import Capacity
 from peerdisco.status.facts import FACTS_KEY, facts_of, has_vanished, is_lasting
 from peerdisco.status.pauses import pause_of
+from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, Membership, MemberState, addresses_in

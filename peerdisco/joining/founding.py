@@ -11,13 +11,13 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from peerdisco.addresses import Address, format_address
-from peerdisco.connection_errors import reason_of
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, no_datagrams
 from peerdisco.joining.names import resolve
 from peerdisco.joining.reachability import Reachability
 from peerdisco.peers import Peers
+from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.connection_errors import reason_of
 from peerdisco_dht import Layout
 
 logger = logging.getLogger(__name__)

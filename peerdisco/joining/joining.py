@@ -19,8 +19,6 @@ from aiohttp import web
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from peerdisco.addresses import Address, format_address
-from peerdisco.connection_errors import reason_of
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.joining.names import resolve
 from peerdisco.joining.patience import while_slow
@@ -35,7 +33,9 @@ from peerdisco.security.tokens import (
     check_grant,
     make_grant,
 )
+from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.connection_errors import reason_of
 
 JOIN_PURPOSE = "join"
 JOIN_TIMEOUT_S = 15.0

@@ -7,7 +7,7 @@ import ipaddress
 import socket
 from collections.abc import Iterable
 
-from peerdisco.addresses import Address
+from peerdisco_common.addresses import Address
 
 ADDRESSES_PER_NAME_MAX = 16
 RESOLVE_TIMEOUT_S = 6.0

@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from typing import TypeVar
 
-from peerdisco.addresses import Address, format_address
 from peerdisco.errors import JoinFailed
+from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.background import background
 
 PATIENCE_S = 120.0

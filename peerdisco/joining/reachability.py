@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from peerdisco.addresses import Address
 from peerdisco.joining.names import resolve_all
+from peerdisco_common.addresses import Address
 
 CHANNEL = 3
 PING, PONG = b"?", b"!"

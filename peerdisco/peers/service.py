@@ -11,8 +11,6 @@ from types import MappingProxyType
 import aiohttp
 from aiohttp import web
 
-from peerdisco.addresses import Address, format_address
-from peerdisco.connection_errors import reason_of
 from peerdisco.machine import TransportSecurity
 from peerdisco.peers.calls import Calls, OwnCalls
 from peerdisco.peers.handlers import CallHandler, FetchHandler, Handlers, PushHandler
@@ -26,6 +24,8 @@ from peerdisco.peers.server import (
 )
 from peerdisco.security.certificates import host_name
 from peerdisco.security.names import ANY_NODE
+from peerdisco_common.addresses import Address, format_address
+from peerdisco_common.connection_errors import reason_of
 from peerdisco_webui.http.listener import UNAUTHENTICATED, listening
 from peerdisco_webui.http.wire import slices
 

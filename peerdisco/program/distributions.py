@@ -1,8 +1,9 @@
 """Which installed distribution has a module, in which version, and what that one requires.
 
 Nothing is imported for it, and only folders that have the module are read. Clients call it; nodes
-run this file as a script in their workers' environment (`host/installation.py`), so it imports only
-the standard library, and not `importlib.metadata`, which takes longer to load than a small job.
+run this file as a script in their workers' environment (`host/processes/installation.py`), so it
+imports only the standard library, and not `importlib.metadata`, which takes longer to load than a
+small job.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from operator import call
 from types import ModuleType
 from typing import Any, TypeVar
 
-from peerdisco import cloudpickle_internals as internals
+from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.modules import code_names, imported_modules, own_names
 from peerdisco.program.pickling import Call, Contents, dumps, is_dispatcher, is_picklable, pickled
 

@@ -2,7 +2,7 @@
 
 Pickling notes the modules that it names (`Contents.imports`). `imports_of` adds those that are
 imported when tasks run, and `libraries_of` looks up their distributions, for the job's spec. Nodes
-compare these with their own: see `coordination/preparation.py`.
+compare these with their own: see `coordination/agent/preparation.py`.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from itertools import pairwise
 from types import FunctionType
 from typing import Any, ClassVar, NoReturn, ParamSpec
 
-from peerdisco.class_ids import id_of
+from peerdisco.program.class_ids import id_of
 from peerdisco.program.modules import codes
 from peerdisco_common.bounded import BoundedDict
 

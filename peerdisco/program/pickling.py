@@ -19,8 +19,8 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from peerdisco import cloudpickle_internals as internals
-from peerdisco.class_ids import give_id
+from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.class_ids import give_id
 from peerdisco.program.memmaps import ARRAY_CLASS, reduced_memmap
 from peerdisco.program.modules import own_names, variables
 from peerdisco_common.bounded import BoundedDict

@@ -3,7 +3,7 @@
 A version is a hash of the variable's pickle, in which other functions and classes stand only for
 themselves. A survey is much quicker than pickling the function, so a client makes one to see
 whether it must; and a worker sees from the versions which variables the program has changed.
-Next: `peerdisco/worker/variables.py`.
+Next: `peerdisco/worker/items/variables.py`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from blake3 import blake3
 
-from peerdisco.class_ids import id_of
+from peerdisco.program.class_ids import id_of
 from peerdisco.program.fingerprint_code import global_uses
 from peerdisco.program.modules import codes
 from peerdisco.program.per_process import PerProcess

@@ -17,7 +17,7 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from peerdisco.addresses import Address, dns_name, format_address
+from peerdisco_common.addresses import Address, dns_name, format_address
 
 if TYPE_CHECKING:  # clients parse tokens, also in environments without cryptography
     from peerdisco.security.secrets import ClusterSecret

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Mapping
 
 from peerdisco.status.reports import Outlook
-from peerdisco_webui.rest.activity import Agreement, Disagreement
+from peerdisco_common.rest.activity import Agreement, Disagreement
 
 WITNESSES = 3
 LASTING_S = 15.0

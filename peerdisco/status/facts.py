@@ -15,6 +15,8 @@ LOAD_KEY = "load"
 LAYOUT_KEY = "layout"
 CLOCK_KEY = "clock"
 BUILD_KEY = "build"
+LAYOUT_GROUP = "layout"
+"""The name of the Raft group that orders the storage layout."""
 """A key of its own, since the longest names and labels leave no room in `NodeFacts`."""
 
 FACTS_MAX = 4096

@@ -13,10 +13,10 @@ from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, facts_of, load_of
 from peerdisco.status.pauses import PAUSE_KEY, pause_of
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.activity import ClusterEvent
+from peerdisco_common.rest.messages import Level
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberChanged, MemberState
-from peerdisco_webui.rest.activity import ClusterEvent
-from peerdisco_webui.rest.messages import Level
 
 EVENTS_MAX = 500
 MEMBERS_MAX = 8192

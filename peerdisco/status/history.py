@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from peerdisco.status.usage import Usage
 from peerdisco_common.codec import Message
-from peerdisco_webui.rest.activity import Point
+from peerdisco_common.rest.activity import Point
 
 STEP_S = 15.0
 STEPS_MAX = 240

@@ -15,9 +15,9 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import asdict, replace
 
-from peerdisco.addresses import Address
-from peerdisco.resources import Taken
+from peerdisco.spec.resources import Taken
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
+from peerdisco_common.addresses import Address
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Condition, Layout, Storage
 from peerdisco_gossip import Member, Membership, MemberState

@@ -26,8 +26,8 @@ from peerdisco.status.reports import Outlook
 from peerdisco_common.background import Spawn, background, set_within
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, decode, encode
+from peerdisco_common.rest.activity import Agreement, History, NodeActivity, NodeLog
 from peerdisco_gossip import Member, Membership, MemberState
-from peerdisco_webui.rest.activity import Agreement, History, NodeActivity, NodeLog
 
 logger = logging.getLogger(__name__)
 

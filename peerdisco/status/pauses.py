@@ -20,8 +20,8 @@ from peerdisco.machine import Disk
 from peerdisco.peers import Peers
 from peerdisco.status.facts import name_of
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.display import few
 from peerdisco_gossip import Member, Membership, MemberState
-from peerdisco_webui.present import few
 
 logger = logging.getLogger(__name__)
 

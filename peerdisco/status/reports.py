@@ -17,7 +17,7 @@ from peerdisco.peers import Peers
 from peerdisco.status.history import Sampler, SamplesWanted
 from peerdisco.status.usage import Jobs, Usage, UsageReader
 from peerdisco_common.codec import Message, decode, encode
-from peerdisco_webui.rest.activity import (
+from peerdisco_common.rest.activity import (
     EnvironmentView,
     LogLineView,
     NodeActivity,

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from peerdisco.layout_group import GROUP as LAYOUT_GROUP
 from peerdisco.status.facts import (
     FACTS_KEY,
+    LAYOUT_GROUP,
     LOAD_KEY,
     NodeLoad,
     facts_of,
@@ -19,10 +19,10 @@ from peerdisco.status.facts import (
     load_of,
     name_of,
 )
+from peerdisco_common.display import few
+from peerdisco_common.rest.messages import Lack
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member
-from peerdisco_webui.present import few
-from peerdisco_webui.rest.messages import Lack
 
 SETTLE_S = 4.0
 """For this time after a node joined or left, some nodes may not have reported the effects."""

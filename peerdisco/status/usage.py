@@ -1,6 +1,7 @@
 """A snapshot of one node's counters and gauges, taken without a message to any other node.
 
-It has no history and nothing about the cluster; `api/metrics.py` adds the verdict for Prometheus.
+It has no history and nothing about the cluster; `api/cluster/metrics.py` adds the verdict for
+Prometheus.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Hands the warnings of calls to their task, which reports them for the program to show.
 
 The filters of the worker's process apply as ever, and a call that records or logs its warnings
-keeps them. Next: `peerdisco/call_warnings.py`.
+keeps them. Next: `peerdisco/spec/call_warnings.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from traceback import walk_stack
 from typing import ClassVar, TextIO
 
-from peerdisco.call_warnings import CALL_WARNS, CallWarning
+from peerdisco.spec.call_warnings import CALL_WARNS, CallWarning
 from peerdisco.worker.messages import escape_surrogates
 
 TASK_WARNINGS_MAX = 20

@@ -17,14 +17,14 @@ import peerdisco_common
 from peerdisco.dataflow.errors import BadRecord, BadRow, CorruptRecords, UnreadableKind
 from peerdisco.dataflow.values.exceptions import builtin_base
 from peerdisco.jobpack import BadPack, PythonMismatch
-from peerdisco.library_notes import import_note
-from peerdisco.limits import OverLimit
 from peerdisco.messages import ErrorKind, TaskError
 from peerdisco.program.files import sources_shown
+from peerdisco.spec.library_notes import import_note
+from peerdisco.spec.limits import OverLimit
 from peerdisco.worker.failed_record import describe_record
+from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.loading import BadFunctions, Functions, MissingHere, WorkerFailed
 from peerdisco.worker.messages import RunTask, escape_surrogates
-from peerdisco.worker.ranged_file import InputError
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer as Buffer

@@ -15,15 +15,15 @@ from typing import Any, Protocol
 import cloudpickle
 from msgspec.structs import replace
 
-from peerdisco import cloudpickle_internals as internals
 from peerdisco import jobpack
 from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
-from peerdisco.library_notes import UNLOADABLE
 from peerdisco.messages import JobSpec
+from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.extras import EXTRAS, STAGES
 from peerdisco.program.per_process import Objects
-from peerdisco.written_output import COMMIT
+from peerdisco.spec.library_notes import UNLOADABLE
+from peerdisco.spec.written_output import COMMIT
 from peerdisco_common.bounded import BoundedDict
 
 PACKS_MAX = 4
@@ -82,7 +82,7 @@ class StageOptions:
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """The options that `peerdisco/job_options.py` sends to workers, under their pickled names.
+    """The options that `peerdisco/spec/job_options.py` sends to workers, under their pickled names.
 
     Attributes:
         stages: The stages of a pipeline by name; None for a classic job.

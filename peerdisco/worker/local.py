@@ -19,23 +19,23 @@ from typing import IO, Any
 from msgspec.structs import replace
 
 from peerdisco import functions as ready
-from peerdisco.column_orders import order_warnings
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment
 from peerdisco.jobpack import Payload
 from peerdisco.messages import WIRE, Assignment, Input, JobSpec
 from peerdisco.program.per_process import Objects
 from peerdisco.program.pickling import shared_generators
-from peerdisco.sampling import keys_per_task, sampled
+from peerdisco.spec.column_orders import order_warnings
+from peerdisco.spec.sampling import keys_per_task, sampled
+from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.context import TaskContext
-from peerdisco.worker.entries import Entries
+from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
-from peerdisco.written_output import is_writing
 from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
 
 MEMORY_BYTES_MAX = 256 << 20

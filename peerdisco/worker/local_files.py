@@ -6,8 +6,8 @@ import io
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from peerdisco.disk_space import check_space
-from peerdisco.private_dirs import make_private
+from peerdisco.security.private_dirs import make_private
+from peerdisco.spec.disk_space import check_space
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

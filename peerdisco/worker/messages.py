@@ -13,7 +13,7 @@ import enum
 from collections.abc import Mapping
 
 from peerdisco.messages import Assignment, Failed, Finished, Split
-from peerdisco.resources import Variables
+from peerdisco.spec.resources import Variables
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 
 

@@ -10,7 +10,7 @@ from inspect import isasyncgen, iscoroutine, isgenerator
 from typing import Any
 
 from peerdisco.dataflow.columns import ManyRecords
-from peerdisco.option_checks import NOT_ASYNC
+from peerdisco.spec.option_checks import NOT_ASYNC
 from peerdisco.worker.loading import BadFunctions
 
 WITH_OUT = "a reduce that takes (iter, out, params)"

@@ -1,6 +1,6 @@
 """The tasks that come before the maps of a job with `sort="total"`, and the file that they leave.
 
-Which there are is in `peerdisco/sampling.py`; the arithmetic is in `dataflow/ranges.py`.
+Which there are is in `peerdisco/spec/sampling.py`; the arithmetic is in `dataflow/ranges.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from peerdisco.dataflow.ranges import KeyKind, PairKeys, Sample
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.functions import task as current
-from peerdisco.worker.gauge import Gauge
+from peerdisco.worker.inputs.gauge import Gauge
 from peerdisco.worker.ranges import RANGES, encoded_bounds
 from peerdisco.worker.tasks import Task
 

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.segments import Segment, in_one_file
 from peerdisco.messages import ErrorKind, Failed, Finished, Output, TaskError
-from peerdisco.output_index import INDEX, digest_of, encode_index, outputs_of
+from peerdisco.spec.output_index import INDEX, digest_of, encode_index, outputs_of
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.failure import explain, note_missing_module
-from peerdisco.worker.input_streams import Ask, InputStreams
-from peerdisco.worker.item_files import Listing
-from peerdisco.worker.items import Clock, ItemsTask
+from peerdisco.worker.inputs.input_streams import Ask, InputStreams
+from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.files import Listing
+from peerdisco.worker.items.task import Clock, ItemsTask
 from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
@@ -36,7 +37,6 @@ from peerdisco.worker.messages import (
     decode_request,
     encode,
 )
-from peerdisco.worker.ranged_file import InputError
 from peerdisco.worker.stages import TaskKind, no_foreign_task, task_for
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode

@@ -34,6 +34,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.keys import default_partition
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import PLAIN, snapshot
+from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.checking import CheckTask
 from peerdisco.worker.loading import BadFunctions, Functions
 from peerdisco.worker.messages import LocalInput, RunTask
@@ -42,7 +43,6 @@ from peerdisco.worker.output.parts import TableParts
 from peerdisco.worker.returned import check_has_run, check_no_records
 from peerdisco.worker.sampling import SamplingTask
 from peerdisco.worker.tasks import Task
-from peerdisco.written_output import COMMIT
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.collect import TableCollector

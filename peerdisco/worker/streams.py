@@ -18,8 +18,8 @@ from peerdisco.dataflow.record_stream import Batch, Framed
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.functions.streams import task_input_stream, task_output_stream
-from peerdisco.job_options import BYTES
 from peerdisco.program.per_process import built
+from peerdisco.spec.job_options import BYTES
 from peerdisco.util import call_reader, optional_params
 from peerdisco.worker.loading import BadFunctions, WorkerOptions
 from peerdisco.worker.messages import InputKind, LocalInput

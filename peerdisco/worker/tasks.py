@@ -12,7 +12,6 @@ from functools import cached_property, partial
 from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any
 
-from peerdisco.column_orders import Order
 from peerdisco.dataflow.collect import (
     CHUNK_BYTES,
     CHUNK_RECORDS,
@@ -31,24 +30,25 @@ from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.record_copier import RecordCopier
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.dataflow.snapshot_records import class_without_equality, snapshot, take_chunk
-from peerdisco.error_groups import ErrorGroup
 from peerdisco.functions.commands import ReduceCommand, line_keys, sortable_lines
 from peerdisco.functions.ready import sum_combiner
-from peerdisco.input_versions import InputVersions
-from peerdisco.job_options import is_total
 from peerdisco.program.per_process import built
+from peerdisco.spec.column_orders import Order
+from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.input_versions import InputVersions
+from peerdisco.spec.job_options import is_total
 from peerdisco.util import takes_out
-from peerdisco.worker.early_ends import all_watched, watched
-from peerdisco.worker.entries import Entries, EntryCounter
-from peerdisco.worker.key_kinds import KeyKinds
+from peerdisco.worker.inputs.early_ends import all_watched, watched
+from peerdisco.worker.inputs.entries import Entries, EntryCounter
+from peerdisco.worker.inputs.key_kinds import KeyKinds
+from peerdisco.worker.inputs.named_inputs import NamedInputs
+from peerdisco.worker.inputs.ordered_input import OrderedInput, unchanged
+from peerdisco.worker.inputs.reduce_input import ReadContext, ReduceInput
+from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.loading import MAP, REDUCE, BadFunctions, Function, Functions, StageOptions
 from peerdisco.worker.messages import InputsArrived, LocalInput, RunTask
-from peerdisco.worker.named_inputs import NamedInputs
-from peerdisco.worker.ordered_input import OrderedInput, unchanged
 from peerdisco.worker.output.parts import BareParts, Parts, TableParts
 from peerdisco.worker.ranges import Ranges
-from peerdisco.worker.reduce_input import ReadContext, ReduceInput
-from peerdisco.worker.remote_inputs import RemoteInputs
 from peerdisco.worker.returned import USE_OUT, WITH_OUT, check_has_run, check_no_records
 from peerdisco.worker.streams import OwnSegments, has_own_format, reader_of, with_unknown_format
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from peerdisco.addresses import dns_name, format_address, is_loopback
 from peerdisco.client.target import parse_target
 from peerdisco.security.tokens import parse_token
+from peerdisco_common.addresses import dns_name, format_address, is_loopback
 
 
 def test_an_ipv6_host_is_written_in_brackets():

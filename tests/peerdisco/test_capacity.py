@@ -14,7 +14,7 @@ from peerdisco.config import NodeConfig
 from peerdisco.daemon import capacity
 from peerdisco.daemon.capacity import embedded_options, with_capacity
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.gpus import allowed_gpus
+from peerdisco.host.hardware.gpus import allowed_gpus
 from peerdisco.messages import Capacity
 from peerdisco.status.facts import NodeFacts, facts_of
 from peerdisco_common.codec import encode

@@ -6,7 +6,7 @@ import sys
 
 from cloudpickle import cloudpickle
 
-from peerdisco.class_ids import loads
+from peerdisco.program.class_ids import loads
 from peerdisco.program.pickling import Contents, dumps
 
 

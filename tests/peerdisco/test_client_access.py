@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.client_access import LOCAL_USERS_PATH, is_left_open, left_open, local_users
+from peerdisco.access.client_access import LOCAL_USERS_PATH, is_left_open, left_open, local_users
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.identity import load_identity

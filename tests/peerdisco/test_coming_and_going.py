@@ -7,6 +7,8 @@ import pytest
 
 from peerdisco.messages import RunOptions
 from peerdisco.node import run_node
+from peerdisco_common.rest.messages import Level
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht import Durability
 from peerdisco_gossip import addresses_in
 from peerdisco_sim.campaign.execute import execute
@@ -20,8 +22,6 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import computing
 from peerdisco_sim.world.world import World
-from peerdisco_webui.rest.messages import Level
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 EPHEMERAL = Place(stores=False, ephemeral=True)

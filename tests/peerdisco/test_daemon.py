@@ -11,8 +11,8 @@ from peerdisco.config import LOOPBACK, NodeConfig
 from peerdisco.daemon.daemon import Options, _network
 from peerdisco.daemon.invitation import Invitation
 from peerdisco.errors import ConfigurationError
-from peerdisco.host import own_address
 from peerdisco.host.free_ports import free_ports
+from peerdisco.host.hardware import own_address
 from peerdisco.host.machine import host_machine
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.node import run_node

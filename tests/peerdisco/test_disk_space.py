@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.disk_space import check_space
-from peerdisco.host.store import LOG_BYTES_MAX
+from peerdisco.host.storage.store import LOG_BYTES_MAX
+from peerdisco.spec.disk_space import check_space
 from peerdisco.worker.local_files import LocalFiles
 
 

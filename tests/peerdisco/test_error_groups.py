@@ -2,7 +2,7 @@
 
 from functools import reduce
 
-from peerdisco.error_groups import GROUPS_MAX, Example, Failing, placed, single, with_group
+from peerdisco.spec.error_groups import GROUPS_MAX, Example, Failing, placed, single, with_group
 from peerdisco_common.codec import encode
 
 

@@ -15,9 +15,9 @@ from peerdisco.status.reports import Outlook
 from peerdisco.status.usage import Usage
 from peerdisco_common.background import background
 from peerdisco_common.codec import decode, encode
+from peerdisco_common.rest.activity import Disagreement
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member, MemberChanged, MemberState
-from peerdisco_webui.rest.activity import Disagreement
 from tests.virtual_time import VirtualLoop
 
 EPOCH = 1_800_000_000

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.disk import HostDisk
+from peerdisco.host.storage.disk import HostDisk
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_identity, load_secret
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from peerdisco.input_versions import version_of_document
+from peerdisco.spec.input_versions import version_of_document
 
 
 def version(query):

@@ -7,8 +7,8 @@ import inspect
 import pytest
 
 from peerdisco import Job
-from peerdisco.job_options import OPTIONS, Destination, Source, checked, wire_version
 from peerdisco.messages import JobSpec, RunOptions
+from peerdisco.spec.job_options import OPTIONS, Destination, Source, checked, wire_version
 from peerdisco.worker.loading import WorkerOptions
 
 STAGE_OPTIONS = """map reduce combiner partition sort map_init map_reader reduce_init reduce_reader

@@ -11,13 +11,13 @@ import pytest
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from peerdisco.addresses import format_address
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.host.tls import MutualTls
 from peerdisco.joining.joining import is_for, join_routes, join_token, redeem_token
 from peerdisco.peers import Peers
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private
 from peerdisco.security.tokens import parse_token
+from peerdisco_common.addresses import format_address
 
 SECRET = ClusterSecret(bytes(range(32)))
 KEY = bytes(32)

@@ -5,9 +5,10 @@ from collections.abc import Callable, Coroutine
 
 import pytest
 
-from peerdisco.layout_group import Join
+from peerdisco.joining.layout_group import Join
 from peerdisco.status.facts import FACTS_KEY, LAYOUT_KEY, NodeFacts
 from peerdisco_common.codec import encode
+from peerdisco_common.rest.errors import NotFound
 from peerdisco_dht import NodeState, SetState
 from peerdisco_election import Unknown
 from peerdisco_gossip import MemberState
@@ -16,7 +17,6 @@ from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.store import StoreFile
 from peerdisco_sim.world.world import World
-from peerdisco_webui.rest.errors import NotFound
 from tests.simulated import frozen_heap  # noqa: F401 - a fixture
 
 Call = Callable[..., Coroutine[None, None, bytes]]

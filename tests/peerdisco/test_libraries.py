@@ -16,7 +16,7 @@ from peerdisco import jobpack
 from peerdisco.disco.nodes import ProcessSetup
 from peerdisco.disco.worker import Worker
 from peerdisco.functions import parquet_reader
-from peerdisco.host.installation import HostInstallation
+from peerdisco.host.processes.installation import HostInstallation
 from peerdisco.items.blocks import BlockMaker
 from peerdisco.messages import Environment, Library, Need
 from peerdisco.program.distributions import find, normalised

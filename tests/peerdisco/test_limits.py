@@ -7,16 +7,17 @@ from io import BytesIO
 import msgspec
 import pytest
 
-from peerdisco import Job, Stage, connect, jobpack, limits, result_iterator
+from peerdisco import Job, Stage, connect, jobpack, result_iterator
 from peerdisco.client import BadJob, JobError, Refused
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.foreign.frames import Frame
 from peerdisco.foreign.packs import BadDiscoPack, parse_disco
 from peerdisco.foreign.protocol import Conversation, Inputs, WorkerFatal
-from peerdisco.limits import OUTPUTS_MAX, STAGES_MAX, OverLimit
 from peerdisco.messages import Grouping
 from peerdisco.messages import Stage as Described
+from peerdisco.spec import limits
+from peerdisco.spec.limits import OUTPUTS_MAX, STAGES_MAX, OverLimit
 from tests.peerdisco.foreign.packs import MAPREDUCE, PIPELINE, disco_pack
 
 LABEL_MAX = 10**40 - 1

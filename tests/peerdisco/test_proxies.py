@@ -17,7 +17,7 @@ from yarl import URL
 from peerdisco.client.transport.web import open_web
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
-from peerdisco.proxies import proxy_for
+from peerdisco_common.proxies import proxy_for
 
 if TYPE_CHECKING:
     from peerdisco.execution.spool import SpoolFile

@@ -4,8 +4,8 @@ import pytest
 
 from peerdisco.daemon.settings import known_settings, parse_settings, setting_lookup
 from peerdisco.errors import ConfigurationError
-from peerdisco.job_options import checked
-from peerdisco.overrides import with_overrides
+from peerdisco.machine import with_overrides
+from peerdisco.spec.job_options import checked
 from peerdisco_dht import StorageConfig
 
 

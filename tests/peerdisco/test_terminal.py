@@ -11,7 +11,7 @@ import pytest
 
 from peerdisco.client.errors import JobError
 from peerdisco.host.logs import RATE_LIMIT_S, HostLog, RateLimit
-from peerdisco.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
+from peerdisco_common.terminal import EscapingStream, escape_line, escape_text, unguarded_terminal
 
 TITLE = "\x1b]0;TITLE\x07"
 

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from peerdisco import token_list
+from peerdisco.access import token_list
+from peerdisco.access.token_list import PLAIN_MAX, Entry, ListFull, TokenList, Unconfirmed
 from peerdisco.security.tokens import BadToken, Grant
-from peerdisco.token_list import PLAIN_MAX, Entry, ListFull, TokenList, Unconfirmed
 from tests.dht_storage.conftest import in_cluster
 
 FAR = 2 * 10**9

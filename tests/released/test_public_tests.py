@@ -23,7 +23,7 @@ def test_with_a_program():
     return "from peerdisco.jobpack import build"
 
 def test_with_a_patch(monkeypatch):
-    monkeypatch.setattr("peerdisco.limits.STAGES_MAX", 1)
+    monkeypatch.setattr("peerdisco.spec.limits.STAGES_MAX", 1)
 """
 
 

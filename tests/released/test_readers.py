@@ -12,7 +12,7 @@ from peerdisco.client.storage.chunk_contents import chunking_of
 from peerdisco.client.storage.chunking import store
 from peerdisco.client.storage.sources import source_of
 from peerdisco.dataflow import read_records
-from peerdisco.worker.entries import Entries
+from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 

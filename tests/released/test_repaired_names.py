@@ -5,7 +5,7 @@ from importlib import import_module
 import pytest
 
 from peerdisco import InvalidTag
-from peerdisco_webui.rest.upkeep import LayoutRequest
+from peerdisco_common.rest.upkeep import LayoutRequest
 
 PLACES = {
     "peerdisco.client.chunking": "Reader",

@@ -17,9 +17,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from peerdisco.api.blobs import BlobsApi
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.tags import TagsApi
+from peerdisco.api.jobs.jobs import JobsApi
+from peerdisco.api.storage.blobs import BlobsApi
+from peerdisco.api.storage.tags import TagsApi
 from peerdisco.config import NodeConfig
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.log_events import JobPhase
@@ -29,6 +29,8 @@ from peerdisco.execution.runner import Runner
 from peerdisco.node import Node
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode, encode
+from peerdisco_common.rest.errors import StorageFull
+from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_dht import Durability, StorageError
 from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.pins import Pins
@@ -56,8 +58,6 @@ from peerdisco_sim.world.disk import DiskFaults
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.processes import SimProcess
 from peerdisco_sim.world.world import World
-from peerdisco_webui.rest.errors import StorageFull
-from peerdisco_webui.rest.jobs import JobState, JobView
 
 
 def violations(*kinds, faults=(), duration_s=3.0):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from peerdisco.host.disk import HostDisk
+from peerdisco.host.storage.disk import HostDisk
 from peerdisco_sim.world.machine import disk_of
 from peerdisco_sim.world.node import SimNode
 

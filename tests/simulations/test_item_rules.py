@@ -2,9 +2,9 @@
 
 import pytest
 
+from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState
 from peerdisco_sim.rules.items import ItemRules
 from peerdisco_sim.rules.jobs import JobRules
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, JobState
 
 A, B = DoneBatch(first=2, count=2, url="blob:a"), DoneBatch(first=0, count=2, url="blob:b")
 ACTIVE, READY, DEAD = JobState.ACTIVE, JobState.READY, JobState.DEAD

@@ -2,15 +2,15 @@
 
 import pytest
 
-from peerdisco.api.jobs import JobsApi
+from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.coordination.state.messages import Form
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco_common.rest import errors
 from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.run.schedule import Place
 from peerdisco_sim.workloads.programs import count_words
 from peerdisco_sim.world.world import World
-from peerdisco_webui.rest import errors
 from peerdisco_webui.verdict import judge
 from tests.peerdisco.test_layout_group import Spread
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+from peerdisco_common.rest.jobs import ErrorView
 from peerdisco_dht import TAG_OWNER
 from peerdisco_gossip import MemberState
 from peerdisco_sim.rules.blobs import BlobRules
@@ -22,7 +23,6 @@ from peerdisco_sim.rules.registers import AcceptorRules
 from peerdisco_sim.rules.traffic import WINDOW_S, CopyLimit, RateLimit
 from peerdisco_sim.run.excuses import hides_data, is_excused
 from peerdisco_sim.world.recorder import TimedEvent
-from peerdisco_webui.rest.jobs import ErrorView
 
 
 class Verdicts:

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.host.store import SqliteStore
+from peerdisco.host.storage.store import SqliteStore
 from peerdisco.machine import Write
 from peerdisco_sim.world.machine import disk_of, open_store
 from peerdisco_sim.world.node import SimNode

@@ -2,13 +2,13 @@
 
 import pytest
 
-from peerdisco.api import cluster
+from peerdisco.api.cluster import cluster
+from peerdisco_common.rest.messages import Lack
 from peerdisco_sim.campaign.execute import RunOutcome, execute
 from peerdisco_sim.campaign.result import result_of, untrusting
 from peerdisco_sim.campaign.swarm import generate
 from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.workloads import WORKLOADS
-from peerdisco_webui.rest.messages import Lack
 
 GROWING = Schedule(
     seed=4,

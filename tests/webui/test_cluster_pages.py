@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco import __version__
-from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.host.own_build import own_build
 from peerdisco.machine import LogLine, NoLog
+from peerdisco_common.rest.activity import Agreement, Disagreement, History, Point
+from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.charts import charts
-from peerdisco_webui.rest.activity import Agreement, Disagreement, History, Point
-from peerdisco_webui.rest.messages import MemberState, MemberView
 
 HOSTILE = "<img src=x onerror=alert(2)>"
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_webui.rest.disco_urls import disco_blob_url, disco_entry, stored_entry
-from peerdisco_webui.rest.file_names import (
+from peerdisco_common.rest.disco_urls import disco_blob_url, disco_entry, stored_entry
+from peerdisco_common.rest.file_names import (
     FileName,
     Part,
     chunk_url,

@@ -6,12 +6,10 @@ import re
 import msgspec
 import pytest
 
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.tasks import TasksApi
-from peerdisco_webui import Access, by_token
-from peerdisco_webui.present import skew
-from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
-from peerdisco_webui.rest.tasks import (
+from peerdisco.api.jobs.jobs import JobsApi
+from peerdisco.api.jobs.tasks import TasksApi
+from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
+from peerdisco_common.rest.tasks import (
     AttemptRecord,
     AttemptState,
     CoordinatorChange,
@@ -23,6 +21,8 @@ from peerdisco_webui.rest.tasks import (
     TaskState,
     TaskView,
 )
+from peerdisco_webui import Access, by_token
+from peerdisco_webui.present import skew
 from peerdisco_webui.task_timeline import timeline_of
 from peerdisco_webui.timeline import Bar, Look, Mark
 

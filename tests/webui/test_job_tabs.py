@@ -12,15 +12,15 @@ import pytest
 
 import peerdisco
 from peerdisco import Job
-from peerdisco.api.jobs import JobsApi
+from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.client import Cluster
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
+from peerdisco_common.rest.errors import Unavailable
 from peerdisco_webui import Access
 from peerdisco_webui.assets import Assets
 from peerdisco_webui.http.security import by_token
 from peerdisco_webui.pages import frame
-from peerdisco_webui.rest.errors import Unavailable
 from tests.webui.test_pages import HOSTILE, Page
 
 REFRESH = {frame.REFRESH_HEADER: "1"}

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from peerdisco.api.jobs import JobsApi
+from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.machine import LogLine, NoLog
+from peerdisco_common.rest.jobs import JobPage, JobState, JobSummary, StageView
 from peerdisco_webui import Access, by_token
 from peerdisco_webui.pages import frame
-from peerdisco_webui.rest.jobs import JobPage, JobState, JobSummary, StageView
 
 
 @pytest.fixture

@@ -11,14 +11,11 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.tags import TagsApi
-from peerdisco_webui import Access, by_token
-from peerdisco_webui.assets import Assets
-from peerdisco_webui.job_lists import StageLoader
-from peerdisco_webui.rest.errors import NotFound
-from peerdisco_webui.rest.jobs import (
+from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.jobs.jobs import JobsApi
+from peerdisco.api.storage.tags import TagsApi
+from peerdisco_common.rest.errors import NotFound
+from peerdisco_common.rest.jobs import (
     AttemptView,
     ErrorView,
     JobPage,
@@ -27,7 +24,10 @@ from peerdisco_webui.rest.jobs import (
     JobView,
     StageView,
 )
-from peerdisco_webui.rest.messages import ClusterFacts, MemberState, MemberView, TagPage, TagView
+from peerdisco_common.rest.messages import ClusterFacts, MemberState, MemberView, TagPage, TagView
+from peerdisco_webui import Access, by_token
+from peerdisco_webui.assets import Assets
+from peerdisco_webui.job_lists import StageLoader
 
 HOSTILE = "<script>alert(1)</script>\"'><img src=x onerror=alert(2)>"
 VOID = {"meta", "link", "img", "input", "br", "hr", "col"}

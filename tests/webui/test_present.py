@@ -4,21 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_webui.present import (
-    BAR_WIDTH,
-    UNKNOWN,
-    bar,
-    clock,
-    lasted,
-    moment,
-    percent,
-    place,
-    size,
-    span,
-    tally,
-    time_left,
-)
-from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, StageView
+from peerdisco_common.display import UNKNOWN, moment, size, span
+from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
+from peerdisco_webui.present import BAR_WIDTH, bar, clock, lasted, percent, place, tally, time_left
 
 
 @pytest.mark.parametrize(

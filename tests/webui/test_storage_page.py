@@ -3,10 +3,10 @@
 import re
 from unittest.mock import AsyncMock
 
-from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.storage import StorageApi
-from peerdisco_webui.rest.messages import MemberState, MemberView
-from peerdisco_webui.rest.upkeep import (
+from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.storage.upkeep import StorageApi
+from peerdisco_common.rest.messages import MemberState, MemberView
+from peerdisco_common.rest.upkeep import (
     CollectionView,
     NodeScrub,
     NodeStorage,

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from peerdisco.api import uploads
+from peerdisco.api.storage import uploads
 
 DATA = random.Random(1).randbytes(3_000_000)
 NAME = "a-name-of-an-upload"

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from peerdisco_webui.rest.messages import ClusterFacts, Lack, Level, MemberState, MemberView
+from peerdisco_common.rest.messages import ClusterFacts, Lack, Level, MemberState, MemberView
 from peerdisco_webui.verdict import judge
 
 FACTS = ClusterFacts(cluster="c", node="n", name="a", version="1", replicas=3)

@@ -1,8 +1,9 @@
 """The REST interface and the pages that any node serves.
 
 `make_app` in `app.py` builds both on the Protocols of `ports.py`, which a node implements. This
-package knows nothing of gossip, storage or jobs, and imports only the common package. Clients
-import `rest/`, which must not load a web server, so the names below are imported lazily.
+package knows nothing of gossip, storage or jobs, and imports only the common package, where the
+messages are. The names below are imported lazily, so that the earlier names of those modules do not
+load a web server.
 """
 
 from __future__ import annotations
@@ -38,14 +39,19 @@ __all__ = [
     "InsecureListener",
 ]
 
+_REST = (
+    *("activity", "cache", "deployments", "errors", "exports", "job_details", "jobs", "messages"),
+    *("raft", "settings", "space", "tasks", "tokens", "upkeep"),
+)
 keep_importable(
     __name__,
     {
-        "job_messages": "rest.jobs",
-        "messages": "rest.messages",
-        "raft_messages": "rest.raft",
-        "tasks.messages": "rest.tasks",
-        "upkeep_messages": "rest.upkeep",
+        "job_messages": "peerdisco_common.rest.jobs",
+        "messages": "peerdisco_common.rest.messages",
+        "raft_messages": "peerdisco_common.rest.raft",
+        "tasks.messages": "peerdisco_common.rest.tasks",
+        "upkeep_messages": "peerdisco_common.rest.upkeep",
+        **{f"rest.{name}": f"peerdisco_common.rest.{name}" for name in _REST},
     },
 )
 

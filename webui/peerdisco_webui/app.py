@@ -15,6 +15,14 @@ from contextlib import asynccontextmanager
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
 
+from peerdisco_common.rest.errors import (
+    ApiError,
+    Forbidden,
+    NotFound,
+    StorageFull,
+    Unauthorized,
+    Unavailable,
+)
 from peerdisco_webui.disco_errors import disco_error_response
 from peerdisco_webui.elsewhere import MemberOrigins
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections, listening
@@ -34,14 +42,6 @@ from peerdisco_webui.logins import Logins
 from peerdisco_webui.pages import Pages
 from peerdisco_webui.pages.frame import Frame
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.errors import (
-    ApiError,
-    Forbidden,
-    NotFound,
-    StorageFull,
-    Unauthorized,
-    Unavailable,
-)
 
 CLUSTER_HEADER = "X-Peerdisco-Cluster"
 """Names the cluster in authorized responses, so that clients detect a node of another one."""

@@ -11,8 +11,7 @@ from contextlib import contextmanager
 
 from aiohttp import hdrs, web
 
-from peerdisco_webui.http.wire import CHALLENGES
-from peerdisco_webui.rest.errors import (
+from peerdisco_common.rest.errors import (
     ApiError,
     BadRequest,
     Conflict,
@@ -21,6 +20,7 @@ from peerdisco_webui.rest.errors import (
     Unauthorized,
     Unavailable,
 )
+from peerdisco_webui.http.wire import CHALLENGES
 
 
 class Refused(ApiError):

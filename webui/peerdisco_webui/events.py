@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from peerdisco_webui.rest.errors import BadRequest
-from peerdisco_webui.rest.jobs import EventView
+from peerdisco_common.rest.errors import BadRequest
+from peerdisco_common.rest.jobs import EventView
 
 LEVELS = {
     "error": ("error",),

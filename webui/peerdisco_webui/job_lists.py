@@ -19,9 +19,9 @@ import msgspec
 from aiohttp import web
 
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.errors import ApiError
+from peerdisco_common.rest.jobs import JobSummary
 from peerdisco_webui.ports import Jobs
-from peerdisco_webui.rest.errors import ApiError
-from peerdisco_webui.rest.jobs import JobSummary
 
 SHOWN_MAX = 12
 NEWEST_TIMEOUT_S = 0.15

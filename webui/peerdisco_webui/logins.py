@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.errors import Forbidden
 from peerdisco_webui.http.security import session_cookie, token_of
-from peerdisco_webui.rest.errors import Forbidden
 
 LINK_LIFE_S = 600.0
 LINKS_MAX = 1000

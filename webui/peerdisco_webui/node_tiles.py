@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote
 
-from peerdisco_webui.rest.messages import MemberState, MemberView
+from peerdisco_common.rest.messages import MemberState, MemberView
 
 WIDTH = 120
 """Of the picture of a node's slots."""

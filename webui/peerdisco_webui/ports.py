@@ -10,23 +10,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from peerdisco_webui.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
-from peerdisco_webui.rest.deployments import DeploymentList
-from peerdisco_webui.rest.exports import FilePage, Preview, TagCopies
-from peerdisco_webui.rest.job_details import ErrorGroups, JobDescription
-from peerdisco_webui.rest.jobs import EventView, JobPage, JobView
-from peerdisco_webui.rest.messages import (
+from peerdisco_common.rest.activity import Agreement, ClusterEvent, History, NodeLog, NodeView
+from peerdisco_common.rest.deployments import DeploymentList
+from peerdisco_common.rest.exports import FilePage, Preview, TagCopies
+from peerdisco_common.rest.job_details import ErrorGroups, JobDescription
+from peerdisco_common.rest.jobs import EventView, JobPage, JobView
+from peerdisco_common.rest.messages import (
     ClusterFacts,
     MemberView,
     TagHistory,
     TagPage,
     TagView,
 )
-from peerdisco_webui.rest.settings import SettingList
-from peerdisco_webui.rest.space import RetentionView, TreeOrder, TreePage
-from peerdisco_webui.rest.tasks import JobTimeline, TaskList
-from peerdisco_webui.rest.tokens import TokenPage
-from peerdisco_webui.rest.upkeep import (
+from peerdisco_common.rest.settings import SettingList
+from peerdisco_common.rest.space import RetentionView, TreeOrder, TreePage
+from peerdisco_common.rest.tasks import JobTimeline, TaskList
+from peerdisco_common.rest.tokens import TokenPage
+from peerdisco_common.rest.upkeep import (
     CollectionView,
     LayoutPlan,
     LayoutRequest,

@@ -8,17 +8,29 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
+from peerdisco_common.display import (
+    UNKNOWN,
+    failed_items,
+    few,
+    gpus,
+    item_tally,
+    many,
+    moment,
+    pause,
+    release,
+    size,
+    span,
+    with_failures,
+)
 from peerdisco_common.plural import plural
-from peerdisco_webui.rest.jobs import ErrorView, JobState, JobSummary, JobView, Outcome, StageView
-from peerdisco_webui.rest.messages import ClusterFacts, MemberState, MemberView
-from peerdisco_webui.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
+from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, Outcome, StageView
+from peerdisco_common.rest.messages import MemberState
+from peerdisco_common.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
 
-UNKNOWN = "\N{EN DASH}"
 BAR_WIDTH = 1000
 PIECE_MIN = 8
 HUES = 6
 """Colours of stages, `--stage-0` and so on in `static/stages.css`."""
-_SIZE_UNITS = ("kB", "MB", "GB", "TB", "PB")
 
 _SYMBOLS = {
     MemberState.ALIVE: "●",
@@ -39,88 +51,9 @@ _SYMBOLS = {
 }
 
 
-def few(names: Sequence[str]) -> str:
-    """The first three, and how many more there are."""
-    more = f" and {len(names) - 3} more" if len(names) > 3 else ""
-    return ", ".join(names[:3]) + more
-
-
-def size(count: int) -> str:
-    """Bytes with a decimal unit: `1.4 MB`; negative is unknown."""
-    if count < 0:
-        return UNKNOWN
-    if count < 1000:
-        return f"{count} B"
-    value, unit = count / 1000, 0
-    while value >= 999.5 and unit < len(_SIZE_UNITS) - 1:
-        value, unit = value / 1000, unit + 1
-    digits = 0 if value >= 99.95 else 1
-    return f"{value:.{digits}f} {_SIZE_UNITS[unit]}"
-
-
-def memory(member: MemberView) -> str:
-    """A node's reserved and total memory, in the unit of a job's `memory`: `2/15.6G`."""
-    if not member.memory_bytes:
-        return UNKNOWN
-    unit, name = (1 << 30, "G") if member.memory_bytes >= 1 << 30 else (1 << 20, "M")
-    taken = round(member.memory_taken_bytes / unit, 1)
-    if member.memory_taken_bytes:
-        taken = max(taken, 0.1)
-    return f"{taken:g}/{round(member.memory_bytes / unit, 1):g}{name}"
-
-
-def gpus(member: MemberView) -> str:
-    """A node's taken and total GPUs: `1.25/2`."""
-    return f"{round(sum(member.gpus_taken), 3):g}/{member.gpus}" if member.gpus else UNKNOWN
-
-
-def release(node: MemberView | ClusterFacts) -> str:
-    """What a node runs: `0.4.0 (build 3f9a1c0b77de)`; empty if that is unknown."""
-    return f"{node.version} (build {node.build})" if node.build else node.version
-
-
-def pause(member: MemberView) -> str:
-    """Why a node gets no tasks: `paused by an operator`, or `paused: new fan`."""
-    return member.paused if member.paused.startswith("paused ") else f"paused: {member.paused}"
-
-
-def span(seconds: float) -> str:
-    """A duration: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
-    seconds = max(seconds, 0.0)
-    if seconds < 9.95:
-        return f"{seconds:.1f} s"
-    whole = round(seconds)
-    for large, small, unit_large, unit_small in (
-        (86400, 3600, "d", "h"),
-        (3600, 60, "h", "min"),
-        (60, 1, "min", "s"),
-    ):
-        if whole >= large:
-            return f"{whole // large} {unit_large} {whole % large // small} {unit_small}"
-    return f"{whole} s"
-
-
 def brief_span(seconds: float) -> str:
     """A duration that may be short: `12 ms`, and from a second on as `span`."""
     return f"{max(seconds, 0.0) * 1000:.0f} ms" if seconds < 0.9995 else span(seconds)
-
-
-def moment(at: float) -> str:
-    """A point in time, UTC, to the second; 0 is unknown."""
-    if at <= 0:
-        return UNKNOWN
-    return dt.datetime.fromtimestamp(at, dt.UTC).strftime("%Y-%m-%d %H:%M:%S")
-
-
-def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
-    """The line that says how to resume a job; empty if it has left nothing to take over."""
-    if job.resumable_until <= now:
-        return ""
-    how = f'resume="{job.name}" (--resume in a shell)'
-    if in_shell:
-        how = f"--resume {job.name} (resume= in Python)"
-    until = moment(job.resumable_until)
-    return f"To keep its finished tasks, run it again with {how} before {until} UTC."
 
 
 def clock(at: float, now: float) -> str:
@@ -142,23 +75,6 @@ def outcome(job: JobSummary) -> str:
     if job.state is JobState.DEAD:
         return "killed" if job.outcome is Outcome.KILLED else "failed"
     return "done" if job.state is JobState.READY else "running"
-
-
-def listed_name(job: JobSummary) -> str:
-    """The name of a job, with its function if it is over items."""
-    return f"{job.name} ({job.function})" if job.function else job.name
-
-
-def failed_items(job: JobSummary) -> int:
-    """Those without a value, and shell commands that have failed."""
-    return job.items_failed + job.commands_failed
-
-
-def with_failures(state: str, job: JobSummary) -> str:
-    """The word for a job's state; `ready, 3 failed` if it alone would pass for a success."""
-    if job.state is not JobState.READY or not (failed := failed_items(job)):
-        return state
-    return f"{state}, {'all' if failed == job.items > 1 else many(failed)} failed"
 
 
 def current_stage(stages: Sequence[StageView]) -> StageView | None:
@@ -257,13 +173,6 @@ def tally(stage: StageView) -> str:
     return ", ".join(words)
 
 
-def item_tally(job: JobSummary) -> str:
-    """The progress of a job over items: `1,200 of 2,000 items done, 3 of them failed`."""
-    words = f"{many(job.items_done)} of {many(job.items)} item{'s' * (job.items != 1)} done"
-    failed = failed_items(job)
-    return f"{words}, {many(failed)} of them failed" if failed else words
-
-
 def place(error: ErrorView) -> str:
     """Where a task failed: `map task 17 on grace at record 48213`, as far as it is known.
 
@@ -300,11 +209,6 @@ def task_state(task: TaskView, job: JobSummary) -> str:
         return "failed" if has_failed else "done"
     is_left = job.state.is_final and task.state is not TaskState.FAILED
     return "unfinished" if is_left else task.state.value
-
-
-def many(count: int) -> str:
-    """A number with thousands separators: `50,000`."""
-    return f"{count:,}"
 
 
 def percent(part: int, whole: int) -> int:

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_webui.rest.errors import ApiError, Unavailable
+from peerdisco_common.rest.errors import ApiError, Unavailable
 
 T = TypeVar("T")
 

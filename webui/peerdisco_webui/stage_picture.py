@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from peerdisco_webui.present import many, size
-from peerdisco_webui.rest.jobs import JobState, JobView, StageView
+from peerdisco_common.display import many, size
+from peerdisco_common.rest.jobs import JobState, JobView, StageView
 
 
 @dataclass(frozen=True, slots=True)

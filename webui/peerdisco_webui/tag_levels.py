@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from peerdisco_common.rest.space import TreePage, TreeRow
 from peerdisco_webui.ports import Tags
-from peerdisco_webui.rest.space import TreePage, TreeRow
 
 SEPARATOR = ":"
 LAST = "~"

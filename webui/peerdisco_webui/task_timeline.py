@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from peerdisco_common.rest.jobs import JobSummary
+from peerdisco_common.rest.tasks import AttemptState, JobTimeline, SpanView
 from peerdisco_webui.present import hue
-from peerdisco_webui.rest.jobs import JobSummary
-from peerdisco_webui.rest.tasks import AttemptState, JobTimeline, SpanView
 from peerdisco_webui.timeline import Bar, Look, Mark, Row, Timeline
 
 LOOKS = {

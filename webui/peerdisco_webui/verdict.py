@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from peerdisco_common.display import few, span
 from peerdisco_common.plural import plural
-from peerdisco_webui.present import few, span
-from peerdisco_webui.rest.messages import (
+from peerdisco_common.rest.messages import (
     ClusterFacts,
     ClusterView,
     Lack,

@@ -15,11 +15,13 @@ from collections.abc import Callable, Sequence
 
 from aiohttp import hdrs, web
 
-from peerdisco.api.blobs import COUNT_MAX, BlobsApi, write_piece
+from peerdisco.api.storage.blobs import COUNT_MAX, BlobsApi, write_piece
 from peerdisco.dataflow.errors import CorruptRecords, UnreadableKind
 from peerdisco.dataflow.texts import lines
 from peerdisco.dataflow.texts.disco_hunks import hunks_of_text
 from peerdisco.dataflow.texts.streams import buffered
+from peerdisco_common.rest.disco_urls import disco_blob_url, stamp, without_port
+from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -30,8 +32,6 @@ from peerdisco_webui.http.wire import (
     query_int,
     stream_body,
 )
-from peerdisco_webui.rest.disco_urls import disco_blob_url, stamp, without_port
-from peerdisco_webui.rest.messages import MemberState, MemberView
 from peerdisco_webui.verdict import READ_ONLY
 
 log = logging.getLogger(__name__)

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_webui.rest.disco_urls import calendar
-from peerdisco_webui.rest.jobs import EventView
+from peerdisco_common.rest.disco_urls import calendar
+from peerdisco_common.rest.jobs import EventView
 
 MASTER = "master"
 """The sender in events about the job itself."""

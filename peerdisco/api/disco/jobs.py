@@ -20,18 +20,22 @@ from peerdisco.api.disco.event_logs import EventLogs, as_disco
 from peerdisco.api.disco.outputs import DiscoOutputs, results_of
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
-from peerdisco.api.jobs import STATES, JobsApi, translated_jobs
+from peerdisco.api.jobs.jobs import STATES, JobsApi, translated_jobs
+from peerdisco.api.jobs.outputs import OutputsApi
+from peerdisco.api.jobs.submissions import Submissions
 from peerdisco.api.masking import mask_for
-from peerdisco.api.outputs import OutputsApi
-from peerdisco.api.submissions import Submissions
 from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
-from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
-from peerdisco.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.messages import Grouping, JobSpec, RunOptions, Stage
+from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
+from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.disco_urls import calendar
+from peerdisco_common.rest.errors import ApiError, RangeNotSatisfiable
+from peerdisco_common.rest.file_names import safe_name
+from peerdisco_common.rest.jobs import JobState
 from peerdisco_common.urls import CLEANED_TAG, FILE
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
@@ -39,10 +43,6 @@ from peerdisco_webui.http.conditions import bytes_response
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, may_write
 from peerdisco_webui.http.wire import json_response, offload, query_int, read_body
-from peerdisco_webui.rest.disco_urls import calendar
-from peerdisco_webui.rest.errors import ApiError, RangeNotSatisfiable
-from peerdisco_webui.rest.file_names import safe_name
-from peerdisco_webui.rest.jobs import JobState
 
 NEVER = 1 << 53
 """A version that no job reaches: waiting for it waits for the job's end."""

@@ -14,13 +14,16 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.cluster.nodes import NodesApi
 from peerdisco.api.disco.wire import read_value
 from peerdisco.api.failures import translated
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.nodes import NodesApi
-from peerdisco.api.storage import StorageApi
+from peerdisco.api.jobs.jobs import JobsApi
+from peerdisco.api.storage.upkeep import StorageApi
 from peerdisco.status.slots import SLOTS_MAX
+from peerdisco_common.rest.errors import ApiError
+from peerdisco_common.rest.messages import MemberState, MemberView
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht import Denied, NodeState, NoSuchTag, Storage, key_of_name
 from peerdisco_dht.tags.tags import PREFIX
@@ -28,9 +31,6 @@ from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response
-from peerdisco_webui.rest.errors import ApiError
-from peerdisco_webui.rest.messages import MemberState, MemberView
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 DISCO_VERSION = "0.5.4"
 JOBS_MAX = 50

@@ -19,9 +19,9 @@ import msgspec
 from aiohttp import hdrs, web
 
 from peerdisco import jobpack
-from peerdisco.api.blobs import BlobsApi
 from peerdisco.api.failures import translated
-from peerdisco.api.outputs import RECOMPUTING, OutputsApi
+from peerdisco.api.jobs.outputs import RECOMPUTING, OutputsApi
+from peerdisco.api.storage.blobs import BlobsApi
 from peerdisco.coordination import JobStatus, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader, changed
@@ -34,13 +34,13 @@ from peerdisco.coordination.state.kept_outputs import (
 from peerdisco.coordination.state.messages import ResultSource
 from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.foreign.packs import PackInput
+from peerdisco_common.rest import errors
+from peerdisco_common.rest.disco_urls import NO_NAME, disco_blob_url, without_port
 from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RESULTS_TAG, blob_id, tag_url
 from peerdisco_dht import Storage
 from peerdisco_webui.disco_errors import Refused
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access, refuse_read_only
-from peerdisco_webui.rest import errors
-from peerdisco_webui.rest.disco_urls import NO_NAME, disco_blob_url, without_port
 
 DIGITS_MAX = 9
 RESULT = "result"

@@ -22,20 +22,15 @@ import msgspec
 from aiohttp import hdrs, web
 
 from peerdisco.api.disco.blobs import checked_name
-from peerdisco.api.storage import StorageApi
-from peerdisco.api.tags import (
+from peerdisco.api.storage.tags import (
     ATTRIBUTE_BYTES_MAX,
     ATTRIBUTE_NAME_MAX,
     ENTRY_BYTES,
     TagsApi,
     checked_entries,
 )
-from peerdisco_common.urls import lists_code, unwrap_text, wrap_text
-from peerdisco_webui.disco_errors import Refused, existing_tag
-from peerdisco_webui.http.routes import Route
-from peerdisco_webui.http.security import Access, is_program, refuse_read_only
-from peerdisco_webui.http.wire import Caller, caller_of, json_response, offload, read_items
-from peerdisco_webui.rest.disco_urls import (
+from peerdisco.api.storage.upkeep import StorageApi
+from peerdisco_common.rest.disco_urls import (
     as_disco,
     calendar,
     disco_entry,
@@ -43,9 +38,14 @@ from peerdisco_webui.rest.disco_urls import (
     tag_id,
     without_port,
 )
-from peerdisco_webui.rest.errors import ApiError, TooLarge
-from peerdisco_webui.rest.messages import Append, Replace, TagTokenKind, TagView
-from peerdisco_webui.rest.upkeep import CollectionAction
+from peerdisco_common.rest.errors import ApiError, TooLarge
+from peerdisco_common.rest.messages import Append, Replace, TagTokenKind, TagView
+from peerdisco_common.rest.upkeep import CollectionAction
+from peerdisco_common.urls import lists_code, unwrap_text, wrap_text
+from peerdisco_webui.disco_errors import Refused, existing_tag
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access, is_program, refuse_read_only
+from peerdisco_webui.http.wire import Caller, caller_of, json_response, offload, read_items
 
 T = TypeVar("T")
 

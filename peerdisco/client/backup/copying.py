@@ -34,8 +34,8 @@ from peerdisco.client.parallel import Pool
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.messages import TagView
 from peerdisco_common.urls import BLOB, DIR, DISCO, JOB, RAW, SEGMENT, TAG, TEXT
-from peerdisco_webui.rest.messages import TagView
 
 VERSIONS_MAX = 4
 """How often a tag is read, if its blobs keep vanishing."""

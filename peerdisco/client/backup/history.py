@@ -113,7 +113,7 @@ def dwarfs(earlier: Backup, later: Backup) -> bool:
 
 def contents(backup: Backup) -> str:
     """Its id and size, for messages."""
-    from peerdisco_webui.present import size
+    from peerdisco_common.display import size
 
     return f"{backup.id} ({plural(backup.tags, 'tag')}, {size(backup.bytes)})"
 

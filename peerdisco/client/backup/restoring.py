@@ -27,8 +27,8 @@ from peerdisco.client.parallel import Pool
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.messages import TagTokenKind, TagView
 from peerdisco_common.urls import tag_url
-from peerdisco_webui.rest.messages import TagTokenKind, TagView
 
 UPLOAD_ROUNDS_MAX = 3
 ASK_FIRST_BYTES_MIN = 1 << 20

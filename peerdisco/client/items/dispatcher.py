@@ -26,7 +26,7 @@ from peerdisco.client.items.item_job import Closed, Failure, ItemJob
 from peerdisco.client.items.window import Window
 from peerdisco.client.transport.forking import ModuleLock, at_exit, renew_in_children
 from peerdisco.items.blocks import Call
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches
+from peerdisco_common.rest.jobs import DoneBatch, DoneBatches
 
 logger = logging.getLogger("concurrent.futures")  # where Python's executors report, too
 

@@ -13,12 +13,12 @@ import warnings
 from contextlib import suppress
 from typing import Any
 
-from peerdisco.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
 from peerdisco.client.jobs.progress import is_interactive, printed_in
 from peerdisco.messages import SLOT_KEPT
-from peerdisco.terminal import escape_line, escape_text
+from peerdisco.spec.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
 from peerdisco_common.bounded import BoundedDict
-from peerdisco_webui.rest.jobs import DoneBatches
+from peerdisco_common.rest.jobs import DoneBatches
+from peerdisco_common.terminal import escape_line, escape_text
 
 LINES_MAX = 1000
 """Of one job, unless the program has asked for them. The cluster has limits of its own."""

@@ -23,7 +23,7 @@ from peerdisco.client.items.snapshots import Pinned, Snapshots
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.submitting.stages import RESOURCES, checked_resources
 from peerdisco.messages import Capacity, Resources
-from peerdisco.resources import tasks_at_once
+from peerdisco.spec.resources import tasks_at_once
 
 P = ParamSpec("P")
 T = TypeVar("T")

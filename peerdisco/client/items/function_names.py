@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 
 from peerdisco.jobpack import FUNCTION_CHARACTERS_MAX
-from peerdisco.terminal import escape_line
+from peerdisco_common.terminal import escape_line
 
 _OWN = {("peerdisco.joblib", "_call"): "joblib", ("peerdisco.worker.process.shell", "Shell"): "sh"}
 

@@ -46,16 +46,16 @@ from peerdisco.dataflow.values.item_results import Failure as Failure
 from peerdisco.items.blocks import BlockMaker, Call, CallMaker, Function
 from peerdisco.items.parcels import Part
 from peerdisco.items.sharing import Sharer
-from peerdisco.job_options import OPTIONS, BadOption, checked
 from peerdisco.jobpack import PACK_BYTES_MAX, BadPack, Unpicklable
-from peerdisco.limits import OverLimit
 from peerdisco.messages import Block, Library
-from peerdisco.option_checks import check_not_async
 from peerdisco.program.by_value import ByValue
 from peerdisco.program.libraries import Imports, libraries_of
 from peerdisco.program.modules import as_libraries
+from peerdisco.spec.job_options import OPTIONS, BadOption, checked
+from peerdisco.spec.limits import OverLimit
+from peerdisco.spec.option_checks import check_not_async
 from peerdisco.worker.process.main_shim import is_in_task
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, ErrorView
+from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
 T = TypeVar("T")
 

@@ -35,8 +35,8 @@ from peerdisco.client.jobs.plain_names import ask_for_full_name
 from peerdisco.client.jobs.progress import Show, is_interactive, new_display
 from peerdisco.client.resolve import Peer, connect
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.jobs import DoneBatch, JobView
 from peerdisco_common.urls import BLOB, blob_id
-from peerdisco_webui.rest.jobs import DoneBatch, JobView
 
 POLL_S = 1.0
 """Duration of a long poll for batches, after which progress and warnings are brought up to date."""

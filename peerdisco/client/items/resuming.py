@@ -10,8 +10,8 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound
 from peerdisco.client.items.resumption import Resumption
 from peerdisco.client.jobs.plain_names import instead_of_shorthand
+from peerdisco_common.rest.jobs import DoneBatch
 from peerdisco_common.urls import blob_id
-from peerdisco_webui.rest.jobs import DoneBatch
 
 POLL_S = 5.0
 

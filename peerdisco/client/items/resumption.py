@@ -4,7 +4,7 @@ The client compares keys (`item_keys.py`), and reads no result. It cuts the new 
 pieces, each with a `Plan` that says where the value of each item is, if it has one. Tasks copy
 these values in place of calling the function, so the new job has ordinary batches and results.
 Until then its own tag keeps the old blobs, and a map that resumes it follows its plans.
-Next: `peerdisco/worker/item_taking.py`.
+Next: `peerdisco/worker/items/taking.py`.
 """
 
 from __future__ import annotations

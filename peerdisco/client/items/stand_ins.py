@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from peerdisco import cloudpickle_internals as internals
+from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.pickling import LABEL
 from peerdisco_common.bounded import BoundedDict
 

@@ -26,8 +26,8 @@ from peerdisco.client.jobs.records import Records
 from peerdisco.client.opening import Reader
 from peerdisco.client.results import ResultUrls, result_iterator
 from peerdisco.client.transport.forking import at_exit, renew_in_children
+from peerdisco_common.rest.jobs import EventView, JobState, JobView
 from peerdisco_common.urls import JOB
-from peerdisco_webui.rest.jobs import EventView, JobState, JobView
 
 logger = logging.getLogger(__name__)
 

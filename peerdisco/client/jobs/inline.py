@@ -36,18 +36,18 @@ from peerdisco.client.warnings import warn
 from peerdisco.coordination.state.grouping import Part, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
-from peerdisco.job_options import AUTO, is_total
 from peerdisco.jobpack import Pack, parse, payload
 from peerdisco.messages import Input, JobSpec
-from peerdisco.sampling import STAGE_NAMES
-from peerdisco.splits import split_inputs
+from peerdisco.spec.job_options import AUTO, is_total
+from peerdisco.spec.sampling import STAGE_NAMES
+from peerdisco.spec.splits import split_inputs
+from peerdisco.spec.written_output import MANIFEST, commit_inputs, final_parts, is_commit, is_tag
 from peerdisco.worker.loading import PlainLoader
 from peerdisco.worker.local import LocalRunner, live_functions
-from peerdisco.written_output import MANIFEST, commit_inputs, final_parts, is_commit, is_tag
 from peerdisco_common.plural import plural
-from peerdisco_webui.rest.file_names import file_name, readable
-from peerdisco_webui.rest.jobs import EventView, JobState, JobView, StageView
-from peerdisco_webui.rest.messages import BlobView
+from peerdisco_common.rest.file_names import file_name, readable
+from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
+from peerdisco_common.rest.messages import BlobView
 
 TASKS_MIN = 2
 """Maps and reduces, if the input can be split: code that works with one only would fail later."""

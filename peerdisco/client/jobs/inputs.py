@@ -30,10 +30,13 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import default_token, istag, parse_tag
 from peerdisco.client.tagging.walking import expand
 from peerdisco.client.warnings import did_you_mean
-from peerdisco.job_options import BYTES
 from peerdisco.messages import Cut
-from peerdisco.table_folders import name_in_table
-from peerdisco.written_output import SUCCESS, is_part
+from peerdisco.spec.job_options import BYTES
+from peerdisco.spec.table_folders import name_in_table
+from peerdisco.spec.written_output import SUCCESS, is_part
+from peerdisco_common.rest.disco_urls import blob_of
+from peerdisco_common.rest.file_names import Part, file_name, printable_name, readable
+from peerdisco_common.rest.messages import BlobView
 from peerdisco_common.urls import (
     BLOB,
     DIR,
@@ -44,9 +47,6 @@ from peerdisco_common.urls import (
     has_scheme,
     is_foreign,
 )
-from peerdisco_webui.rest.disco_urls import blob_of
-from peerdisco_webui.rest.file_names import Part, file_name, printable_name, readable
-from peerdisco_webui.rest.messages import BlobView
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.reader_kinds import Dialect

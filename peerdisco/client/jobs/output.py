@@ -1,6 +1,6 @@
 """The client's share in a job's `output`: early checks, inline jobs, and such output as an input.
 
-Next: `peerdisco/written_output.py`.
+Next: `peerdisco/spec/written_output.py`.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
 from peerdisco.messages import Grouping, Input, JobSpec, Stage
-from peerdisco.stores.urls import locate
-from peerdisco.written_output import (
+from peerdisco.spec.written_output import (
     COMMIT,
     EXTENSIONS,
     FORMATS,
@@ -35,9 +34,10 @@ from peerdisco.written_output import (
     shown,
     without_credentials,
 )
+from peerdisco.stores.urls import locate
 from peerdisco_common.plural import plural
+from peerdisco_common.rest.file_names import file_name
 from peerdisco_common.urls import FILE, file_path, is_foreign, tag_name
-from peerdisco_webui.rest.file_names import file_name
 
 L = TypeVar("L", bound=Path | tuple[str, ...])
 

@@ -42,9 +42,9 @@ from peerdisco.client.storage.folders import with_partition_types
 from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Cut, Grouping, JobSpec, Split
-from peerdisco.table_folders import name_in_table
+from peerdisco.spec.table_folders import name_in_table
+from peerdisco.spec.written_output import is_tag
 from peerdisco.worker.process.main_shim import is_in_task
-from peerdisco.written_output import is_tag
 from peerdisco_common.urls import JOB, is_foreign
 
 if TYPE_CHECKING:

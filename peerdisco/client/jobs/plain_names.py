@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import Refused, Unavailable
-from peerdisco.terminal import escape_text
-from peerdisco_webui.present import listed_name, moment, with_failures
-from peerdisco_webui.rest.jobs import JobSummary
+from peerdisco_common.display import listed_name, moment, with_failures
+from peerdisco_common.rest.jobs import JobSummary
+from peerdisco_common.terminal import escape_text
 
 NAMES_LISTED_MAX = 5
 

@@ -1,7 +1,7 @@
 """From the arguments of `Job.run` to a `Plan`: the job's stages and its checked options.
 
-Single options are described in `peerdisco/job_options.py`; the rules that involve several are here.
-Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
+Single options are described in `peerdisco/spec/job_options.py`; the rules that involve several are
+here. Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
-from peerdisco.foreign import DISCO_PACK
-from peerdisco.job_options import (
+from peerdisco.messages import Grouping, RunOptions, Stage
+from peerdisco.program.per_process import PerProcess
+from peerdisco.spec.job_options import (
     CLASSIC_OPTIONS,
+    DISCO_PACK,
     OPTIONS,
     PASSED_ONLY,
     BadOption,
@@ -32,8 +34,6 @@ from peerdisco.job_options import (
     of_stage,
     sent_to,
 )
-from peerdisco.messages import Grouping, RunOptions, Stage
-from peerdisco.program.per_process import PerProcess
 from peerdisco.util import takes_out
 
 if TYPE_CHECKING:

@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from peerdisco.library_notes import PREPARING, differences_in
 from peerdisco.messages import ALWAYS_SHOWN
-from peerdisco.terminal import escape_line, escape_text, for_stream
+from peerdisco.spec.library_notes import PREPARING, differences_in
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
+from peerdisco_common.terminal import escape_line, escape_text, for_stream
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-    from peerdisco_webui.rest.jobs import EventView, JobView, Said, StageView
+    from peerdisco_common.rest.jobs import EventView, JobView, Said, StageView
 
 Show = bool | str | None
 """False: nothing. True: text. "nocolor": lines. "json": JSON. None: as PEERDISCO_SHOW says,
@@ -220,7 +220,7 @@ class Notebook(Display):
     def update(self, job: JobView) -> None:
         from html import escape
 
-        from peerdisco_webui.present import with_failures
+        from peerdisco_common.display import with_failures
 
         text = f"{job.name}: {with_failures(job.state.value, job)}"
         rows = "".join(map(_row, _bars_of(job, self._pace)))
@@ -248,7 +248,7 @@ class _Pace:
         """In words; none while it is unknown, and for a job that is not over items."""
         if not job.items:
             return []
-        from peerdisco_webui.present import span
+        from peerdisco_common.display import span
 
         if job.state.is_final:
             took_s = job.finished_at - job.submitted_at
@@ -301,7 +301,7 @@ def _nonzero(**counts: int) -> list[str]:
 
 
 def _items_status(job: JobView) -> str:
-    from peerdisco_webui.present import item_tally
+    from peerdisco_common.display import item_tally
 
     return f"{job.state.value}, {item_tally(job)}" if job.state.is_final else item_tally(job)
 

@@ -19,17 +19,15 @@ from typing import Any
 
 import msgspec
 
-from peerdisco.class_ids import is_sent, name_of
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, Refused, Unavailable
 from peerdisco.client.jobs.future import Future
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.client.warnings import warn
-from peerdisco.foreign import DISCO_PACK
 from peerdisco.functions.commands import ReduceCommand
 from peerdisco.host.own_build import own_build
-from peerdisco.job_options import OPTIONS, Source, is_total
 from peerdisco.messages import Cut, JobSpec, Need, Recipe, Reuse
+from peerdisco.program.class_ids import is_sent, name_of
 from peerdisco.program.distributions import local_build
 from peerdisco.program.extras import STAGES
 from peerdisco.program.files import needed_packages, package_files, package_places
@@ -42,6 +40,7 @@ from peerdisco.program.modules import (
     own_names,
 )
 from peerdisco.reuse.names import CUTS, cache_tag, labels_and_cuts
+from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Source, is_total
 from peerdisco_common.codec import BadMessage
 
 CACHE_S = 7 * 86_400.0

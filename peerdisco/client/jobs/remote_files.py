@@ -1,7 +1,7 @@
 """The files that a URL of fsspec names: expands patterns, and folders that are tables.
 
-Other folders are refused. Nodes open the files (`worker/remote_inputs.py`). They refuse any folder,
-since the client may lack the library or the credentials.
+Other folders are refused. Nodes open the files (`worker/inputs/remote_inputs.py`). They refuse any
+folder, since the client may lack the library or the credentials.
 """
 
 from __future__ import annotations

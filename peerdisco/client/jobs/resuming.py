@@ -14,7 +14,6 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from peerdisco import jobpack
-from peerdisco.auto_labels import label_count
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, NotFound, Refused, Unavailable
 from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shorthand
@@ -22,9 +21,10 @@ from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, Stage
+from peerdisco.spec.auto_labels import label_count
+from peerdisco_common.display import moment
+from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import blob_id
-from peerdisco_webui.present import moment
-from peerdisco_webui.rest.jobs import JobState, JobView
 
 RESUMABLE_WIRE = 3
 """From this version on, tasks partition and order their outputs as they do today."""

@@ -32,8 +32,8 @@ from peerdisco.client.warnings import warn
 from peerdisco.dataflow.writing.content import Content, write_parquet, write_text
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
+from peerdisco.spec.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco.stores.urls import open_store
-from peerdisco.written_output import EXTENSIONS, FORMATS, PARQUET
 from peerdisco_common.urls import FILE, has_scheme
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.results import Replicas, result_iterator
-from peerdisco_webui.rest.jobs import JobView
+from peerdisco_common.rest.jobs import JobView
 
 
 class SideResults:

@@ -1,4 +1,4 @@
-"""Chooses the Parquet files of a job that become several tasks; see `peerdisco/splits.py`.
+"""Chooses the Parquet files of a job that become several tasks; see `peerdisco/spec/splits.py`.
 
 A file that this machine cannot read in ranges stays one task, which reports what is wrong with it.
 """
@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.error import HTTPError
 
-from peerdisco import splits
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import Split
-from peerdisco.splits import ReadAt
+from peerdisco.spec import splits
+from peerdisco.spec.splits import ReadAt
 from peerdisco.stores.urls import is_encoded, locate
-from peerdisco.worker.remote_inputs import current_info, open_exact
+from peerdisco.worker.inputs.remote_inputs import current_info, open_exact
+from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreign
-from peerdisco_webui.rest.file_names import readable
 
 SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
 """Between these, the default size of a split gives each slot one."""

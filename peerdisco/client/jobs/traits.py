@@ -14,11 +14,11 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from peerdisco.client.jobs.planning import Plan
-from peerdisco.job_options import BYTES, is_total
 from peerdisco.messages import JobSpec
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import own_modules_by_value
-from peerdisco.written_output import is_tag
+from peerdisco.spec.job_options import BYTES, is_total
+from peerdisco.spec.written_output import is_tag
 
 HELPERS_MAX = 50
 """Of a map, that are searched for `Columns`. A reduce that gets tables beside pairs fails."""

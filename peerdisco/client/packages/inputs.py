@@ -26,9 +26,9 @@ from peerdisco.client.packages.requests import Request, expanded
 from peerdisco.client.packages.tools import Tools
 from peerdisco.host import uv
 from peerdisco.messages import Library
-from peerdisco.minimum_versions import WORKERS_NEED
 from peerdisco.program.distributions import normalised
 from peerdisco.program.libraries import with_requirements
+from peerdisco.program.minimum_versions import WORKERS_NEED
 
 OURS = "peerdisco"
 """On public indexes this name is not ours. Workers get the node's own copy."""

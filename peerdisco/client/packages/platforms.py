@@ -1,4 +1,4 @@
-"""The platforms that nodes announce (`host/own_platform.py`), in the terms of uv and of markers."""
+"""The platforms that nodes announce, in the terms of uv and of markers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from peerdisco.client.errors import BadJob
-from peerdisco.host.own_platform import own_platform
+from peerdisco.host.hardware.own_platform import own_platform
 
 MANYLINUX = (17, 28, *range(31, 41))
 """The versions of glibc 2 for which uv can resolve."""

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from peerdisco.client.errors import BadJob
 from peerdisco.messages import Library
-from peerdisco.option_checks import SAME, SCRIPT
 from peerdisco.program.distributions import stamp_of
+from peerdisco.spec.option_checks import SAME, SCRIPT
 
 INCLUDED_FILES_MAX = 100
 

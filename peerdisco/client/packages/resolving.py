@@ -28,7 +28,7 @@ from peerdisco.client.packages.tools import Failed, Tools
 from peerdisco.client.packages.wheels import Pin, Wheels, described
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Environment
-from peerdisco.minimum_versions import WORKERS_NEED
+from peerdisco.program.minimum_versions import WORKERS_NEED
 
 _Packages = list[dict[str, Any]]
 

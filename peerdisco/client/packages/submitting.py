@@ -24,9 +24,9 @@ from peerdisco.client.names import input_tag
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.warnings import warn
-from peerdisco.library_notes import described
 from peerdisco.messages import JobSpec, Library, Need
-from peerdisco.option_checks import SAME
+from peerdisco.spec.library_notes import described
+from peerdisco.spec.option_checks import SAME
 from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
 from peerdisco_common.urls import blob_id, split_chain
 
@@ -163,8 +163,8 @@ class Packages:
             raise
 
     def _check_complete(self, libraries: Sequence[Library]) -> None:
-        from peerdisco.minimum_versions import WORKERS_NEED
         from peerdisco.program.libraries import lacking_in
+        from peerdisco.program.minimum_versions import WORKERS_NEED
 
         libraries = [one for one in libraries if one.name not in WORKERS_NEED]
         if lacking := lacking_in(self.lock, libraries):

@@ -38,8 +38,8 @@ from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify,
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.compression import is_compressed, wants_compressed
 from peerdisco.dataflow.texts.decoding import MARK_BYTES, encoding_of
-from peerdisco_webui.rest.file_names import Part
-from peerdisco_webui.rest.messages import BlobView
+from peerdisco_common.rest.file_names import Part
+from peerdisco_common.rest.messages import BlobView
 
 UPLOADS_MAX = 4
 CHUNKS_ON_DISK_MAX = 8

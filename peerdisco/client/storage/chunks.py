@@ -18,7 +18,7 @@ from threading import Event
 from typing import TYPE_CHECKING, BinaryIO
 
 from peerdisco.client.errors import BadInput
-from peerdisco.file_versions import Checksums, FileChanged, FileVersion
+from peerdisco.spec.file_versions import Checksums, FileChanged, FileVersion
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -23,8 +23,8 @@ from peerdisco.client.parallel import Pool
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import ReadOptions, identify
+from peerdisco_common.rest.file_names import StoredFile, is_file, printable_name, stored_files
 from peerdisco_common.urls import BLOB, JOB, RAW
-from peerdisco_webui.rest.file_names import StoredFile, is_file, printable_name, stored_files
 
 NAME_BYTES_MAX = 255
 SUFFIX_BYTES_MAX = 24

@@ -1,4 +1,4 @@
-"""The entries of tags and their file names; `peerdisco_webui.rest.file_names` has the format."""
+"""The entries of tags and their file names; `peerdisco_common.rest.file_names` has the format."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
+from peerdisco_common.rest.disco_urls import blob_of
+from peerdisco_common.rest.file_names import Part, chunk_url, file_name, file_url
+from peerdisco_common.rest.messages import BlobView
 from peerdisco_common.urls import DISCO, blob_id
-from peerdisco_webui.rest.disco_urls import blob_of
-from peerdisco_webui.rest.file_names import Part, chunk_url, file_name, file_url
-from peerdisco_webui.rest.messages import BlobView
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from typing import Any
 from peerdisco.client.errors import BadInput
 from peerdisco.client.storage.sources import File, NamedFile
 from peerdisco.client.warnings import warn
-from peerdisco.table_folders import (
+from peerdisco.spec.table_folders import (
     PARQUET,
     is_partition,
     name_in_table,

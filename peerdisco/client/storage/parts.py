@@ -20,9 +20,9 @@ from peerdisco.client.errors import BadInput
 from peerdisco.dataflow.errors import CorruptRecords, NoText
 from peerdisco.dataflow.formats import TextIndex, detect
 from peerdisco.dataflow.texts.streams import HEAD_BYTES
-from peerdisco.written_output import is_later_part
+from peerdisco.spec.written_output import is_later_part
+from peerdisco_common.rest.file_names import file_name, is_file
 from peerdisco_common.urls import BLOB, blob_id, blob_url
-from peerdisco_webui.rest.file_names import file_name, is_file
 
 PARTS_CACHED_MAX = 4096
 HEADER_BYTES_MAX = 1 << 18

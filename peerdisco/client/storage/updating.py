@@ -15,8 +15,8 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import Source
 from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
-from peerdisco_webui.rest.file_names import Part, disco_name, file_name, printable_name
-from peerdisco_webui.rest.messages import TagView
+from peerdisco_common.rest.file_names import Part, disco_name, file_name, printable_name
+from peerdisco_common.rest.messages import TagView
 
 if TYPE_CHECKING:
     from peerdisco.client.ddfs import DDFS

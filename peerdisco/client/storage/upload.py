@@ -9,7 +9,7 @@ from threading import Event
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.storage.chunks import Piece
-from peerdisco_webui.rest.messages import BlobView
+from peerdisco_common.rest.messages import BlobView
 
 UPLOADS_MAX = 4
 

@@ -1,7 +1,7 @@
 """A job with named inputs, as the jobs that would each read one of them alone.
 
 So each input is checked, split and read by the rules of any job. Next: `jobs/planning.py`, which
-joins their plans, and `worker/named_inputs.py`.
+joins their plans, and `worker/inputs/named_inputs.py`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 from peerdisco.client.errors import BadJob
 from peerdisco.client.submitting.stages import Stage
 from peerdisco.client.warnings import did_you_mean, warn
-from peerdisco.job_options import OPTIONS
+from peerdisco.spec.job_options import OPTIONS
 
 BY_NAME = ("map", "map_reader", "reduce_reader")
 """The options that may be mappings by the names of the inputs, as may the first `input_chain`."""

@@ -7,12 +7,13 @@ from dataclasses import dataclass, field
 from inspect import getattr_static, isgeneratorfunction, signature
 from typing import Any
 
-from peerdisco import amounts, messages
+from peerdisco import messages
 from peerdisco.client.errors import BadJob
 from peerdisco.client.warnings import warn
-from peerdisco.job_options import OPTIONS
 from peerdisco.messages import Grouping
-from peerdisco.option_checks import Check, check_not_async, stream_chain
+from peerdisco.spec import amounts
+from peerdisco.spec.job_options import OPTIONS
+from peerdisco.spec.option_checks import Check, check_not_async, stream_chain
 
 FUNCTIONS = {
     "init": ("interface", "params"),

@@ -15,12 +15,12 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import BinaryIO
 
-from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.transport.liveness import Check, WatchedSocket, WatchedTlsSocket
 from peerdisco.host.local_tokens import token_for
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.names import fingerprint as fingerprint_of
+from peerdisco_common.addresses import Address, format_address, is_loopback
 
 CONNECT_TIMEOUT_S = 3.0
 SEND_BLOCK_BYTES = 1 << 20

@@ -18,7 +18,7 @@ from functools import partial
 from http.client import HTTPException
 from typing import TYPE_CHECKING, Self
 
-from peerdisco.addresses import Address
+from peerdisco_common.addresses import Address
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer

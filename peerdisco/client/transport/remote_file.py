@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 from peerdisco.client.errors import NoCluster, Unavailable
 from peerdisco.client.transport.connection import NETWORK_ERRORS
+from peerdisco_common.rest.jobs import OutputView
 from peerdisco_common.urls import blob_url
-from peerdisco_webui.rest.jobs import OutputView
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

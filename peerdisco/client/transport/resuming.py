@@ -2,7 +2,7 @@
 
 The client names the upload. When the connection breaks, it asks the node how much has arrived and
 sends the rest. If the node is gone or has abandoned the upload, the session starts again at the
-next node. The other side is in `peerdisco.api.uploads`.
+next node. The other side is in `peerdisco.api.storage.uploads`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import msgspec
 
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, length_of
 from peerdisco.client.transport.liveness import DEAD_AFTER_S, NodeUnresponsive
-from peerdisco_webui.rest.messages import UPLOAD_HEADER, UploadView
+from peerdisco_common.rest.messages import UPLOAD_HEADER, UploadView
 
 if TYPE_CHECKING:
     from peerdisco.client.transport.session import Request

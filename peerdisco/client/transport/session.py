@@ -25,7 +25,6 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from peerdisco.addresses import Address, format_address, is_loopback
 from peerdisco.client.errors import (
     NoCluster,
     NotFound,
@@ -45,8 +44,9 @@ from peerdisco.client.transport.connection import (
 )
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.liveness import HealthCheck, NodeUnresponsive
+from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.backoff import Backoff
-from peerdisco_webui.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
+from peerdisco_common.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
 
 if TYPE_CHECKING:
     import ssl

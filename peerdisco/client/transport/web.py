@@ -11,8 +11,8 @@ from typing import IO, TYPE_CHECKING, Any, cast
 
 from yarl import URL
 
-from peerdisco.connection_errors import reason_of
-from peerdisco.proxies import parsed, proxy_for, via_proxy
+from peerdisco_common.connection_errors import reason_of
+from peerdisco_common.proxies import parsed, proxy_for, via_proxy
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

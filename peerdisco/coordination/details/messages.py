@@ -8,8 +8,8 @@ from __future__ import annotations
 import enum
 
 from peerdisco.coordination.state.messages import AttemptState, JobRequest, TaskAttempt
-from peerdisco.error_groups import ErrorGroup
 from peerdisco.messages import JobSpec
+from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.codec import Message
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from peerdisco.coordination import calls
-from peerdisco.coordination.archive import RECORD_BYTES_MAX
+from peerdisco.coordination.catalog.archive import RECORD_BYTES_MAX
 from peerdisco.coordination.details.description import described
 from peerdisco.coordination.details.messages import (
     Description,
@@ -19,10 +19,10 @@ from peerdisco.coordination.errors import JobOver, JobUnreachable, NoSuchJob
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.leader_client import LeaderClient
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import JobRequest
 from peerdisco.coordination.state.task_blocks import BLOCK_TASKS
-from peerdisco.error_groups import ErrorGroup
+from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import decode
 

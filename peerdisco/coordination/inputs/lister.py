@@ -18,12 +18,12 @@ from peerdisco.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
-from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.coordination.state.wire_versions import LISTING_WIRE, SPLITTING_WIRE
 from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
-from peerdisco.splits import split_inputs
+from peerdisco.spec.splits import split_inputs
 
 logger = logging.getLogger(__name__)
 

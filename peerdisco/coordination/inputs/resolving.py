@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 from peerdisco.coordination.ports import STORAGE_ERRORS
 from peerdisco.coordination.state.kept_outputs import node_of
 from peerdisco.messages import INPUTS_MAX, ErrorKind, Input, JobSpec, TaskError
+from peerdisco_common.rest.file_names import file_name, readable
 from peerdisco_common.urls import BLOB, JOB, SEGMENT, TAG, WEB, blob_id, split_token, tag_name
 from peerdisco_dht import Tag
-from peerdisco_webui.rest.file_names import file_name, readable
 
 INPUTS_BYTES_MAX = 12 << 20
 """Maximum size of all URLs and origins: a job's log has each twice, in entries of limited size."""

@@ -9,8 +9,8 @@ from peerdisco.coordination.state.history import REUSED
 from peerdisco.coordination.state.messages import DoneBatch
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt
-from peerdisco.error_groups import Example, Failing, single
 from peerdisco.messages import FIRST_FAILED, FIRST_ITEMS, ErrorKind, Finished, TaskError
+from peerdisco.spec.error_groups import Example, Failing, single
 from peerdisco_common.urls import SEGMENT
 
 

@@ -14,8 +14,8 @@ from peerdisco.coordination.state.forecasts import SizeConfig, bytes_to_come
 from peerdisco.coordination.state.log_events import OutputsReleased
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import holds_segments
-from peerdisco.disk_space import says_no_space
 from peerdisco.messages import Failed, Finished, Outcome
+from peerdisco.spec.disk_space import says_no_space
 
 RELEASED_TASKS_MAX = 2000
 """Tasks whose outputs are released in one turn."""

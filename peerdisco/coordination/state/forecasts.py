@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from peerdisco.coordination.state.history import FORECAST, forecasts_in
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import Finished, Grouping
-from peerdisco.sizes import format_size
-from peerdisco.written_output import COMMIT
+from peerdisco.spec.written_output import COMMIT
+from peerdisco_common.sizes import format_size
 
 TASKS_MIN = 3
 """With fewer done tasks, only what they have written counts: inputs may differ much in size."""

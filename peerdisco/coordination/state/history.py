@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from heapq import merge
 from operator import attrgetter
 
-from peerdisco.call_warnings import CALL_WARNING
-from peerdisco.column_orders import Order, order_warnings
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
-from peerdisco.error_groups import ErrorGroup, placed, with_group
-from peerdisco.library_notes import PREPARING, VERSIONS_WARNINGS
 from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, SLOT_KEPT
+from peerdisco.spec.call_warnings import CALL_WARNING
+from peerdisco.spec.column_orders import Order, order_warnings
+from peerdisco.spec.error_groups import ErrorGroup, placed, with_group
+from peerdisco.spec.library_notes import PREPARING, VERSIONS_WARNINGS
 
 EVENTS_MAX = 200
 PRINTED_MAX = 200

@@ -104,7 +104,7 @@ class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
 
 
 class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
-    """The job has sampled its keys, and begins anew (`peerdisco/sampling.py`).
+    """The job has sampled its keys, and begins anew (`peerdisco/spec/sampling.py`).
 
     Attributes:
         url: Of the blob with the ranges; empty if the sample is too small for any.

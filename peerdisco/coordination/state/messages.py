@@ -9,7 +9,6 @@ from __future__ import annotations
 import enum
 
 from peerdisco.coordination.state.log_events import JobPhase, Printed
-from peerdisco.error_groups import ErrorGroup
 from peerdisco.messages import (
     Assignment,
     Block,
@@ -21,6 +20,7 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
+from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.codec import Message
 
 

@@ -1,7 +1,7 @@
 """The stage that commits a job's output, as its coordinator sees it. Pure.
 
 The outputs of the stage before it are blobs, and it opens when nothing else runs. So they never
-change, and all its attempts commit the same parts. See `peerdisco/written_output.py`.
+change, and all its attempts commit the same parts. See `peerdisco/spec/written_output.py`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from peerdisco.coordination.state.tasks import Stage
 from peerdisco.messages import Input, JobSpec
-from peerdisco.written_output import is_commit, is_tag
+from peerdisco.spec.written_output import is_commit, is_tag
 
 KILL_DELAY_S_MAX = 60.0
 """How long a kill waits for a commit that has begun: half of the parts may be in the folder."""

@@ -10,9 +10,9 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from peerdisco.call_warnings import CALL_WARNING
 from peerdisco.coordination.state.history import PRINTED_MAX, History
 from peerdisco.coordination.state.messages import DoneBatches, DoneRequest, Event
+from peerdisco.spec.call_warnings import CALL_WARNING
 
 PRINTED = "MSG: "
 

@@ -12,7 +12,6 @@ from typing import Self
 
 import msgspec
 
-from peerdisco.auto_labels import label_count
 from peerdisco.coordination.state.bundles import Bundles
 from peerdisco.coordination.state.giving_up import out_of_memory
 from peerdisco.coordination.state.history import History
@@ -52,9 +51,10 @@ from peerdisco.messages import (
     Reuse,
     TaskError,
 )
-from peerdisco.resources import memory_limit, resources_of
-from peerdisco.sampling import STAGE_NAMES, keys_per_task
-from peerdisco.written_output import MANIFEST, commit_inputs, is_commit, is_writing
+from peerdisco.spec.auto_labels import label_count
+from peerdisco.spec.resources import memory_limit, resources_of
+from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
+from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
 
 LOGGING_TASKS_MAX = 16
@@ -163,7 +163,7 @@ class JobState:
 
     @property
     def is_sampling(self) -> bool:
-        """Whether the tasks only find the ranges of the job's keys; see `peerdisco/sampling.py`."""
+        """Whether the tasks only find the ranges of the job's keys (`spec/sampling.py`)."""
         return self.ranges is None and self.spec is not None and self.spec.by_ranges
 
     @property

@@ -16,7 +16,6 @@ import msgspec
 from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, Event, TaskAttempt
-from peerdisco.error_groups import ErrorGroup
 from peerdisco.messages import (
     RETURNED,
     YIELDED,
@@ -33,6 +32,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
+from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco_common.urls import SEGMENT
 
 TaskKey = tuple[int, int]

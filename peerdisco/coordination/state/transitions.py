@@ -85,9 +85,9 @@ from peerdisco.messages import (
     SideResults,
     TaskError,
 )
-from peerdisco.output_index import NO_OUTPUTS
-from peerdisco.sampling import sampled
-from peerdisco.written_output import is_commit
+from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.sampling import sampled
+from peerdisco.spec.written_output import is_commit
 
 LOST_ATTEMPTS_MAX = 1000
 """Lost attempts that stay known, since their node may only be unreachable and report a success."""

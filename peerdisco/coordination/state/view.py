@@ -21,9 +21,9 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.coordination.state.pace import estimate
 from peerdisco.coordination.state.state import JobState
-from peerdisco.error_groups import commands_failed
 from peerdisco.messages import JobSpec, SideResults, TaskError
-from peerdisco.sampling import STAGE_NAMES
+from peerdisco.spec.error_groups import commands_failed
+from peerdisco.spec.sampling import STAGE_NAMES
 
 RUNNING_SHOWN_MAX = 100
 BATCHES_SHOWN_MAX = 1000

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from peerdisco.column_orders import ORDERS_MAX, order_of
 from peerdisco.dataflow.collect import CHUNK_BYTES
 from peerdisco.dataflow.columns.categories import KeyCategories, is_ordered
 from peerdisco.dataflow.columns.columns import Columns, uncopied
@@ -21,7 +20,8 @@ from peerdisco.dataflow.columns.tables import pa
 from peerdisco.dataflow.errors import BadRecord, shown
 from peerdisco.dataflow.record_stream import TABLES_MAGIC, Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
-from peerdisco.limits import check_outputs
+from peerdisco.spec.column_orders import ORDERS_MAX, order_of
+from peerdisco.spec.limits import check_outputs
 
 PART_BYTES = 1 << 17
 """Tables are buffered until each partition would get about this many bytes..."""

@@ -21,7 +21,7 @@ from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, rea
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
-from peerdisco.written_output import is_part
+from peerdisco.spec.written_output import is_part
 
 DELIMITERS = ",;\t|"
 """The candidates that are detected in the first row."""

@@ -24,8 +24,8 @@ from fractions import Fraction
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from peerdisco import cloudpickle_internals as internals
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
+from peerdisco.program import cloudpickle_internals as internals
 
 SAFE_CLASSES = frozenset(
     [

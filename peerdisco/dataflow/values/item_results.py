@@ -3,7 +3,7 @@
 The frame is a pickle of plain data, `Results`. Numbers and texts are in it as they are, and any
 other value as a pickle of its own. There, a class of the program is only cloudpickle's *skeleton*:
 its name, and the id by which the program that has sent it knows it. The whole class is in the frame
-once, for other programs. The other side is `peerdisco/worker/item_results.py`.
+once, for other programs. The other side is `peerdisco/worker/items/results.py`.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from typing import Any
 
 import msgspec
 
-from peerdisco import class_ids
-from peerdisco import cloudpickle_internals as internals
 from peerdisco.dataflow.errors import TRUST_HINT, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.exceptions import exception_in
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.errors import PeerdiscoError
-from peerdisco.terminal import escape_text
+from peerdisco.program import class_ids
+from peerdisco.program import cloudpickle_internals as internals
+from peerdisco_common.terminal import escape_text
 
 Raised = tuple[str, str, bytes, bytes]
 """An exception: its last line, its traceback, its pickle, and what `exception_in` takes."""

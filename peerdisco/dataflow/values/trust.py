@@ -20,9 +20,9 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from peerdisco import class_ids
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.constructors import CALL_ONLY, SAFE_CLASSES, known_name
+from peerdisco.program import class_ids
 
 
 def loads_trusted(data: bytes) -> object:

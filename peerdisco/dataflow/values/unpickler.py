@@ -19,12 +19,12 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import Any, ClassVar
 
-from peerdisco import cloudpickle_internals as internals
-from peerdisco.class_ids import known_class
 from peerdisco.dataflow.errors import TRUST_HINT, UnsafeRecord
 from peerdisco.dataflow.values.constructors import Constructor, find_constructor, known_name
 from peerdisco.dataflow.values.placeholders import Named, Placeholder
 from peerdisco.dataflow.values.program_values import constructor_for, find_loaded
+from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.class_ids import known_class
 
 _LISTS, _SETS, _DICTS = (list, deque), (set,), (dict, OrderedDict, defaultdict)
 _COLLECTIONS = (*_LISTS, *_SETS, *_DICTS, tuple, frozenset)

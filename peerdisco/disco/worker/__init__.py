@@ -26,7 +26,7 @@ from peerdisco.disco.worker.inputs import (
 )
 from peerdisco.disco.worker.outputs import BaseOutput, Output
 from peerdisco.functions import Params
-from peerdisco.job_options import FILES_DIRECTORY
+from peerdisco.spec.job_options import FILES_DIRECTORY
 
 READ = "read the records with `Worker.input(task)`"
 IDedInput = unsupported("IDedInput", READ)

@@ -18,8 +18,8 @@ from peerdisco.disco.opening import refusal
 from peerdisco.disco.util import flatten, iterify, listify
 from peerdisco.disco.worker.classic.external import Program
 from peerdisco.disco.worker.files import describing, nothing, opens_inputs
-from peerdisco.job_options import BYTES, BadOption, of_stage
-from peerdisco.option_checks import stream_chain
+from peerdisco.spec.job_options import BYTES, BadOption, of_stage
+from peerdisco.spec.option_checks import stream_chain
 from peerdisco_common.urls import RAW, is_foreign
 
 ELSEWHERE = frozenset({"ext_params", "save_info", "scheduler"})

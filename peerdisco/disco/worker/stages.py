@@ -14,7 +14,7 @@ from peerdisco.disco.worker import Worker
 from peerdisco.disco.worker.classic import worker as classic
 from peerdisco.disco.worker.outputs import Output
 from peerdisco.disco.worker.pipeline import worker as pipeline
-from peerdisco.job_options import CLASSIC_OPTIONS
+from peerdisco.spec.job_options import CLASSIC_OPTIONS
 from peerdisco_common.urls import split_token
 
 NODE_METHODS = ("start", "run", "end", "map", "reduce", "input", "output", "get_inputs")

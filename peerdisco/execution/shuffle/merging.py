@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from peerdisco.machine import Disk, Writer
 from peerdisco.messages import Member
-from peerdisco.output_index import DATA, ENTRY, key_of, section, span_of
+from peerdisco.spec.output_index import DATA, ENTRY, key_of, section, span_of
 from peerdisco.worker.messages import Extent
 
 TINY_BYTES = 64 << 10

@@ -55,7 +55,7 @@ class Head(Message, frozen=True, array_like=True):
 
     Attributes:
         size: Of the whole stream.
-        table: See `peerdisco/output_index.py`.
+        table: See `peerdisco/spec/output_index.py`.
         lost: The tasks, or numbers of outputs, that are gone or damaged.
         is_unknown: The job's coordinator has no such bundle any more, or does not respond.
     """

@@ -34,7 +34,8 @@ from peerdisco.execution.shuffle.messages import (
 from peerdisco.execution.spool import PIECE_BYTES, read_file
 from peerdisco.machine import Disk
 from peerdisco.messages import BundleContents, Member, Sums
-from peerdisco.output_index import (
+from peerdisco.peers import Peers
+from peerdisco.spec.output_index import (
     DATA,
     ENTRY,
     IndexPart,
@@ -43,7 +44,6 @@ from peerdisco.output_index import (
     section,
     span_of,
 )
-from peerdisco.peers import Peers
 from peerdisco.worker.messages import Extent
 from peerdisco_common.background import Spawn, background, set_within
 from peerdisco_common.bounded import BoundedDict

@@ -18,17 +18,17 @@ from pathlib import Path
 
 import msgspec
 
-from peerdisco.disk_space import check_space, says_no_space
 from peerdisco.host import uv
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.environments.interpreters import find_python
 from peerdisco.host.environments.own_libraries import copy_missing, libraries_of_workers
 from peerdisco.host.environments.programs import Ended, run_program, shown
-from peerdisco.host.task_processes import mark_of, worker_variables
+from peerdisco.host.processes.task_processes import mark_of, worker_variables
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import NoEnvironment, OnProgress, ReadBlob
 from peerdisco.messages import Environment, Wheel
-from peerdisco.minimum_versions import outdated
+from peerdisco.program.minimum_versions import outdated
+from peerdisco.spec.disk_space import check_space, says_no_space
 from peerdisco_common.plural import plural
 from peerdisco_common.urls import blob_id
 

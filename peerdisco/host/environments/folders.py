@@ -28,9 +28,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
-from peerdisco.host.disk import sync_directory
-from peerdisco.private_dirs import MODE, make_private
+from peerdisco.host.storage.disk import sync_directory
 from peerdisco.program.modules import OURS
+from peerdisco.security.private_dirs import MODE, make_private
 from peerdisco.worker.foreign.user import ENTERED
 
 logger = logging.getLogger(__name__)

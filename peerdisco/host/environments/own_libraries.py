@@ -11,9 +11,9 @@ from pathlib import Path
 
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Library
-from peerdisco.minimum_versions import WORKERS_NEED
 from peerdisco.program.distributions import normalised
 from peerdisco.program.libraries import with_requirements
+from peerdisco.program.minimum_versions import WORKERS_NEED
 
 Files = list[metadata.PackagePath]
 

@@ -13,13 +13,13 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from peerdisco.disk_space import says_no_space
 from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.environments.building import Build, Contents, name_of
 from peerdisco.host.environments.folders import Folders
-from peerdisco.host.task_processes import HostProcesses, kill_leftovers, mark_of
+from peerdisco.host.processes.task_processes import HostProcesses, kill_leftovers, mark_of
 from peerdisco.machine import EnvironmentState, NoEnvironment, OnProgress, Prepared, ReadBlob
 from peerdisco.messages import Environment
+from peerdisco.spec.disk_space import says_no_space
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco_common.background import Spawn, background, set_within
 

@@ -43,7 +43,7 @@ class InputServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, directory: Path, *other_users: int) -> None:
-        from peerdisco.socket_owner import (  # few tasks need them
+        from peerdisco.security.socket_owner import (  # few tasks need them
             SocketOwners,
             kernel_reports_users,
         )

@@ -28,7 +28,6 @@ from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.formats import DISCO_STREAM, ReadOptions, identify
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.texts.compression import Zip
-from peerdisco.disk_space import check_space
 from peerdisco.foreign.packs import parse_disco
 from peerdisco.foreign.protocol import (
     Conversation,
@@ -39,11 +38,12 @@ from peerdisco.foreign.protocol import (
     WorkerFatal,
 )
 from peerdisco.messages import Grouping
-from peerdisco.worker.entries import open_input
+from peerdisco.spec.disk_space import check_space
 from peerdisco.worker.foreign.input_server import InputServer, file_url, serving
 from peerdisco.worker.foreign.outputs import OutputLocations
 from peerdisco.worker.foreign.program import ForeignWorker
 from peerdisco.worker.foreign.user import chosen_user
+from peerdisco.worker.inputs.entries import open_input
 from peerdisco.worker.job_files import creating
 from peerdisco.worker.loading import BadFunctions, Functions, WorkerFailed
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask

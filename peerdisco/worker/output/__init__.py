@@ -1,1 +1,1 @@
-"""Tasks that write a job's output; `peerdisco/written_output.py` says how they work together."""
+"""Tasks that write a job's output; `spec/written_output.py` says how they work together."""

@@ -13,11 +13,11 @@ from typing import Any, BinaryIO
 from peerdisco.dataflow.errors import BadRecord
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.dataflow.segments import Segment
+from peerdisco.spec.written_output import MANIFEST, PARQUET, part_names
 from peerdisco.worker.messages import LocalInput
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.output.parts import Manifest, Parts, check_same_columns
 from peerdisco.worker.tasks import Task
-from peerdisco.written_output import MANIFEST, PARQUET, part_names
 from peerdisco_common.codec import decode
 
 REWRITTEN = (

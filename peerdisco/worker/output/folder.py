@@ -16,13 +16,9 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.library_notes import WHERE_NEEDED
-from peerdisco.stores.objects import NoBucket
-from peerdisco.stores.store import NewFile
-from peerdisco.stores.urls import open_store
-from peerdisco.table_folders import is_marker
-from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
-from peerdisco.written_output import (
+from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.table_folders import is_marker
+from peerdisco.spec.written_output import (
     SUCCESS,
     TEMPORARY,
     is_mark,
@@ -31,6 +27,10 @@ from peerdisco.written_output import (
     shown,
     without_credentials,
 )
+from peerdisco.stores.objects import NoBucket
+from peerdisco.stores.store import NewFile
+from peerdisco.stores.urls import open_store
+from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed
 from peerdisco_common.urls import FILE, file_path
 
 if TYPE_CHECKING:

@@ -24,15 +24,15 @@ from peerdisco.dataflow.snapshot_records import PairColumns
 from peerdisco.dataflow.writing.cells import COLUMNS, chunks_of, selects, with_columns
 from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
-from peerdisco.disk_space import says_no_space
-from peerdisco.library_notes import WHERE_NEEDED
 from peerdisco.messages import JobSpec
+from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco.spec.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
+from peerdisco.spec.written_output import shown as shown_url
 from peerdisco.worker.loading import BadFunctions, MissingHere, WorkerFailed, WorkerOptions
 from peerdisco.worker.messages import IN_FOLDER, RunTask
 from peerdisco.worker.output.folder import Folder
 from peerdisco.worker.streams import CountedFile
-from peerdisco.written_output import MANIFEST, PARQUET, is_tag, resumed_writers
-from peerdisco.written_output import shown as shown_url
 from peerdisco_common.codec import Message, decode, encode
 
 if TYPE_CHECKING:

@@ -17,12 +17,12 @@ import socket
 import struct
 from typing import NamedTuple
 
-from peerdisco.resources import Variables
+from peerdisco.spec.resources import Variables
 from peerdisco_common.codec import Message, decode, encode
 
 REQUEST_BYTES_MAX = 1 << 20
 OWNER_VARIABLE = "PEERDISCO_TASKS_OF"
-"""Marks the processes of tasks, so that the node can end them; see `host/task_processes.py`."""
+"""Marks the processes of tasks, so that the node can end them."""
 _LENGTH = struct.Struct(">I")
 
 

@@ -20,7 +20,7 @@ def is_in_task() -> bool:
 
 
 if __name__ == "__mp_main__":
-    from peerdisco.worker.definitions import MAIN
+    from peerdisco.worker.items.definitions import MAIN
     from peerdisco.worker.process.program import ProgramCache
 
     ProgramCache(Path("/")).load("", os.environ[PACK_VARIABLE])

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from peerdisco.program.files import Package
-from peerdisco.worker.definitions import Definitions
+from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache, Functions, MissingHere
 from peerdisco.worker.local_files import LocalFiles
 

@@ -1,8 +1,8 @@
 """`SearchPath`: lets a long-lived process import what was installed after its start.
 
 Python looks only once for the user's site folder, for `.pth` files as of editable installations,
-and for the folders on PYTHONPATH. The node asks a new interpreter (`host/installation.py`), and its
-workers must agree with that.
+and for the folders on PYTHONPATH. The node asks a new interpreter
+(`host/processes/installation.py`), and its workers must agree with that.
 """
 
 from __future__ import annotations

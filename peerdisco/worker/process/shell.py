@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from typing import ClassVar, TypedDict
 
 from peerdisco.functions.task import Task
-from peerdisco.sizes import format_size
 from peerdisco.worker.process.subprocesses import (
     READ_BYTES,
     environment,
@@ -26,6 +25,7 @@ from peerdisco.worker.process.subprocesses import (
     make_runnable,
     start_shell,
 )
+from peerdisco_common.sizes import format_size
 
 SIGNALLED = 128
 """Shells add this to the number of the signal that has ended a command."""

@@ -31,10 +31,10 @@ import msgspec
 from peerdisco import functions as ready
 from peerdisco import native
 from peerdisco.dataflow import read_records
-from peerdisco.private_dirs import make_private
+from peerdisco.security.private_dirs import make_private
 from peerdisco.worker import call_warnings
 from peerdisco.worker.foreign.task import ForeignTask
-from peerdisco.worker.item_files import files_below
+from peerdisco.worker.items.files import files_below
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (

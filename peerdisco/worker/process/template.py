@@ -21,7 +21,7 @@ from types import FunctionType
 from typing import NoReturn
 
 from peerdisco.program.modules import codes, import_statements
-from peerdisco.worker.definitions import Definitions
+from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status

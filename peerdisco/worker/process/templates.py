@@ -21,7 +21,7 @@ from itertools import chain
 from pathlib import Path
 from typing import NoReturn
 
-from peerdisco.resources import Variables
+from peerdisco.spec.resources import Variables
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status, send
 from peerdisco.worker.process.libraries import are_current, libraries_of, load

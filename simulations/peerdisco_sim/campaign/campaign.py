@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from peerdisco.host.allowance import allowed_cores
+from peerdisco.host.hardware.allowance import allowed_cores
 from peerdisco_sim.campaign.execute import check
 from peerdisco_sim.campaign.result import Result, undecided, unreached, untrusting, unused
 from peerdisco_sim.campaign.runner import Run, differing, run_all

@@ -12,10 +12,10 @@ from dataclasses import replace
 from functools import partial
 
 from peerdisco.coordination import JobPhase, NoSuchJob
-from peerdisco.coordination.coordinator import FIRST_TERM
+from peerdisco.coordination.catalog.job_records import PREFIX
+from peerdisco.coordination.catalog.listing import JobList
 from peerdisco.coordination.errors import JobUnreachable
-from peerdisco.coordination.job_records import PREFIX
-from peerdisco.coordination.listing import JobList
+from peerdisco.coordination.leader.coordinator import FIRST_TERM
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.items import may_be_of_item
 from peerdisco.coordination.state.log_events import (

@@ -11,10 +11,10 @@ from typing import TypeVar
 
 import msgspec
 
+from peerdisco_common.rest.messages import Append, BlobView, TagView
 from peerdisco_sim.run.arena import Arena, Phase
 from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.world.recorder import TimedEvent
-from peerdisco_webui.rest.messages import Append, BlobView, TagView
 
 T = TypeVar("T")
 CLIENT = "client-calm"

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco.coordination.job_records import PREFIX
+from peerdisco.coordination.catalog.job_records import PREFIX
 from peerdisco.coordination.state.tasks import Snapshot as JobSnapshot
 from peerdisco.coordination.state.tasks import Task
-from peerdisco.layout_group import GROUP as LAYOUT
 from peerdisco.messages import Input
 from peerdisco.node import Node
+from peerdisco.status.facts import LAYOUT_GROUP as LAYOUT
 from peerdisco_common.codec import decode
 from peerdisco_dht.layout.layout import Layout
 from peerdisco_election import Group

@@ -15,7 +15,7 @@ from peerdisco.execution.shuffle.messages import Summed, SumRequest
 from peerdisco.execution.staging import UNKNOWN_BUNDLE, Staging, Unreadable
 from peerdisco.messages import Assignment, Bundle, Finished, Input, Member, Output, Sums
 from peerdisco.node import Node
-from peerdisco.output_index import digest_of
+from peerdisco.spec.output_index import digest_of
 from peerdisco.worker.messages import Completed, decode_request
 from peerdisco_common.codec import decode, encode
 from peerdisco_sim.world.files import SimFiles

@@ -32,7 +32,7 @@ def missing_sync() -> None:
 def missing_directory_sync() -> None:
     """A file's new name is lost by a power cut after the blob was acknowledged.
 
-    It is planted in the simulated disk, where `peerdisco.host.disk` syncs the directory.
+    It is planted in the simulated disk, where `peerdisco.host.storage.disk` syncs the directory.
     """
 
     def rename(self: SimDisk, source: str, target: str) -> Steps[None]:

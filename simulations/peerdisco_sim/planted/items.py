@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.batches import BatchCutter
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.scheduling.batches import BatchCutter
+from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.messages import AddItems
 from peerdisco.messages import WIRE
 from peerdisco_sim.planted.bug import DURATION_S, bug, focused, put

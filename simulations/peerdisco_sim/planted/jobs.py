@@ -7,11 +7,11 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.coordinator import Coordinator
-from peerdisco.coordination.finalizer import Finalizer
-from peerdisco.coordination.headroom import Devices, Headroom
+from peerdisco.coordination.agent.headroom import Devices, Headroom
+from peerdisco.coordination.leader.coordinator import Coordinator
+from peerdisco.coordination.leader.finalizer import Finalizer
+from peerdisco.coordination.scheduling.core import Turn
 from peerdisco.coordination.state import transitions
-from peerdisco.coordination.state.core import Turn
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import Attempt, TaskKey
@@ -19,7 +19,7 @@ from peerdisco.execution.shuffle.merging import Merge
 from peerdisco.messages import GPU, WIRE, Finished
 from peerdisco.peers.service import Peers
 from peerdisco.worker import service
-from peerdisco.worker.input_streams import InputStreams
+from peerdisco.worker.inputs.input_streams import InputStreams
 from peerdisco.worker.messages import LocalInput, Stream
 from peerdisco_dht.blobs import blob_store
 from peerdisco_dht.blobs.blobs import Blobs

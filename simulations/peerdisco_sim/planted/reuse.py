@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from peerdisco.coordination.scheduling.reuse import Reusable
 from peerdisco.coordination.state import task_keys
-from peerdisco.coordination.state.reuse import Reusable
 from peerdisco.messages import WIRE, Stored
 from peerdisco_sim.planted.bug import bug, focused, put
 from peerdisco_sim.run.schedule import Schedule

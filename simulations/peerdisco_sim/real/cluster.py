@@ -20,22 +20,22 @@ from typing import TypeVar
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from peerdisco.access.client_access import PURPOSE
 from peerdisco.client.cluster import Cluster as Rest
 from peerdisco.client.target import Target
 from peerdisco.client.transport.session import Session
-from peerdisco.client_access import PURPOSE
 from peerdisco.errors import PeerdiscoError, TimedOut
 from peerdisco.joining.joining import join_token
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import fingerprint
 from peerdisco.security.secrets import SECRET_BYTES, ClusterSecret
 from peerdisco.security.tokens import make_grant
+from peerdisco_common.rest.messages import MemberList, MemberState
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.daemons import RUN_VARIABLE, Daemon
 from peerdisco_sim.real.descendants import end_marked, marked
 from peerdisco_sim.real.namespaces import PREFIX, Host, Switch
 from peerdisco_sim.real.power import PowerDisk
-from peerdisco_webui.rest.messages import MemberList, MemberState
 
 T = TypeVar("T")
 

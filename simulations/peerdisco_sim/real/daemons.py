@@ -23,7 +23,6 @@ from typing import TypeVar
 
 import msgspec
 
-from peerdisco.addresses import Address, format_address
 from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection
 from peerdisco.daemon.daemon import STOP_CUT_SHORT
 from peerdisco.daemon.startup import claimed
@@ -32,6 +31,7 @@ from peerdisco.host.machine import host_machine
 from peerdisco.joining.identity import save_secret
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT
+from peerdisco_common.addresses import Address, format_address
 from peerdisco_sim.real.descendants import Descendant, descendants
 from peerdisco_sim.real.namespaces import Host
 from peerdisco_sim.real.power import PowerDisk

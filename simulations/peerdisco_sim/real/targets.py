@@ -10,8 +10,8 @@ import random
 import time
 from collections.abc import Callable, Mapping
 
+from peerdisco_common.rest.jobs import JobView
 from peerdisco_sim.real.cluster import RealCluster
-from peerdisco_webui.rest.jobs import JobView
 
 NEW_S = 15.0
 ASKED_MAX = 3

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, JobState
+from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState
 
 
 class ItemRules:

@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.state.batching import AHEAD_MAX
-from peerdisco.coordination.state.scheduler import SchedulerConfig
+from peerdisco.coordination.scheduling.batching import AHEAD_MAX
+from peerdisco.coordination.scheduling.scheduler import SchedulerConfig
 from peerdisco.coordination.state.tasks import STARVED_MAX
 from peerdisco_sim.rules.raft import Fail
 

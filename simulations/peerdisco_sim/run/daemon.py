@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from peerdisco.addresses import Address
 from peerdisco.config import NodeConfig, UdpLibrary
 from peerdisco.errors import PeerdiscoError
 from peerdisco.joining.identity import load_secret, save_secret
 from peerdisco.node import Node, run_node
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.worker.service import Service
+from peerdisco_common.addresses import Address
 from peerdisco_dht import StorageError
 from peerdisco_election import RaftError
 from peerdisco_sim.run.schedule import Place, Value

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
+from peerdisco_common.rest.jobs import ErrorView
 from peerdisco_sim.run.arena import Phase
 from peerdisco_sim.world.recorder import TimedEvent
-from peerdisco_webui.rest.jobs import ErrorView
 
 LINGER_S = 10.0
 """The time after a fault during which it may still affect a job, through a lost copy or a worker

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from peerdisco.execution.paths import SEGMENTS
-from peerdisco.output_index import INDEX
+from peerdisco.spec.output_index import INDEX
 from peerdisco_dht.blobs.blob_store import file_path
 from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.schedule import Value

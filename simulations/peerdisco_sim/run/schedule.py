@@ -15,7 +15,7 @@ from typing import Annotated
 
 import msgspec
 
-from peerdisco.resources import GPUS_MAX
+from peerdisco.spec.resources import GPUS_MAX
 from peerdisco_dht.layout.layout import CAPACITY_MAX
 from peerdisco_sim.version import code_version
 

@@ -1,6 +1,6 @@
 """Which of the product's settings the swarm varies, and within which ranges ("buggify").
 
-Every number in a component's configuration can be overridden (`peerdisco.overrides`). The table
+Every number in a component's configuration can be overridden (`with_overrides`). The table
 here lists those whose value must never affect safety, each with the range in which the cluster must
 still make progress. A seed overrides some of them, preferring the ends of a range, which reach rare
 branches. All nodes of a cluster get the same values, as from one settings file. Schedules store
@@ -128,7 +128,7 @@ def lookup_of(values: Mapping[str, Value]) -> SettingLookup:
     def lookup(name: str, default: T) -> T:
         value = values.get(name, default)
         # Values come from JSON, which may have 4 for 4.0.
-        return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # a number, see peerdisco.overrides
+        return type(default)(value) if value is not default else default  # type: ignore[call-arg]  # settings are numbers
 
     return lookup
 

@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from peerdisco_common.rest.messages import ClusterFacts, Verdict
 from peerdisco_sim.run.stored import blob_rows, corrupt_copies, last_copies
-from peerdisco_webui.rest.messages import ClusterFacts, Verdict
 from peerdisco_webui.verdict import judge
 
 if TYPE_CHECKING:

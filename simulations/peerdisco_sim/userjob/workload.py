@@ -17,6 +17,8 @@ from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Finished, Outcome
 from peerdisco.node import Node
+from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
+from peerdisco_common.rest.messages import Append, BlobView, TagView
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_sim.checkers.taps import around_async
 from peerdisco_sim.run.arena import Arena
@@ -27,8 +29,6 @@ from peerdisco_sim.userjob.load import Piece, Program
 from peerdisco_sim.userjob.reference import Records, count_records
 from peerdisco_sim.workloads.jobs import GIVEN_UP
 from peerdisco_sim.world.loop import NodeLoop
-from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
-from peerdisco_webui.rest.messages import Append, BlobView, TagView
 
 NAME = "user_job"
 INPUTS = "sim:inputs"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Mapping
 
+from peerdisco_common.rest.messages import Chunked
 from peerdisco_common.urls import raw_url, tag_url
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
@@ -13,7 +14,6 @@ from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import PROGRAMS, SampleProgram
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
-from peerdisco_webui.rest.messages import Chunked
 
 DEFAULTS: Mapping[str, Value] = {"jobs_max": 40, "pause_s": 1.5}
 ROUNDS = 3

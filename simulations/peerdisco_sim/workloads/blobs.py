@@ -12,6 +12,7 @@ import hashlib
 from collections.abc import Mapping
 from contextlib import suppress
 
+from peerdisco_common.rest.messages import Append, AttributeValue, BlobView, TagView
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_dht.blobs.replica_sets import ATTRIBUTE
@@ -20,7 +21,6 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
-from peerdisco_webui.rest.messages import Append, AttributeValue, BlobView, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
 TAG = "sim:blobs"

@@ -21,12 +21,12 @@ from typing import Any
 import msgspec
 
 from peerdisco.messages import WIRE
+from peerdisco_common.rest.messages import ClusterView
 from peerdisco_gossip import MemberState
 from peerdisco_sim.run.client import ClientError
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 from peerdisco_sim.world.world import World
-from peerdisco_webui.rest.messages import ClusterView
 
 CHURN: Mapping[str, Value] = {"pause_s": 4.0, "joins_max": 2}
 UPGRADE: Mapping[str, Value] = {"pause_s": 2.5}

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 
+from peerdisco_common.rest.jobs import JobPage, JobState
 from peerdisco_common.urls import blob_id
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
@@ -20,7 +21,6 @@ from peerdisco_sim.workloads import programs
 from peerdisco_sim.workloads.jobs import FinishedJob, JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
-from peerdisco_webui.rest.jobs import JobPage, JobState
 
 DEFAULTS: Mapping[str, Value] = {"users": 4, "jobs_max": 15, "pause_s": 1.5}
 KILL_CHANCE, PURGE_CHANCE, TWIN_CHANCE = 0.15, 0.1, 0.1

@@ -19,14 +19,16 @@ import msgspec
 
 from peerdisco.client.items.resumption import Resumption
 from peerdisco.client.names import input_tag
-from peerdisco.coordination.state.batches import IDLE_S
+from peerdisco.coordination.scheduling.batches import IDLE_S
 from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.values.item_results import Failure
 from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.items.parcels import Part
 from peerdisco.items.sharing import Sharer
-from peerdisco.job_options import checked
 from peerdisco.messages import Block, RunOptions
+from peerdisco.spec.job_options import checked
+from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState, JobView, NewBlock, NewItems
+from peerdisco_common.rest.messages import Append
 from peerdisco_common.urls import blob_url
 from peerdisco_dht.blobs.identity import chunk_list_of
 from peerdisco_sim.rules.items import ItemRules
@@ -49,8 +51,6 @@ from peerdisco_sim.workloads.calls import (
 from peerdisco_sim.workloads.jobs import OWNER, RUN_S_MAX, WAIT_S, WATCH_TIMEOUT_S, JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work
-from peerdisco_webui.rest.jobs import DoneBatch, DoneBatches, JobState, JobView, NewBlock, NewItems
-from peerdisco_webui.rest.messages import Append
 
 DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
 TIMEOUT_S = 10.0

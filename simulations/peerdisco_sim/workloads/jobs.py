@@ -19,6 +19,7 @@ from urllib.parse import quote
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
 from peerdisco.messages import WIRE, Grouping, JobSpec, Stage
+from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
 from peerdisco_common.urls import JOB, blob_id, raw_url
 from peerdisco_sim.rules.histories import JobHistory
 from peerdisco_sim.rules.job_model import ACTIVE, UNKNOWN, GetStatus, Kill, Purge, Submit
@@ -28,7 +29,6 @@ from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.work import API, Work
 from peerdisco_sim.world.libraries import ALL
-from peerdisco_webui.rest.jobs import JobState, JobView, OutputView, Submitted
 
 OWNER = "simulation"
 SUBMIT_TIMEOUT_S = 150.0

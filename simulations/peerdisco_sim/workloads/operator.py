@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 import msgspec
 
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, Work
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
 """With five nodes, one may be drained and another down, and three still have copies."""

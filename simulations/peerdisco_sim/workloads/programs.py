@@ -20,9 +20,9 @@ from typing import Any
 from peerdisco import messages
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.submitting.stages import Stage
-from peerdisco.foreign import DISCO_PACK
 from peerdisco.foreign.packs import build_disco
 from peerdisco.functions import Task, put
+from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.world.foreign import STAGES
 

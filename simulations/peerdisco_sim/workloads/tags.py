@@ -11,6 +11,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping
 
+from peerdisco_common.rest.messages import Append as AppendBody
+from peerdisco_common.rest.messages import Replace as ReplaceBody
+from peerdisco_common.rest.messages import TagPage, TagView
 from peerdisco_common.urls import raw_text, raw_url
 from peerdisco_dht.tags.head import TAIL_MAX
 from peerdisco_sim.rules.histories import AppendHistory, TagHistory
@@ -21,9 +24,6 @@ from peerdisco_sim.run.client import Client, ClientError, Refused, Unavailable
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
-from peerdisco_webui.rest.messages import Append as AppendBody
-from peerdisco_webui.rest.messages import Replace as ReplaceBody
-from peerdisco_webui.rest.messages import TagPage, TagView
 
 DEFAULTS: Mapping[str, Value] = {"clients": 4, "lists": 2, "mixed": 2, "pause_s": 0.3}
 RETRY_FOR_S = 8.0

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from peerdisco.job_options import TOTAL
 from peerdisco.messages import AUTO_LABELS_MIN
+from peerdisco.spec.job_options import TOTAL
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.programs import SampleProgram, keyed, same
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
+from peerdisco_common.rest.messages import Replace, TagView
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_sim.run.client import Client, ClientError
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.blobs import RETRY_FOR_S, BlobsWork
 from peerdisco_sim.workloads.work import API
-from peerdisco_webui.rest.messages import Replace, TagView
 
 SHORT_LEASES: Mapping[str, Value] = {
     "storage.lease_s": 12.0,

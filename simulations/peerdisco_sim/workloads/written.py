@@ -13,6 +13,9 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
 
+from peerdisco_common.rest.file_names import file_name
+from peerdisco_common.rest.jobs import JobState, JobView
+from peerdisco_common.rest.messages import TagView
 from peerdisco_common.urls import tag_url
 from peerdisco_sim.run.client import Client, ClientError, Refused
 from peerdisco_sim.run.schedule import Value
@@ -22,9 +25,6 @@ from peerdisco_sim.workloads.jobs import JobRunner
 from peerdisco_sim.workloads.programs import SampleProgram
 from peerdisco_sim.workloads.scattering import scattered
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S
-from peerdisco_webui.rest.file_names import file_name
-from peerdisco_webui.rest.jobs import JobState, JobView
-from peerdisco_webui.rest.messages import TagView
 
 TAG = "sim:written"
 KILLED_SHARE = 0.3

@@ -2,8 +2,9 @@
 
 Every primitive step (write, sync, rename, sync of a directory) takes virtual time, so a
 crash can fall between any two. `before_step` lets a scenario crash the node at the n-th step.
-A call continues when its caller was cancelled, as in the threads of `peerdisco.host.disk`, and ends
-with its process. Errors are switched on and off in `faults`. The disk outlives its processes.
+A call continues when its caller was cancelled, as in the threads of `peerdisco.host.storage.disk`,
+and ends with its process. Errors are switched on and off in `faults`. The disk outlives its
+processes.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from peerdisco.disk_space import reserve_of
 from peerdisco.machine import Space
+from peerdisco.spec.disk_space import reserve_of
 from peerdisco_sim.world.filesystem import FileSystem, Inode, check_path
 
 if TYPE_CHECKING:

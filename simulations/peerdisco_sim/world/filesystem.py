@@ -144,7 +144,7 @@ class FileSystem:
         self.foreign_bytes = 0
         """Bytes of other programs' files."""
         self.metadata_bytes = 0
-        """Bytes that are reserved: see `peerdisco.disk_space`."""
+        """Bytes that are reserved: see `peerdisco.spec.disk_space`."""
         self._draws = draws
         self._tree = Tree()
         self._durable = Tree()

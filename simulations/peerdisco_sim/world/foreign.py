@@ -23,7 +23,7 @@ from peerdisco.foreign.protocol import (
     Inputs,
 )
 from peerdisco.messages import Grouping, Stage
-from peerdisco.worker.entries import open_input
+from peerdisco.worker.inputs.entries import open_input
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task

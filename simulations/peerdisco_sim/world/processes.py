@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from peerdisco.machine import Output
-from peerdisco.resources import Variables
+from peerdisco.spec.resources import Variables
 from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.installation import portable, portable_response

@@ -14,11 +14,12 @@ import cbor2
 
 from peerdisco import jobpack
 from peerdisco.api.disco.jobs import _runnable
-from peerdisco.api.submissions import Submissions
-from peerdisco.foreign import DISCO_PACK, packs
+from peerdisco.api.jobs.submissions import Submissions
+from peerdisco.foreign import packs
 from peerdisco.messages import JobSpec, RunOptions
+from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_common.codec import decode, encode
-from peerdisco_webui.rest.errors import BadRequest
+from peerdisco_common.rest.errors import BadRequest
 from tests.fuzz.inputs import Choices, noise
 
 SPEC = jobpack.new_spec(

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from peerdisco.api import tags
+from peerdisco.api.storage import tags
 from peerdisco_webui.http.wire import ITEMS_MAX, OFFLOAD_BYTES
 
 JSON = {"Content-Type": "application/json"}

@@ -6,8 +6,8 @@ from dataclasses import replace
 import aiohttp
 import pytest
 
+from peerdisco.access.client_access import ClientAccess, open_to_network
 from peerdisco.api.client_ports import client_ports
-from peerdisco.client_access import ClientAccess, open_to_network
 from peerdisco.config import DiscoClients, LocalUsers
 from peerdisco.daemon.daemon import Options, _configure
 from peerdisco.daemon.invitation import Invitation

@@ -5,17 +5,17 @@ from dataclasses import replace
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.cluster.cluster import ClusterApi
 from peerdisco.config import NodeConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, load_of
 from peerdisco_common.codec import encode
+from peerdisco_common.rest.errors import Unavailable
+from peerdisco_common.rest.messages import Level, MemberState
 from peerdisco_dht import Layout, NodeState, StorageNode
 from peerdisco_gossip import Member
 from peerdisco_gossip import MemberState as Belief
-from peerdisco_webui.rest.errors import Unavailable
-from peerdisco_webui.rest.messages import Level, MemberState
 from peerdisco_webui.verdict import judge
 
 A, B, C, D = (letter * 32 for letter in "abcd")

@@ -10,10 +10,10 @@ from urllib.parse import quote
 import aiohttp
 import pytest
 
+from peerdisco_common.rest.errors import OverQuota, StorageFull, TooLarge, Unavailable
+from peerdisco_common.rest.messages import MemberState, MemberView
 from peerdisco_dht import TagPage
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.rest.errors import OverQuota, StorageFull, TooLarge, Unavailable
-from peerdisco_webui.rest.messages import MemberState, MemberView
 from tests.whole_node import two_nodes
 
 OURS = {"X-Peerdisco": "1"}

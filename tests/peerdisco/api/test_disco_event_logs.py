@@ -2,7 +2,7 @@
 
 from peerdisco.api.disco import event_logs
 from peerdisco.api.disco.event_logs import EventLogs
-from peerdisco_webui.rest.jobs import EventView
+from peerdisco_common.rest.jobs import EventView
 
 JOB = ("wc@1", 1.0)
 

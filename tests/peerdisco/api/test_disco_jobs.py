@@ -10,7 +10,7 @@ import pytest
 from yarl import URL
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco_webui.rest.jobs import JobPage, JobState, JobSummary
+from peerdisco_common.rest.jobs import JobPage, JobState, JobSummary
 from tests.peerdisco.foreign.packs import MAPREDUCE, PIPELINE, disco_pack
 from tests.whole_node import two_nodes
 

@@ -13,7 +13,7 @@ from peerdisco.client.items.item_job import ItemJob
 from peerdisco.client.job import Job
 from peerdisco.client.names import unique_job_name
 from peerdisco.coordination import JobPhase, JobStatus
-from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.catalog.archive import Archive
 from peerdisco.coordination.state.messages import ArchivedJob, DoneRequest
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, JobSpec, Stage
 from peerdisco_common.urls import blob_id

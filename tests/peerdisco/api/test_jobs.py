@@ -7,10 +7,10 @@ import time
 import pytest
 
 from peerdisco import jobpack
-from peerdisco.api.jobs import JobsApi
+from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.client.names import unique_job_name
 from peerdisco.coordination import JobPhase, JobStatus, JobSummary
-from peerdisco.coordination.listing import JobList
+from peerdisco.coordination.catalog.listing import JobList
 from peerdisco.coordination.state.messages import Event
 from peerdisco.messages import Grouping, JobSpec, Stage
 

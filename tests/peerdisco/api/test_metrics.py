@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
-from peerdisco.api.cluster import ClusterApi
+from peerdisco.api.cluster.cluster import ClusterApi
 
 MANUAL = Path(__file__).parents[3] / "docs" / "monitoring.md"
 

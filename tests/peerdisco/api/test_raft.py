@@ -9,10 +9,10 @@ from functools import partial
 
 import pytest
 
-from peerdisco.api.raft import RaftApi
+from peerdisco.api.cluster.raft import RaftApi
+from peerdisco_common.rest.errors import BadRequest, Conflict, NotFound
+from peerdisco_common.rest.raft import GroupState
 from peerdisco_election import Group, Inspector, is_damaged
-from peerdisco_webui.rest.errors import BadRequest, Conflict, NotFound
-from peerdisco_webui.rest.raft import GroupState
 from tests.election.nodes import BRISK, Net
 
 Handler = Callable[[str, bytes], Awaitable[bytes]]

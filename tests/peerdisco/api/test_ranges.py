@@ -2,8 +2,8 @@
 
 import pytest
 
+from peerdisco_common.rest.errors import BadRequest, RangeNotSatisfiable
 from peerdisco_webui.http.conditions import byte_range
-from peerdisco_webui.rest.errors import BadRequest, RangeNotSatisfiable
 
 
 @pytest.mark.parametrize(

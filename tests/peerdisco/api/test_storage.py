@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
-from peerdisco.api.storage import StorageApi
+from peerdisco.api.storage.upkeep import StorageApi
 from peerdisco_common.codec import encode
+from peerdisco_common.rest.errors import Conflict
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_dht import (
     AddNodes,
     GiveUp,
@@ -20,8 +22,6 @@ from peerdisco_dht import (
     SetState,
     StorageNode,
 )
-from peerdisco_webui.rest.errors import Conflict
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 ONE = {"kind": "prefix", "name": "logs:", "bytes": 1000}
 

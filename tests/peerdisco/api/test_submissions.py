@@ -6,12 +6,12 @@ from io import BytesIO
 
 import pytest
 
-from peerdisco.api.submissions import FILES_MAX, URLS_MAX, Submissions
+from peerdisco.api.jobs.submissions import FILES_MAX, URLS_MAX, Submissions
 from peerdisco.dataflow import read_records
 from peerdisco.foreign.packs import DiscoPack, PackInput
 from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, Stage
+from peerdisco_common.rest.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
-from peerdisco_webui.rest.errors import BadRequest, TooLarge
 
 ADA = Caller(None, "ada", None)
 

@@ -8,8 +8,8 @@ from typing import Any
 import aiohttp
 import pytest
 
+from peerdisco_common.rest.errors import BadRequest, PreconditionFailed
 from peerdisco_webui.http.conditions import check_match, expected_version, not_modified, range_holds
-from peerdisco_webui.rest.errors import BadRequest, PreconditionFailed
 from tests.whole_node import two_nodes
 
 TAGS = "/api/v1/tags"

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from peerdisco.api.blobs import BlobsApi
-from peerdisco.api.tags import TagsApi
+from peerdisco.api.storage.blobs import BlobsApi
+from peerdisco.api.storage.tags import TagsApi
+from peerdisco_common.rest import errors
+from peerdisco_common.rest.messages import Append, Replace, TagView
 from peerdisco_dht import Caller, Quota, QuotaKind, Tag, TagPage, Unavailable
 from peerdisco_dht.capacity.quotas import COUNT_AGE_S
 from peerdisco_webui.http.wire import Caller as WebCaller
-from peerdisco_webui.rest import errors
-from peerdisco_webui.rest.messages import Append, Replace, TagView
 
 ANONYMOUS = Caller()
 

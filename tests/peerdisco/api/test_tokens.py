@@ -16,15 +16,15 @@ import peerdisco
 from peerdisco import DDFS, Job, Refused, connect, jobpack, result_iterator
 from peerdisco.client.errors import NotFound
 from peerdisco.daemon import client_file
-from peerdisco.durations import parse_duration
 from peerdisco.errors import JoinRefused
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.joining.joining import redeem_token
 from peerdisco.security.tokens import JOIN_PREFIX, check_grant, grant_in, parse_token
+from peerdisco_common.durations import parse_duration
+from peerdisco_common.rest.messages import ClientString
 from peerdisco_common.urls import JOB_TAG, blob_id
 from peerdisco_webui import Access
 from peerdisco_webui.app import ROUTES
-from peerdisco_webui.rest.messages import ClientString
 
 WRITE = {"X-Peerdisco": "1"}
 SECRET = "s3cret-of-the-job"

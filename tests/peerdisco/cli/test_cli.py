@@ -18,12 +18,12 @@ from click.testing import CliRunner, Result
 
 import peerdisco as package
 from peerdisco import __version__
-from peerdisco.api.jobs import JobsApi
+from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.cli.lazy import LazyGroup
 from peerdisco.cli.output import Output
 from peerdisco.cli.start import COMMANDS, peerdisco
 from peerdisco.foreign.packs import build_disco
-from peerdisco_webui.rest.jobs import EventView
+from peerdisco_common.rest.jobs import EventView
 
 Run = Callable[..., Result]
 PROGRAM = """

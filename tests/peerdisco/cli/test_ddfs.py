@@ -17,9 +17,9 @@ import msgspec
 import pytest
 from click.testing import Result
 
-from peerdisco.api.tags import TagsApi
+from peerdisco.api.storage.tags import TagsApi
 from peerdisco.cli.ddfs import ddfs
-from peerdisco_webui.rest.messages import TagView
+from peerdisco_common.rest.messages import TagView
 
 Run = Callable[..., Result]
 DISCO = (

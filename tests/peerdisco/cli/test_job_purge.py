@@ -14,9 +14,9 @@ import msgspec
 import pytest
 
 from peerdisco import DDFS, Job, JobError, connect, result_iterator
-from peerdisco.api.jobs import JobsApi
+from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.coordination import JobPhase, JobSummary
-from peerdisco.coordination.archive import Archive
+from peerdisco.coordination.catalog.archive import Archive
 from peerdisco.coordination.retention import Limits, expired
 from peerdisco.status.facts import CLOCK_KEY, NodeClock
 from peerdisco_common.codec import encode

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from peerdisco_webui.rest.upkeep import (
+from peerdisco_common.rest.upkeep import (
     LayoutPlan,
     NodeScrub,
     NodeStorage,

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.api import blobs
+from peerdisco.api.storage import blobs
 from peerdisco.client import DDFS, BadInput, NotFound, result_iterator
 from peerdisco.client.storage.chunks import cut, size_for, whole
 

@@ -14,7 +14,7 @@ import fsspec
 import pytest
 from fsspec.core import OpenFile
 
-from peerdisco.api.blobs import BlobsApi
+from peerdisco.api.storage.blobs import BlobsApi
 from peerdisco.client import BadInput, Refused, TokenNeeded
 from peerdisco.client.filesystem import DDFSFileSystem, tag_of
 from peerdisco.client.storage import parts

@@ -15,7 +15,7 @@ import pytest
 from peerdisco import BadJob, Job, JobError, NoCluster, NotFound, Stage, TimedOut, as_completed
 from peerdisco.client.jobs.future import original_exception
 from peerdisco.worker.failure import as_data
-from peerdisco_webui.rest.jobs import ErrorView
+from peerdisco_common.rest.jobs import ErrorView
 
 
 def words(line, params):

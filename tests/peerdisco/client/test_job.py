@@ -21,9 +21,9 @@ import msgspec
 import pytest
 
 from peerdisco import jobpack
-from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.jobs import JobsApi
-from peerdisco.api.tags import TagsApi
+from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.jobs.jobs import JobsApi
+from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import (
     BadInput,
     BadJob,
@@ -45,7 +45,7 @@ from peerdisco.coordination.jobs import Jobs
 from peerdisco.dataflow import UnsafeRecord
 from peerdisco.errors import PeerdiscoError
 from peerdisco_common.codec import encode
-from peerdisco_webui.rest.jobs import JobState, JobView, StageView
+from peerdisco_common.rest.jobs import JobState, JobView, StageView
 
 
 def count_words(line, params):

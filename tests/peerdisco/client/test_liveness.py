@@ -14,7 +14,7 @@ from peerdisco.client import Cluster, Job
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport import session
 from peerdisco.client.transport.session import Session
-from peerdisco_webui.rest.messages import BlobView, ClusterView, MemberList
+from peerdisco_common.rest.messages import BlobView, ClusterView, MemberList
 
 DATA = random.Random(4).randbytes(12 << 20)
 LONG_S = 600.0

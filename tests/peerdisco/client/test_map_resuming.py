@@ -15,8 +15,8 @@ from msgspec.structs import replace
 import peerdisco
 from peerdisco import BadJob, Job, Map, Refused, jobpack
 from peerdisco.client.items import resumption
+from peerdisco_common.rest.jobs import JobResults
 from peerdisco_common.urls import blob_id
-from peerdisco_webui.rest.jobs import JobResults
 
 
 def marked(mark):

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.api.tags import TagsApi
+from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import BadInput, Job
 from peerdisco.jobpack import parse
-from peerdisco_webui.rest.disco_urls import disco_blob_url
-from peerdisco_webui.rest.messages import Append
+from peerdisco_common.rest.disco_urls import disco_blob_url
+from peerdisco_common.rest.messages import Append
 
 Write = Callable[[str, str], Path]
 

@@ -8,8 +8,8 @@ import pytest
 
 from peerdisco.client.jobs import progress
 from peerdisco.client.jobs.progress import display
-from peerdisco.terminal import EscapingStream
-from peerdisco_webui.rest.jobs import AttemptView, JobState, JobView, StageView
+from peerdisco_common.rest.jobs import AttemptView, JobState, JobView, StageView
+from peerdisco_common.terminal import EscapingStream
 
 
 @pytest.fixture

@@ -14,12 +14,12 @@ from types import ModuleType
 
 import pytest
 
-from peerdisco import BadJob, Job, job_options, jobpack
+from peerdisco import BadJob, Job, jobpack
 from peerdisco.client.jobs import recipes
 from peerdisco.client.jobs.packing import worker_pack
 from peerdisco.client.jobs.planning import collect_arguments, planned
-from peerdisco.foreign import DISCO_PACK
-from peerdisco.job_options import OPTIONS, Destination, Option
+from peerdisco.spec import job_options
+from peerdisco.spec.job_options import DISCO_PACK, OPTIONS, Destination, Option
 
 HEAD = """\
 import abc, collections, dataclasses, enum, functools, operator, re, typing

@@ -19,11 +19,11 @@ from peerdisco.client.packages.platforms import platforms_to_serve
 from peerdisco.client.packages.requests import request_for
 from peerdisco.client.packages.resolving import resolved
 from peerdisco.host import uv
-from peerdisco.host.own_platform import own_platform
-from peerdisco.job_options import BadOption, checked
+from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.messages import Library
-from peerdisco.option_checks import packages_flag
 from peerdisco.program.files import source_lines
+from peerdisco.spec.job_options import BadOption, checked
+from peerdisco.spec.option_checks import packages_flag
 from peerdisco_common.codec import encode
 from tests.package_index import (
     BEHIND_PROXY,

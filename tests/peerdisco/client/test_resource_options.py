@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from peerdisco import BadJob, Stage, jobpack
 from peerdisco.client.jobs.planning import planned
 from peerdisco.messages import Resources, RunOptions
-from peerdisco.resources import missing_labels, resources_of
+from peerdisco.spec.resources import missing_labels, resources_of
 
 
 def words(line, params):

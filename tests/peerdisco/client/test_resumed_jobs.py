@@ -22,7 +22,7 @@ from peerdisco.cli.start import peerdisco as main
 from peerdisco.client import Cluster
 from peerdisco.client.jobs import packing, splitting
 from peerdisco.client.jobs.planning import planned
-from peerdisco.coordination import leftovers
+from peerdisco.coordination.agent import leftovers
 from peerdisco.coordination.finished_work import FinishedWork
 from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse

@@ -7,8 +7,8 @@ import pytest
 
 from peerdisco.client import Refused
 from peerdisco.client.transport.resuming import RESUMABLE_BYTES_MIN
-from peerdisco_webui.rest.messages import BlobView
-from peerdisco_webui.rest.upkeep import QuotaKind, QuotaView
+from peerdisco_common.rest.messages import BlobView
+from peerdisco_common.rest.upkeep import QuotaKind, QuotaView
 
 DATA = random.Random(2).randbytes(4 * RESUMABLE_BYTES_MIN)
 

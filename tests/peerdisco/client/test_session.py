@@ -10,14 +10,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import msgspec
 import pytest
 
-from peerdisco.api.cluster import ClusterApi
-from peerdisco.api.tags import TagsApi
+from peerdisco.api.cluster.cluster import ClusterApi
+from peerdisco.api.storage.tags import TagsApi
 from peerdisco.client import Cluster, NoCluster, NotFound, Refused, Unavailable
 from peerdisco.client.errors import WrongCluster
 from peerdisco.client.resolve import connect
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import PEERS_MAX, Session
-from peerdisco_webui.rest.messages import OPERATION_HEADER, MemberList
+from peerdisco_common.rest.messages import OPERATION_HEADER, MemberList
 from tests.whole_node import Listeners
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from peerdisco.addresses import format_address
 from peerdisco.client.target import BadPeer, Target, parse_http, parse_target
+from peerdisco_common.addresses import format_address
 
 
 @pytest.mark.parametrize(

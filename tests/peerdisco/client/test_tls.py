@@ -17,8 +17,8 @@ from peerdisco.client.transport.connection import Connection, unchecked_context
 from peerdisco.client.transport.session import Session
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import fingerprint
+from peerdisco_common.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 from peerdisco_webui import Access, by_token
-from peerdisco_webui.rest.messages import UPLOAD_HEADER, BlobView, UploadView
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from peerdisco.coordination import (
     CoordinationConfig,
     Ports,
 )
-from peerdisco.coordination.state.scheduler import SchedulerConfig
+from peerdisco.coordination.scheduling.scheduler import SchedulerConfig
 from peerdisco.execution.shuffle.messages import Summed
 from peerdisco.messages import (
     LOGGED_BYTES_MAX,

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peerdisco.coordination import JobPhase, JobStatus
-from peerdisco.coordination.archive import NAMES_PER_PAGE, Archive, newest_first
+from peerdisco.coordination.catalog.archive import NAMES_PER_PAGE, Archive, newest_first
 from peerdisco.coordination.state.messages import ArchivedJob
 from peerdisco_common.background import AT_ONCE_MAX
 from peerdisco_common.urls import JOB_TAG

@@ -8,9 +8,10 @@ from itertools import count
 
 import pytest
 
-from peerdisco.coordination.state import batches, items
-from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.scheduling import batches
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.core import CoordinatorCore
+from peerdisco.coordination.state import items
 from peerdisco.coordination.state.log_events import EventBatch, JobPhase
 from peerdisco.coordination.state.messages import AddItems, Heartbeat, Report
 from peerdisco.coordination.state.state import JobState

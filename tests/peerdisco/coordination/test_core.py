@@ -8,9 +8,9 @@ from types import MappingProxyType
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import CoordinatorCore
-from peerdisco.coordination.state.fitness import Fitness
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.core import CoordinatorCore
+from peerdisco.coordination.scheduling.fitness import Fitness
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,

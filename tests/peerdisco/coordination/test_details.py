@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from peerdisco.coordination import NoSuchJob
-from peerdisco.coordination.archive import TASKS_BYTES_MAX
+from peerdisco.coordination.catalog.archive import TASKS_BYTES_MAX
 from peerdisco.coordination.details.live import LiveDetails, _in_steps, archived_tasks
 from peerdisco.coordination.details.messages import (
     SlowTask,

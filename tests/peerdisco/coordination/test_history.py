@@ -1,6 +1,5 @@
 """What a job tells: each kind of event has room of its own, and what was left out is counted."""
 
-from peerdisco.column_orders import order_of
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.state.history import (
     EVENTS_MAX,
@@ -11,6 +10,7 @@ from peerdisco.coordination.state.history import (
     numbered,
 )
 from peerdisco.coordination.state.messages import Event
+from peerdisco.spec.column_orders import order_of
 
 
 def test_a_print_loop_pushes_out_neither_events_nor_warnings():

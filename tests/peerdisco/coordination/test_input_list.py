@@ -3,8 +3,8 @@
 import pytest
 
 from peerdisco.coordination.replica import JobReplica, command
-from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.messages import Heartbeat, Report
 from peerdisco.coordination.state.view import job_status

@@ -16,8 +16,8 @@ from peerdisco.coordination.inputs.resolving import (
     resolve,
 )
 from peerdisco.messages import Input
+from peerdisco_common.rest.file_names import Part, chunk_url, file_url
 from peerdisco_dht import Unavailable
-from peerdisco_webui.rest.file_names import Part, chunk_url, file_url
 
 
 class Tags:

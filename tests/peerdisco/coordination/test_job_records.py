@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from peerdisco.coordination.job_records import JobRecords
+from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.state.messages import JobRecord, RecordState
 from peerdisco_common.codec import decode
 

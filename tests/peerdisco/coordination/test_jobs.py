@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob, coordinator
+from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob
+from peerdisco.coordination.leader import coordinator
 from peerdisco.coordination.replica import JobReplica
 from peerdisco.coordination.state.log_events import Assigned, EventBatch
 from peerdisco.coordination.state.messages import (

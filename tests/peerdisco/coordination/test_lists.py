@@ -3,7 +3,8 @@
 import asyncio
 from dataclasses import replace
 
-from peerdisco.coordination import calls, known_names, listing
+from peerdisco.coordination import calls
+from peerdisco.coordination.catalog import known_names, listing
 from peerdisco.coordination.state.messages import JobSummaries
 
 

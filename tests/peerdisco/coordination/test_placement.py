@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from peerdisco.coordination import JobPhase, NoNodeFits
-from peerdisco.coordination.state.config import JobDefaults
+from peerdisco.coordination.scheduling.config import JobDefaults
 from peerdisco.messages import (
     GPU,
     Assignment,

@@ -4,8 +4,9 @@ from itertools import pairwise
 
 import pytest
 
-from peerdisco.coordination.state.config import CoordinationConfig, JobDefaults
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.scheduling.config import CoordinationConfig, JobDefaults
+from peerdisco.coordination.scheduling.core import CoordinatorCore
+from peerdisco.coordination.scheduling.scheduler import Scheduler, SchedulerConfig
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -15,7 +16,6 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.messages import Heartbeat, Report
-from peerdisco.coordination.state.scheduler import Scheduler, SchedulerConfig
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (

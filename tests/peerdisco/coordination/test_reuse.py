@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.config import CoordinationConfig
-from peerdisco.coordination.state.core import CoordinatorCore
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import Heartbeat, Report
 from peerdisco.coordination.state.state import JobState

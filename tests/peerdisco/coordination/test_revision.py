@@ -42,7 +42,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
-from peerdisco.output_index import digest_of
+from peerdisco.spec.output_index import digest_of
 from peerdisco_common.codec import decode
 
 NODES = ("n0", "n1", "n2")

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from peerdisco.coordination.scheduling.scheduler import Choice, Scheduler, SchedulerConfig
 from peerdisco.coordination.state.log_events import (
     Assigned,
     AttemptEnded,
@@ -16,7 +17,6 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.coordination.state.scheduler import Choice, Scheduler, SchedulerConfig
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (

@@ -5,8 +5,8 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.slots import Claim, Shares
-from peerdisco.coordination.state.config import Policy
+from peerdisco.coordination.agent.slots import Claim, Shares
+from peerdisco.coordination.scheduling.config import Policy
 from peerdisco.messages import Capacity
 
 

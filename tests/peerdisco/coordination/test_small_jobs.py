@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
-from peerdisco.coordination.state.batching import AHEAD_MAX
+from peerdisco.coordination.scheduling.batching import AHEAD_MAX
 from peerdisco.messages import Finished, Output, SideResults
 
 NODES = ("n0", "n1", "n2")

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.coordinator import Coordinator
-from peerdisco.coordination.job_records import JobRecords, decode_record
+from peerdisco.coordination.catalog.job_records import JobRecords, decode_record
+from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
 from peerdisco_common.codec import encode
 

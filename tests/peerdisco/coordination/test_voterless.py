@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
+from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.errors import JobLost
-from peerdisco.coordination.job_records import JobRecords
 from peerdisco.coordination.state.messages import RecordState
 
 VOTERS = ("a", "b", "c")

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from peerdisco.coordination.job_records import JobRecords
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.catalog.job_records import JobRecords
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,

@@ -8,9 +8,9 @@ import random
 from dataclasses import dataclass
 from typing import Any, cast
 
-from peerdisco.coordination.job_records import PREFIX, JobRecords
+from peerdisco.coordination.catalog.job_records import PREFIX, JobRecords
 from peerdisco.coordination.ports import Ports
-from peerdisco.coordination.state.config import CoordinationConfig
+from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,

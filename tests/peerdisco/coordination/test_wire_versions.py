@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.job_records import decode_record, owner_of
+from peerdisco.coordination.catalog.job_records import decode_record, owner_of
 from peerdisco.coordination.state.log_events import EventBatch, JobSubmitted
 from peerdisco.coordination.state.messages import (
     Form,

@@ -22,7 +22,7 @@ from peerdisco.dataflow.texts.csv_rows import csv_reader
 from peerdisco.dataflow.texts.lines import LinesWriter
 from peerdisco.disco.worker import task_io
 from peerdisco.functions.commands import Command, MapCommand, text_reader
-from peerdisco.worker.entries import Entries
+from peerdisco.worker.inputs.entries import Entries
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco.worker.streams import reader_of
 from tests.peerdisco.dataflow.conftest import MemoryFiles

@@ -20,8 +20,8 @@ from peerdisco.client.backup import claims, copying
 from peerdisco.client.backup.folders import Target
 from peerdisco.client.errors import NotFound, TokenNeeded
 from peerdisco.dataflow import read_records
+from peerdisco_common.rest.messages import TagPage
 from peerdisco_dht.blobs.identity import chunk_list_of
-from peerdisco_webui.rest.messages import TagPage
 
 TABLE = b"user,note\n" + b"".join(b'u%d,"two\nlines"\n' % n for n in range(2000))
 LARGE = random.Random(1).randbytes(5 << 20)

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from peerdisco import Job, result_iterator
-from peerdisco.addresses import Address
 from peerdisco.client import Cluster
 from peerdisco.client.errors import Refused
 from peerdisco.client.resolve import is_node
@@ -23,6 +22,7 @@ from peerdisco.client.transport.session import Session
 from peerdisco.daemon.daemon import start_embedded
 from peerdisco.demo.nodes import DaemonProcess, join_token_of
 from peerdisco.errors import PeerdiscoError
+from peerdisco_common.addresses import Address
 from tests.peerdisco.end_to_end.conftest import ForkedDaemon, forked_daemons
 from tests.peerdisco.users import NOBODY, connecting_as, needs_root
 from tests.released.nodes import RELEASE, NoHistory, environment, take_out, unpack

@@ -15,7 +15,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.target import parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.host import uv
-from peerdisco.host.own_platform import own_platform
+from peerdisco.host.hardware.own_platform import own_platform
 from tests.package_index import PASSWORD, USER, private_index
 from tests.peerdisco.end_to_end.conftest import forked_daemons
 from tests.wheels import build_wheel, find_python, write_project

@@ -16,7 +16,7 @@ import pytest
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.execution import ExecutionConfig, Runner
-from peerdisco.host.disk import HostDisk
+from peerdisco.host.storage.disk import HostDisk
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import waits_for_node

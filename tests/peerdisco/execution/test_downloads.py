@@ -7,7 +7,7 @@ import pytest
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.spool import Spool
-from peerdisco.host.disk import HostDisk
+from peerdisco.host.storage.disk import HostDisk
 from peerdisco.worker.messages import ExtentWanted
 from peerdisco_common.background import background
 

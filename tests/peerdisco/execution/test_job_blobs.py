@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.job_blobs import JobBlobs
-from peerdisco.host.disk import HostDisk
+from peerdisco.host.storage.disk import HostDisk
 from peerdisco_common.urls import blob_id, blob_url
 from tests.peerdisco.execution.conftest import MemoryBlobs
 

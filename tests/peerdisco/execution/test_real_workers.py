@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco.execution import ExecutionConfig, Runner
-from peerdisco.host.task_processes import HostProcesses
+from peerdisco.host.processes.task_processes import HostProcesses
 from peerdisco.messages import ErrorKind, Failed, Finished, Input
 
 

@@ -12,7 +12,6 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from peerdisco import functions
-from peerdisco.input_versions import InputVersions
 from peerdisco.messages import (
     NOT_CACHED,
     NOT_REUSED,
@@ -23,6 +22,7 @@ from peerdisco.messages import (
     Library,
     Stored,
 )
+from peerdisco.spec.input_versions import InputVersions
 from peerdisco.worker.messages import SideResultWanted
 
 TEXT = Input(("raw://" + "%20".join(f"w{number % 70}" for number in range(200)),))

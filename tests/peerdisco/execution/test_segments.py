@@ -26,7 +26,7 @@ from peerdisco.execution.segments import (
     SegmentRead,
 )
 from peerdisco.execution.spool import PIECE_BYTES, Spool
-from peerdisco.output_index import ENTRY, checksum_of, count_of, digest_of, encode_index
+from peerdisco.spec.output_index import ENTRY, checksum_of, count_of, digest_of, encode_index
 from peerdisco_common.codec import encode
 
 PATH = "segments/job@1/3.0/7"

@@ -15,7 +15,7 @@ from peerdisco.messages import (
     InputsLost,
     Member,
 )
-from peerdisco.worker import input_streams
+from peerdisco.worker.inputs import input_streams
 from peerdisco_common.codec import encode
 
 MAPS, LABELS = 18, 20

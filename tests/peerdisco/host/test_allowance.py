@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from peerdisco.host import allowance
-from peerdisco.host.allowance import allowed_cores, allowed_memory
+from peerdisco.host.hardware import allowance
+from peerdisco.host.hardware.allowance import allowed_cores, allowed_memory
 
 MIB = 1 << 20
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from peerdisco.daemon.startup import claimed
-from peerdisco.host.disk import HostDisk, sync_directory
+from peerdisco.host.storage.disk import HostDisk, sync_directory
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ async def test_a_file_is_written_in_pieces_and_read_in_ranges(disk):
 
 @pytest.mark.parametrize("cached", [True, False])
 async def test_a_long_file_is_synced_on_the_way(disk, monkeypatch, cached):
-    monkeypatch.setattr("peerdisco.host.disk.SYNC_AHEAD_BYTES", 10_000)
+    monkeypatch.setattr("peerdisco.host.storage.disk.SYNC_AHEAD_BYTES", 10_000)
     writer = await disk.create("long", lasting=True, cached=cached)
     pieces = [bytes([number]) * 4_000 for number in range(50)]
     for piece in pieces:
@@ -48,7 +48,7 @@ async def test_a_long_file_is_synced_on_the_way(disk, monkeypatch, cached):
 
 
 async def test_a_sync_that_failed_on_the_way_is_told_although_the_next_succeeds(disk, monkeypatch):
-    monkeypatch.setattr("peerdisco.host.disk.SYNC_AHEAD_BYTES", 1)
+    monkeypatch.setattr("peerdisco.host.storage.disk.SYNC_AHEAD_BYTES", 1)
     failures = iter([OSError(errno.EIO, "the disk lost a page")])
 
     def sync(_):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.task_processes import kill_leftovers, mark_of
+from peerdisco.host.processes.task_processes import kill_leftovers, mark_of
 from peerdisco.worker.process.handover import OWNER_VARIABLE
 from peerdisco.worker.process.subprocesses import environment
 from tests.peerdisco.worker.processes import is_gone, until

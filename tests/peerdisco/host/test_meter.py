@@ -7,8 +7,8 @@ import time
 
 import psutil
 
-from peerdisco.host import meter
-from peerdisco.host.meter import HostMeter, ProcessTree
+from peerdisco.host.hardware import meter
+from peerdisco.host.hardware.meter import HostMeter, ProcessTree
 
 BURN = """
 import os, sys, time

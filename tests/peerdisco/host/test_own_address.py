@@ -6,8 +6,8 @@ import os
 import pytest
 
 from peerdisco.errors import ConfigurationError
-from peerdisco.host import own_address
-from peerdisco.host.own_address import advertised_address
+from peerdisco.host.hardware import own_address
+from peerdisco.host.hardware.own_address import advertised_address
 from peerdisco_sim.real.namespaces import PREFIX, Switch, run_inside
 from peerdisco_sim.real.shell import ToolFailed, call
 

@@ -8,10 +8,10 @@ import subprocess
 
 import pytest
 
-from peerdisco.disk_space import reserve_of
-from peerdisco.host.disk import HostDisk
 from peerdisco.host.machine import host_machine
-from peerdisco.host.reserve import STEP_BYTES_MIN, Reserve
+from peerdisco.host.storage.disk import HostDisk
+from peerdisco.host.storage.reserve import STEP_BYTES_MIN, Reserve
+from peerdisco.spec.disk_space import reserve_of
 
 SIZE_BYTES = 32 << 20
 

@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from peerdisco.host import store as store_module
-from peerdisco.host.store import SqliteStore
+from peerdisco.host.storage import store as store_module
+from peerdisco.host.storage.store import SqliteStore
 
 
 @pytest.fixture(params=[True, False], ids=["beside commits", "between commits"])
@@ -169,7 +169,7 @@ async def test_the_log_stays_short_although_there_is_always_somebody_who_writes(
 
 @pytest.mark.usefixtures("checkpoints")
 async def test_the_log_stays_short_although_values_are_long(tmp_path, monkeypatch):
-    """A full disk has room for two logs, see `peerdisco/disk_space.py`."""
+    """A full disk has room for two logs, see `peerdisco/spec/disk_space.py`."""
     for limit in ("LOG_BYTES_MAX", "CHECKPOINT_WRITES"):
         monkeypatch.setattr(store_module, limit, getattr(store_module, limit) // 8)
     path = tmp_path / "a.sqlite"

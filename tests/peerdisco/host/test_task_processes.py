@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.host.task_processes import OomKills
+from peerdisco.host.processes.task_processes import OomKills
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="tasks are forked on Linux only")
@@ -152,7 +152,9 @@ async def test_all_processes_end_with_a_node_that_is_killed(tasks):
 
 
 async def test_a_parent_that_cannot_start_says_why(tasks, monkeypatch):
-    monkeypatch.setattr("peerdisco.host.task_processes.WORKER", "peerdisco.no_such_module")
+    monkeypatch.setattr(
+        "peerdisco.host.processes.task_processes.WORKER", "peerdisco.no_such_module"
+    )
     await tasks.processes.prepare()
     assert tasks.processes._parent is not None
     await tasks.processes._parent.process.wait()

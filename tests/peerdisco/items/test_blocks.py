@@ -20,7 +20,7 @@ from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, sharing
 from peerdisco.items.blocks import BlockMaker, Content
 from peerdisco.messages import Assignment, Batch
-from peerdisco.worker.item_loading import VALUES_MAX
+from peerdisco.worker.items.loading import VALUES_MAX
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.service import Service
 

@@ -10,11 +10,11 @@ from functools import lru_cache, partial
 import pytest
 
 import peerdisco
-from peerdisco import cloudpickle_internals
 from peerdisco.items import sharing
 from peerdisco.items.blocks import BlockMaker, CallMaker
 from peerdisco.messages import Batch
-from peerdisco.worker import item_loading
+from peerdisco.program import cloudpickle_internals
+from peerdisco.worker.items import loading as item_loading
 from tests.peerdisco.items.test_blocks import Store, mapped, results
 
 RATE = THRESHOLD = 1

@@ -21,13 +21,13 @@ from peerdisco import native
 from peerdisco.dataflow.collect import RunCollector, columns, labeller, split, split_lazily
 from peerdisco.dataflow.combine import CombiningCollector, SummingCollector
 from peerdisco.dataflow.keys import labels_of
+from peerdisco.dataflow.nan_keys import has_nan
 from peerdisco.dataflow.ordering import sorted_records
 from peerdisco.dataflow.ranges import range_labels
 from peerdisco.dataflow.record_stream import Batch, dumps_columns
 from peerdisco.dataflow.runs import RunLengths, sorted_columns
 from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.dataflow.snapshot_records import take_chunk
-from peerdisco.nan_keys import has_nan
 from tests.peerdisco.dataflow.conftest import MemoryFiles
 
 pytestmark = pytest.mark.skipif(native.loops is None, reason=native.missing)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from peerdisco.addresses import format_address
 from peerdisco.joining.joining import join_token
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import BadToken, check_grant, make_grant, parse_address, parse_token
+from peerdisco_common.addresses import format_address
 
 SECRET = ClusterSecret(bytes(range(32)))
 NONCE = bytes(8)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.host.task_processes import HostProcess, HostProcesses
+from peerdisco.host.processes.task_processes import HostProcess, HostProcesses
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
 from peerdisco.worker.messages import (
     Completed,

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco import disk_space
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
 from peerdisco.messages import ErrorKind
+from peerdisco.spec import disk_space
 from peerdisco.worker.failure import as_data, explain
 from peerdisco.worker.messages import InputKind, LocalInput
 

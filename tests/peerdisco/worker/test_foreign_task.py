@@ -14,9 +14,9 @@ from zipfile import ZIP_DEFLATED, ZipFile
 import msgspec
 import pytest
 
-from peerdisco import disk_space
 from peerdisco.functions.task import Task
 from peerdisco.messages import ErrorKind, Finished, Input
+from peerdisco.spec import disk_space
 from peerdisco.worker.foreign import program as foreign_worker
 from peerdisco.worker.foreign import task as foreign_task
 from peerdisco.worker.foreign.task import ForeignTask

@@ -15,7 +15,7 @@ import pytest
 from peerdisco import Job, jobpack
 from peerdisco.messages import Grouping, JobSpec, Stage
 from peerdisco.program import files as program_files
-from peerdisco.worker.definitions import Definitions
+from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import CLASSES
 
 WITH_TASKS = pytest.mark.asyncio(loop_scope="module")

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from aiohttp import hdrs, web
 
-from peerdisco_webui.rest.errors import BadRequest, PreconditionFailed, RangeNotSatisfiable
+from peerdisco_common.rest.errors import BadRequest, PreconditionFailed, RangeNotSatisfiable
 
 ANY = "*"
 _ETAG = re.compile(r'(W/)?"([\x21\x23-\x7e\x80-\xff]*)"')

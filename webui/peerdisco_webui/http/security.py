@@ -30,7 +30,7 @@ from weakref import WeakKeyDictionary
 
 from aiohttp import hdrs, web
 
-from peerdisco_webui.rest.errors import Forbidden, Unauthorized, WrongMediaType
+from peerdisco_common.rest.errors import Forbidden, Unauthorized, WrongMediaType
 
 WRITE_HEADER = "X-Peerdisco"
 _FORM_TYPES = frozenset({"text/plain", "application/x-www-form-urlencoded", "multipart/form-data"})

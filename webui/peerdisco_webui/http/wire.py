@@ -22,9 +22,7 @@ from urllib.parse import unquote
 import msgspec
 from aiohttp import HttpVersion11, StreamReader, hdrs, web
 
-from peerdisco_common.urls import lists_code
-from peerdisco_webui.http.security import TOKEN_NAME, refuse_read_only
-from peerdisco_webui.rest.errors import (
+from peerdisco_common.rest.errors import (
     ApiError,
     BadRequest,
     RangeNotSatisfiable,
@@ -34,7 +32,9 @@ from peerdisco_webui.rest.errors import (
     Unauthorized,
     WrongMediaType,
 )
-from peerdisco_webui.rest.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
+from peerdisco_common.rest.messages import OPERATION_HEADER, PROOF_HEADER, USER_HEADER, Durability
+from peerdisco_common.urls import lists_code
+from peerdisco_webui.http.security import TOKEN_NAME, refuse_read_only
 
 T = TypeVar("T")
 

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from peerdisco_common.background import both
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.activity import History, NodeLog
 from peerdisco_webui.charts import Chart, charts
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
@@ -15,7 +16,6 @@ from peerdisco_webui.job_lists import NewestJobs
 from peerdisco_webui.node_tiles import tile, tiles
 from peerdisco_webui.pages.frame import Frame, Page, access_of
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.activity import History, NodeLog
 
 WAIT_S = 0.15
 """How long a page waits for other nodes; what comes later is in its next refresh."""

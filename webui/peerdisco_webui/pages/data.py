@@ -12,6 +12,17 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.errors import ApiError, BadRequest, NotFound, TagTokenNeeded
+from peerdisco_common.rest.exports import (
+    FileKind,
+    FilePage,
+    FileView,
+    Preview,
+    PreviewKind,
+    TagCopies,
+)
+from peerdisco_common.rest.messages import TagEvent, TagHistory, TagView
+from peerdisco_common.rest.space import TreeOrder, TreePage, TreeRow
 from peerdisco_common.urls import lists_code
 from peerdisco_webui import tag_levels
 from peerdisco_webui.http.routes import Route
@@ -20,17 +31,6 @@ from peerdisco_webui.http.wire import query_flag, query_int, tag_name
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.ports import Views
 from peerdisco_webui.readings import Reading, Readings
-from peerdisco_webui.rest.errors import ApiError, BadRequest, NotFound, TagTokenNeeded
-from peerdisco_webui.rest.exports import (
-    FileKind,
-    FilePage,
-    FileView,
-    Preview,
-    PreviewKind,
-    TagCopies,
-)
-from peerdisco_webui.rest.messages import TagEvent, TagHistory, TagView
-from peerdisco_webui.rest.space import TreeOrder, TreePage, TreeRow
 from peerdisco_webui.tag_levels import ROWS, Names
 
 FILES_PER_PAGE = 50

@@ -13,6 +13,9 @@ from urllib.parse import quote
 from aiohttp import hdrs, web
 
 from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.errors import ApiError, Unavailable
+from peerdisco_common.rest.exports import Preview, PreviewKind
+from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import TAG, lists_code, tag_name
 from peerdisco_webui.events import EventFilter, level_of
 from peerdisco_webui.http.routes import Route
@@ -22,9 +25,6 @@ from peerdisco_webui.job_lists import StageLoader
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.pages.stages import StageReports
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.errors import ApiError, Unavailable
-from peerdisco_webui.rest.exports import Preview, PreviewKind
-from peerdisco_webui.rest.jobs import JobState, JobView
 
 JOBS_PER_PAGE = 50
 EVENTS_PER_PAGE = 100

@@ -8,13 +8,13 @@ from collections.abc import Sequence
 from aiohttp import web
 from msgspec.structs import replace
 
+from peerdisco_common.rest.errors import BadRequest, NotFound
+from peerdisco_common.rest.messages import MemberState, MemberView
+from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.errors import BadRequest, NotFound
-from peerdisco_webui.rest.messages import MemberState, MemberView
-from peerdisco_webui.rest.upkeep import LayoutAction, LayoutRequest
 
 SHOWN_MAX = 8
 OF_TASKS = ("pause", "resume", "slots")

@@ -9,13 +9,13 @@ from typing import TypeVar
 
 from aiohttp import web
 
+from peerdisco_common.rest.errors import ApiError
+from peerdisco_common.rest.settings import SettingView
+from peerdisco_common.rest.tokens import TokenPage
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page, access_of
 from peerdisco_webui.ports import Views
-from peerdisco_webui.rest.errors import ApiError
-from peerdisco_webui.rest.settings import SettingView
-from peerdisco_webui.rest.tokens import TokenPage
 
 WAIT_S = 1.0
 TOKENS_MAX = 100

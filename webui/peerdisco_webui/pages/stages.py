@@ -9,14 +9,14 @@ from functools import partial
 
 from aiohttp import web
 
+from peerdisco_common.rest.errors import NotFound
+from peerdisco_common.rest.jobs import JobView
+from peerdisco_common.rest.tasks import JobTimeline, SlowTaskView, StageTimes, TaskList
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.wire import query_int
 from peerdisco_webui.pages.frame import Frame, Page
 from peerdisco_webui.ports import Tasks, Views
 from peerdisco_webui.readings import Readings
-from peerdisco_webui.rest.errors import NotFound
-from peerdisco_webui.rest.jobs import JobView
-from peerdisco_webui.rest.tasks import JobTimeline, SlowTaskView, StageTimes, TaskList
 from peerdisco_webui.stage_picture import Picture, picture_of
 from peerdisco_webui.task_timeline import timeline_of
 from peerdisco_webui.timeline import Encoded

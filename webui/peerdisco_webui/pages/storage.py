@@ -8,13 +8,13 @@ from functools import partial
 
 from aiohttp import web
 
+from peerdisco_common.rest.messages import MemberState, MemberView
+from peerdisco_common.rest.upkeep import QuotaList
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.wire import query_flag
 from peerdisco_webui.pages.frame import REFRESH_HEADER, Frame, Page
 from peerdisco_webui.ports import Views
 from peerdisco_webui.readings import Reading, Readings
-from peerdisco_webui.rest.messages import MemberState, MemberView
-from peerdisco_webui.rest.upkeep import QuotaList
 
 NODES_SHOWN = 12
 

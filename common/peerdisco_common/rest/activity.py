@@ -1,0 +1,183 @@
+"""The messages about what nodes do and did: one node, charts, the feed, and the views of others."""
+
+from __future__ import annotations
+
+from peerdisco_common.rest.messages import Level, MemberView, View
+
+
+class RunningTask(View, frozen=True, kw_only=True):
+    """An attempt that runs on a node.
+
+    Attributes:
+        stage: Its number, from 0.
+        gpus: The numbers of the devices that it has.
+    """
+
+    job: str
+    stage: int
+    stage_name: str
+    task: int
+    attempt: int
+    running_s: float
+    records_in: int = 0
+    records_out: int = 0
+    gpus: tuple[int, ...] = ()
+
+
+class EnvironmentView(View, frozen=True, kw_only=True):
+    """An environment that a job has brought, and that is warm or being prepared.
+
+    Attributes:
+        name: Of its folder; it begins with the version of Python.
+    """
+
+    name: str
+    is_ready: bool
+    is_in_use: bool
+
+
+class NodeActivity(View, frozen=True, kw_only=True):
+    """What a node says about itself.
+
+    Attributes:
+        cpus_used: By the daemon and its tasks, over the last seconds.
+        cpus: Of the whole machine, like `memory_bytes` and `memory_available_bytes`.
+        memory_used_bytes: The resident memory of the daemon and its tasks.
+        tasks_done: Attempts since its start, like `tasks_failed`.
+        tasks: The oldest that run now; `tasks_running` counts all.
+        jobs: Some of the unfinished jobs that it coordinates; `jobs_active` counts all.
+    """
+
+    started_at: float = 0.0
+    cpus_used: float = 0.0
+    cpus: int = 0
+    memory_used_bytes: int = 0
+    memory_bytes: int = 0
+    memory_available_bytes: int = 0
+    tasks_done: int = 0
+    tasks_failed: int = 0
+    tasks_running: int = 0
+    tasks: tuple[RunningTask, ...] = ()
+    jobs_active: int = 0
+    jobs: tuple[str, ...] = ()
+    environments: tuple[EnvironmentView, ...] = ()
+
+
+class NodeView(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/nodes/{name}`.
+
+    Attributes:
+        missing: Why there is no `activity`.
+    """
+
+    member: MemberView
+    activity: NodeActivity | None = None
+    missing: str = ""
+
+
+class LogLineView(View, frozen=True, kw_only=True):
+    """One event of a node's log."""
+
+    at: float
+    level: str
+    logger: str
+    message: str
+    traceback: str = ""
+
+
+class NodeLog(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/nodes/{name}/log`, newest first."""
+
+    lines: tuple[LogLineView, ...] = ()
+
+
+class Point(View, frozen=True, kw_only=True):
+    """The sum over some nodes, in the step that ends at `at`.
+
+    Attributes:
+        nodes: How many have a sample of this step.
+        slots_busy: The mean over the step, like `cpus_used`.
+        tasks_done: Attempts a second, like `tasks_failed`.
+        read_bytes: Input of the attempts that ended, a second; `written_bytes` is their output.
+        memory_bytes: Resident memory of daemons and tasks.
+    """
+
+    at: float
+    nodes: int
+    slots: float = 0.0
+    slots_busy: float = 0.0
+    tasks_done: float = 0.0
+    tasks_failed: float = 0.0
+    read_bytes: float = 0.0
+    written_bytes: float = 0.0
+    cpus_used: float = 0.0
+    memory_bytes: float = 0.0
+
+
+class History(View, frozen=True, kw_only=True):
+    """The last hour of a node or of the cluster.
+
+    Attributes:
+        until: The end of the last step that was asked for; 0 while the nodes are being asked.
+        points: Oldest first. A step of which no node has a sample has no point.
+        missing: The names of the nodes whose latest samples are lacking.
+    """
+
+    step_s: float
+    until: float = 0.0
+    points: tuple[Point, ...] = ()
+    missing: tuple[str, ...] = ()
+
+
+class ClusterEvent(View, frozen=True, kw_only=True):
+    """Something that has happened to the cluster.
+
+    Attributes:
+        number: Grows with each event of the responding node.
+        kind: One word for programs; `peerdisco/api/README.md` lists them.
+        text: For people; it continues the name of the node, if there is one.
+        node: Its id; empty if the event is not about one node, like `name`.
+        level: None if it is neither good nor bad.
+    """
+
+    number: int
+    at: float
+    kind: str
+    text: str
+    node: str = ""
+    name: str = ""
+    level: Level | None = None
+
+
+class ClusterEvents(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/cluster/events`, newest first."""
+
+    events: tuple[ClusterEvent, ...] = ()
+
+
+class Disagreement(View, frozen=True, kw_only=True):
+    """How the view of another node has differed for a while. Nodes are given by their names.
+
+    Attributes:
+        lacks: Living nodes that it takes for dead, or does not know.
+        adds: Nodes that live only in its view.
+        epoch: Its layout, if that is another one.
+    """
+
+    name: str
+    lacks: tuple[str, ...] = ()
+    adds: tuple[str, ...] = ()
+    epoch: int | None = None
+
+
+class Agreement(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/cluster/agreement`: the views of a few other nodes.
+
+    Attributes:
+        agree: Those that see the same living nodes and the same layout.
+        undecided: Those that differ only since a moment, or have not said what they see.
+    """
+
+    agree: tuple[str, ...] = ()
+    disagree: tuple[Disagreement, ...] = ()
+    undecided: tuple[str, ...] = ()

@@ -1,0 +1,52 @@
+"""The JSON messages of the REST API about stored outputs; see `messages.py` for the rules."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class KeptFor(enum.StrEnum):
+    """The option of a later job that takes the outputs."""
+
+    CACHE = "cache"
+    RESUME = "resume"
+
+
+class CachedStage(View, frozen=True, kw_only=True):
+    """The stored outputs of one stage, with one entry for each task.
+
+    Attributes:
+        jobs: The plain names of those that share a cache; the full name of one that has failed.
+        bytes: Of the outputs, without replicas.
+        used_at: The last use of any entry.
+        expires_at: When the last entry expires, unless it is used again.
+        error: Why the entries cannot be read; the figures are 0 then.
+    """
+
+    jobs: tuple[str, ...]
+    stage: str
+    kept_for: KeptFor
+    owner: str
+    tag: str
+    entries: int = 0
+    bytes: int = 0
+    used_at: float = 0.0
+    expires_at: float = 0.0
+    error: str = ""
+
+
+class CacheList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/cache`; `incomplete` if some nodes did not respond."""
+
+    stages: tuple[CachedStage, ...]
+    incomplete: bool = False
+
+
+class Dropped(View, frozen=True, kw_only=True):
+    """The response to `DELETE /api/v1/cache`: what this request has removed."""
+
+    stages: int = 0
+    entries: int = 0
+    bytes: int = 0

@@ -1,0 +1,105 @@
+"""The messages of deployments: of `/api/v1/deployments`, and the lines of `deploy --json`."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class DeployState(enum.StrEnum):
+    """The state of a deployment, or of one of its steps."""
+
+    RUNNING = "running"
+    UNKNOWN_KEY = "unknown-key"
+    """The host's key is unknown. Nothing happens until somebody confirms its fingerprint."""
+    DONE = "done"
+    FAILED = "failed"
+
+
+class DeployStep(View, frozen=True, kw_only=True):
+    """The progress of one step on one host.
+
+    Attributes:
+        step: `connect`, `install`, `start`, `join`; of a removal `connect`, `drain`, `remove`.
+        detail: What is happening, or what has failed and what to do; may have several lines.
+        fingerprint: With `unknown-key`, that of the host's key, as `ssh-keygen -l` prints it.
+        node: The id of the host's node, once it is known.
+    """
+
+    host: str
+    step: str
+    state: DeployState
+    detail: str = ""
+    fingerprint: str = ""
+    node: str = ""
+
+
+class Deployment(View, frozen=True, kw_only=True):
+    """The installation of a node on one host, by the responding node.
+
+    Attributes:
+        steps: The latest state of those that have begun, in order.
+        error: With `failed`, why.
+        fingerprint: With `unknown-key`, the one to confirm.
+        node: The id of the new member, once it runs.
+    """
+
+    id: str
+    host: str
+    started: float
+    state: DeployState = DeployState.RUNNING
+    steps: tuple[DeployStep, ...] = ()
+    error: str = ""
+    fingerprint: str = ""
+    node: str = ""
+
+
+class DeploymentList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/deployments`.
+
+    Attributes:
+        available: Whether this node deploys to other machines.
+        patterns: The hosts to which it does.
+        setup: How to make it available, if it is not.
+        deployments: The latest ones since the node's start, newest first.
+    """
+
+    available: bool
+    patterns: tuple[str, ...] = ()
+    setup: str = ""
+    deployments: tuple[Deployment, ...] = ()
+
+
+class NewDeployment(View, frozen=True, kw_only=True):
+    """Body of `POST /api/v1/deployments`.
+
+    Attributes:
+        host: `[USER@]HOST[:PORT]`; user and port default to those of the matching pattern.
+    """
+
+    host: str
+
+
+class HostKeyConfirmation(View, frozen=True, kw_only=True):
+    """Body of `POST /api/v1/deployments/{id}/confirm`: the fingerprint that was shown."""
+
+    fingerprint: str
+
+
+class JoinLines(View, frozen=True, kw_only=True):
+    """The response to `POST /api/v1/join-lines`: how to add a machine by hand.
+
+    Attributes:
+        lines: For a shell there; they install the responding node's build, and join.
+        fetches: Whether they fetch the installer; else it must be copied there first.
+        token: The new join token in them, with which `GET /api/v1/installer` works too.
+        id: Of that token.
+    """
+
+    lines: str
+    fetches: bool
+    token: str
+    id: str
+    expires_at: float
+    notices: tuple[str, ...] = ()

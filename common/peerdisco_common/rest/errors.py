@@ -1,0 +1,143 @@
+"""The errors of the REST API, with their HTTP status.
+
+The API raises these, or OSError, which means "unavailable at the moment". The application converts
+them to `application/problem+json`. Any other exception is a bug: it is logged, and the response is
+a plain 500 without details.
+"""
+
+from __future__ import annotations
+
+from peerdisco_common.rest.messages import PROTECTED_TAG, Problem
+
+
+class ApiError(Exception):
+    """Base class: the request was understood and refused.
+
+    Unless a subclass says otherwise, nothing was changed.
+    """
+
+    status = 400
+    title = "Bad request"
+    kind = "about:blank"
+
+    def __init__(self, detail: str) -> None:
+        super().__init__(detail)
+        self.detail = detail
+
+    def problem(self) -> Problem:
+        """The body of the response."""
+        return Problem(type=self.kind, title=self.title, status=self.status, detail=self.detail)
+
+
+class BadRequest(ApiError):
+    """The request is invalid; retrying will not help."""
+
+
+class Unauthorized(ApiError):
+    """No valid token came with the request."""
+
+    status = 401
+    title = "Authentication required"
+
+
+class TagTokenNeeded(ApiError):
+    """The tag has a token, and it did not come with the request."""
+
+    status = 401
+    title = "Tag token required"
+    kind = PROTECTED_TAG
+
+
+class Forbidden(ApiError):
+    """The request is not allowed, whether or not the caller is authenticated."""
+
+    status = 403
+    title = "Forbidden"
+
+
+class NotFound(ApiError):
+    """The job, tag, blob or page does not exist."""
+
+    status = 404
+    title = "Not found"
+
+
+class TooSlow(ApiError):
+    """The request body stalled; nothing of it was kept."""
+
+    status = 408
+    title = "Request timeout"
+
+
+class Conflict(ApiError):
+    """The resource has changed since the caller read it."""
+
+    status = 409
+    title = "Conflict"
+
+
+class PreconditionFailed(ApiError):
+    """A condition in the headers does not hold."""
+
+    status = 412
+    title = "Precondition failed"
+
+
+class TooLarge(ApiError):
+    """The body is over the limit of this route; it was not read."""
+
+    status = 413
+    title = "Too large"
+
+
+class WrongMediaType(ApiError):
+    """A write that a foreign web page could have made."""
+
+    status = 415
+    title = "Unsupported media type"
+
+
+class RangeNotSatisfiable(ApiError):
+    """The range lies outside the blob, which has `size` bytes."""
+
+    status = 416
+    title = "Range not satisfiable"
+
+    def __init__(self, size: int) -> None:
+        super().__init__(f"the blob has {size} bytes")
+        self.size = size
+
+
+class Unsatisfiable(ApiError):
+    """The job is valid, but no node has the resources that it asks for."""
+
+    status = 422
+    title = "No node fits"
+
+
+class NotConvertible(ApiError):
+    """What is stored cannot be shown or written as it was asked for; retrying will not help."""
+
+    status = 422
+    title = "Cannot be converted"
+
+
+class Unavailable(ApiError):
+    """Too few nodes respond at the moment; whether the change happened is unknown."""
+
+    status = 503
+    title = "Unavailable"
+
+
+class OverQuota(ApiError):
+    """The quota of an owner or of a prefix would be exceeded; nothing was stored."""
+
+    status = 403
+    title = "Over quota"
+
+
+class StorageFull(ApiError):
+    """The disk of this node is full; another node may have space."""
+
+    status = 507
+    title = "Disk full"

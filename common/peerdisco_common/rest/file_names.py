@@ -1,0 +1,216 @@
+"""File names in the entries of tags: of whole files and of chunks. Pure.
+
+An entry has one of Disco's URLs (`disco_urls.py`) after the blob's own. Disco's names allow few
+characters, so the real file name takes the place of Disco's volume:
+
+    disco://localhost/ddfs/name=june%20sales.csv/blob/b3-.../june_sales_csv$TIME
+    disco://localhost/ddfs/name=june%20sales.csv/blob/b3-.../june_sales_csv:lines-501-900
+
+The first is an unmodified file, the second a chunk; a chunk without numbers covers the whole file.
+
+A name in which nothing was replaced uses `vol0`. Earlier releases always wrote `vol0`, so in their
+names an underscore may stand for any character.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from hashlib import blake2b
+from urllib.parse import quote, unquote
+
+from peerdisco_common.rest.disco_urls import ALIAS, VOLUME, blob_of, disco_blob_url, stamp
+
+DISCO_NAME_MAX = 511
+"""The maximum length of a name for Disco's clients."""
+HOST, NAMED = "localhost", "name="
+
+_REPLACED = re.compile(r"[^A-Za-z0-9_\-@:]")
+_NUMBER = re.compile(r"[0-9]{1,18}")
+_COMPRESSION = re.compile(r"(?<=.)\.(gz|gzip|bz2|xz|lzma|zst|zstd|lz4|br|zip)$", re.IGNORECASE)
+_INVISIBLE = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
+# Characters that would end a part of the URL, split a line of URLs, or control a terminal. The rest
+# of a name stays readable.
+_QUOTED = re.compile(
+    r"[\x00-\x20\x7f-\xa0\s%/$?#\u00ad\u200b-\u200f\u202a-\u202e\u2060-\u206f\ufeff\ud800-\udfff]+"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """The part of a file that a chunk holds.
+
+    Attributes:
+        unit: What is counted: `lines` or `records`.
+        first: The number of the first unit, from 1; 0 for the whole file.
+    """
+
+    unit: str = "lines"
+    first: int = 0
+    last: int = 0
+
+    def __str__(self) -> str:
+        """The prefix of the file's display name."""
+        return f"{self.unit} {self.first} to {self.last} of " if self.first else ""
+
+
+@dataclass(frozen=True, slots=True)
+class FileName:
+    """The name of the file that a blob came from.
+
+    Attributes:
+        name: Without directories. Bytes that are not UTF-8 are surrogate escapes.
+        part: The part that the blob holds; None for the unmodified file.
+        is_exact: Whether this is the exact name; otherwise an underscore may stand for anything.
+    """
+
+    name: str
+    part: Part | None = None
+    is_exact: bool = True
+
+    def __str__(self) -> str:
+        """The display name."""
+        return f"{self.part or ''}{printable_name(self.name)}"
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """The entries of a tag that make one file: a blob, or chunks in their order.
+
+    Attributes:
+        name: None if the entry names no file. Its `part` is what all these chunks hold: it has
+            numbers only if some of the file's chunks are known to be missing.
+    """
+
+    name: FileName | None
+    entries: tuple[Sequence[str], ...]
+
+    @property
+    def content_name(self) -> str:
+        """A name for its content: chunks hold what a compressed file contained."""
+        if self.name is None or self.name.part is None:
+            return self.name.name if self.name else ""
+        return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
+
+
+def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
+    """The files in the entries of a tag, in order. Several may have the same name.
+
+    Chunks are one file only as long as each continues the one before it, so a gap is never hidden.
+    """
+    run: list[Sequence[str]] = []
+    whole: FileName | None = None
+    for entry in entries:
+        name = file_name(entry)
+        joined = _joined(whole, name)
+        if run and joined is None:
+            yield _stored_file(whole, run)
+            run = []
+        whole = joined or name
+        run.append(entry)
+    if run:
+        yield _stored_file(whole, run)
+
+
+def file_id(file: StoredFile) -> str:
+    """Names a file by its entries, wherever they are in their tag."""
+    urls = "\n".join(" ".join(entry) for entry in file.entries)
+    return blake2b(urls.encode(errors="surrogatepass"), digest_size=12).hexdigest()
+
+
+def _joined(before: FileName | None, after: FileName | None) -> FileName | None:
+    """The name of two chunks together, if the second continues the first."""
+    if before is None or after is None or before.part is None or after.part is None:
+        return None
+    one, two = before.part, after.part
+    follows = one.first and (before.name, one.unit, one.last + 1) == (
+        after.name,
+        two.unit,
+        two.first,
+    )
+    return FileName(before.name, Part(one.unit, one.first, two.last)) if follows else None
+
+
+def _stored_file(name: FileName | None, entries: Sequence[Sequence[str]]) -> StoredFile:
+    # A file of one chunk has no numbers, so a first chunk that stands alone is a part.
+    if name is not None and name.part is not None and name.part.first == 1 and len(entries) > 1:
+        name = FileName(name.name, Part(name.part.unit))
+    return StoredFile(name, tuple(entries))
+
+
+def file_name(entry: Sequence[str]) -> FileName | None:
+    """The file that an entry of a tag names, if it does."""
+    alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
+    if alias is None:
+        return None
+    name, is_whole, _ = alias["name"].partition("$")
+    if not alias["volume"].startswith(NAMED):
+        return FileName(name, is_exact="_" not in name and len(name) < DISCO_NAME_MAX)
+    real = _unquoted(alias["volume"].removeprefix(NAMED))
+    if is_whole:
+        return FileName(real)
+    unit, first, last = (*name.rpartition(":")[2].split("-"), "0", "0")[:3]
+    numbers = (int(each) if _NUMBER.fullmatch(each) else 0 for each in (first, last))
+    return FileName(real, Part(unit, *numbers))
+
+
+def is_file(entry: Sequence[str]) -> bool:
+    """Whether a blob is an unmodified pushed file, whatever its content looks like.
+
+    Disco's clients name their chunks like files, but with the host that received them.
+    """
+    alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
+    return alias is not None and alias["host"] == HOST and "$" in alias["name"]
+
+
+def readable(entry: Sequence[str]) -> tuple[str, ...]:
+    """The readable URLs of an entry: those that only contain a name become that of the blob."""
+    return tuple(dict.fromkeys(blob_of(url) or url for url in entry))
+
+
+def file_url(blob: str, name: str, now: float) -> str:
+    """A URL that contains the name of a file that was stored as a blob."""
+    safe = disco_name(name)
+    volume = VOLUME if safe == name and "_" not in name else _volume(name)
+    return disco_blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
+
+
+def chunk_url(blob: str, name: str, part: Part) -> str:
+    """A URL that contains the file name of a chunk, and its position in the file."""
+    end = f"{part.unit}-{part.first}-{part.last}" if part.first else part.unit
+    return disco_blob_url(HOST, blob, f"{disco_name(name)}:{end}", _volume(name))
+
+
+def safe_name(name: str) -> str:
+    """A name with an underscore for each character that Disco does not allow."""
+    return _REPLACED.sub("_", name)
+
+
+def disco_name(name: str) -> str:
+    """A name as Disco's clients see it."""
+    return safe_name(name)[:DISCO_NAME_MAX]
+
+
+def printable_name(name: str) -> str:
+    """A name for display, with invisible characters escaped."""
+    name = name.encode(errors="backslashreplace").decode()
+    return _INVISIBLE.sub(lambda found: found[0].encode("unicode_escape").decode(), name)
+
+
+def _volume(name: str) -> str:
+    try:
+        return NAMED + _QUOTED.sub(_quoted, name)
+    except UnicodeEncodeError:  # a lone surrogate: no file has one, but a program may pass it
+        return NAMED + _QUOTED.sub(_quoted, printable_name(name))
+
+
+@lru_cache(maxsize=1024)
+def _unquoted(text: str) -> str:
+    """Cached, since a file has many chunks."""
+    return unquote(text, errors="surrogateescape")
+
+
+def _quoted(run: re.Match[str]) -> str:
+    return quote(run[0], safe="", errors="surrogateescape")

@@ -1,0 +1,104 @@
+"""The JSON messages of the REST API about a job's errors, inputs and options; see `messages.py`."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class Failing(enum.StrEnum):
+    """What went wrong: an attempt failed, it was lost, or an item has no value."""
+
+    ATTEMPT = "attempt"
+    LOST = "lost"
+    ITEM = "item"
+
+
+class ErrorExample(View, frozen=True, kw_only=True):
+    """One error of a group.
+
+    Attributes:
+        number: Of the task, or of the item.
+        input: What was being read, when known.
+        record: Number of the record in that input, from 0; -1 when unknown.
+    """
+
+    number: int
+    message: str
+    node: str
+    input: str = ""
+    record: int = -1
+
+
+class ErrorGroupView(View, frozen=True, kw_only=True):
+    """Errors of one type that were raised at one place.
+
+    Attributes:
+        message: That of the first one.
+        traceback: The end of the first one's; may be empty.
+        stage: Empty in the group of all other errors.
+        nodes: Up to 20 names, each with its count, the highest first.
+        examples: The first ten tasks or items.
+    """
+
+    failing: Failing
+    message: str
+    count: int
+    traceback: str = ""
+    stage: str = ""
+    nodes: tuple[tuple[str, int], ...] = ()
+    examples: tuple[ErrorExample, ...] = ()
+    first_at: float = 0.0
+    last_at: float = 0.0
+
+
+class ErrorGroups(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/errors`: the most frequent first, losses last.
+
+    Attributes:
+        is_recorded: False for a job of an earlier release, whose errors are only among its events.
+    """
+
+    groups: tuple[ErrorGroupView, ...] = ()
+    is_recorded: bool = True
+
+
+class InputView(View, frozen=True, kw_only=True):
+    """An input as it was submitted: a tag counts as one.
+
+    Attributes:
+        url: Of its first replica, without login and query, and cut if it is long. Empty for a blob
+            of a job that reads protected tags.
+        origin: What the client called it, such as a file that it has uploaded.
+        name: Its name in `Job.run(inputs=...)`.
+    """
+
+    url: str
+    origin: str = ""
+    name: str = ""
+    replicas: int = 1
+
+
+class OptionView(View, frozen=True, kw_only=True):
+    """An option, mostly by its name in `Job.run`, with its value for people."""
+
+    name: str
+    value: str
+
+
+class JobDescription(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/description`; never functions or parameters.
+
+    Attributes:
+        total: How many inputs it has.
+        next: Pass as `first` for the next page of inputs; -1 at the end.
+        options: Those that the cluster knows; none if the job was never received completely.
+        output: The tag or the folder that it writes.
+    """
+
+    inputs: tuple[InputView, ...] = ()
+    total: int = 0
+    next: int = -1
+    options: tuple[OptionView, ...] = ()
+    output: str = ""

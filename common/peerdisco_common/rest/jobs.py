@@ -1,0 +1,338 @@
+"""The JSON messages of the REST API about jobs; see `messages.py`."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class JobState(enum.StrEnum):
+    """The state of a job, in Disco's terms."""
+
+    INITIALIZING = "initializing"
+    ACTIVE = "active"
+    READY = "ready"
+    DEAD = "dead"
+
+    @property
+    def is_final(self) -> bool:
+        """Whether nothing will change any more."""
+        return self in (JobState.READY, JobState.DEAD)
+
+
+class Outcome(enum.StrEnum):
+    """The state of a job for people, which tells the two kinds of dead jobs apart."""
+
+    ACTIVE = "active"
+    READY = "ready"
+    FAILED = "failed"
+    KILLED = "killed"
+
+
+STATE_FILTERS = {
+    **{outcome.value: (outcome,) for outcome in Outcome},
+    "dead": (Outcome.FAILED, Outcome.KILLED),
+}
+"""The outcomes that each value of `state` selects in a list."""
+
+
+def is_owner(wanted: str, owner: str) -> bool:
+    """Whether a filter selects an owner: it is empty, the user, or all of `user@host`."""
+    return wanted in ("", owner, owner.partition("@")[0])
+
+
+class StageView(View, frozen=True, kw_only=True):
+    """How many tasks of one stage are in which state.
+
+    Attributes:
+        grouping: How its inputs were grouped into tasks.
+        waiting: Tasks that wait for a free slot.
+        pending: Tasks whose inputs are not there yet.
+        failed: Attempts of this stage that failed; not a number of tasks.
+        reused: Those of the done tasks that were taken over from a resumed job or the cache.
+        failed_tasks: Those of the pending tasks of an ended job that have failed.
+        skipped: Those of the done tasks that have failed, as `max_failed_inputs` allows.
+        records_in: What the done tasks have read; likewise the next three. 0 if it is unknown.
+        ends_at: When the stage should be done at its pace so far; 0 if that cannot be told.
+        estimate_expires_at: If no task has ended by then, `ends_at` is void.
+    """
+
+    name: str
+    grouping: str = ""
+    waiting: int = 0
+    pending: int = 0
+    running: int = 0
+    done: int = 0
+    failed: int = 0
+    reused: int = 0
+    failed_tasks: int = 0
+    skipped: int = 0
+    records_in: int = 0
+    records_out: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    ends_at: float = 0.0
+    estimate_expires_at: float = 0.0
+
+    @property
+    def total(self) -> int:
+        """Number of tasks known so far."""
+        return self.waiting + self.pending + self.running + self.done
+
+
+class AttemptView(View, frozen=True, kw_only=True):
+    """A running attempt."""
+
+    stage: str
+    task: int
+    attempt: int
+    node: str
+    started_at: float = 0.0
+
+
+class EventView(View, frozen=True, kw_only=True):
+    """One line of a job's history; `number` counts up from 1."""
+
+    number: int
+    at: float
+    node: str
+    text: str
+
+
+class EventList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/events`, oldest first."""
+
+    events: tuple[EventView, ...]
+
+
+class ErrorView(View, frozen=True, kw_only=True):
+    """Why a job failed.
+
+    Attributes:
+        kind: The cause: `user`, `worker_lost`, `input` or `node`.
+        message: One line.
+        traceback: The user's traceback; empty when there is none.
+        input: URL of the input that was being read, when known.
+        record: Number of the record in that input, from 0; -1 when unknown.
+        stage: Name of the stage; empty when no task is to blame.
+        task: Number of the task; -1 when no task is to blame.
+        exception: The serialised exception, from which clients rebuild it; empty if there is none.
+    """
+
+    kind: str
+    message: str
+    traceback: str = ""
+    input: str = ""
+    record: int = -1
+    node: str = ""
+    stage: str = ""
+    task: int = -1
+    exception: bytes = b""
+
+
+class JobSummary(View, frozen=True, kw_only=True):
+    """A job in a list.
+
+    Attributes:
+        submitted_at: By the client's clock.
+        finished_at: 0 while it runs.
+        coordinator: Name of the node that coordinates it; empty if there is none at the moment.
+        tasks: Tasks of the stages that have begun.
+        tasks_done: How many of them are done.
+        stages: First to last; lists leave them out, unless asked with `stages=1`.
+        items: How many a job over items has; 0 for other jobs.
+        items_done: How many of them have a result.
+        items_failed: How many of these results are errors.
+        outcome: Null from nodes of earlier releases.
+        reason: The beginning of the error of a job that has failed.
+        bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
+            functions and its record. -1 if that is unknown, or not counted yet.
+        function: The name of a map's function, or of that of an Executor's first call.
+        commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
+            have a result, and so are not among `items_failed`.
+    """
+
+    name: str
+    owner: str
+    state: JobState
+    submitted_at: float = 0.0
+    finished_at: float = 0.0
+    coordinator: str = ""
+    tasks: int = 0
+    tasks_done: int = 0
+    stages: tuple[StageView, ...] = ()
+    items: int = 0
+    items_done: int = 0
+    items_failed: int = 0
+    outcome: Outcome | None = None
+    reason: str = ""
+    bytes: int = -1
+    function: str = ""
+    commands_failed: int = 0
+
+
+class JobView(JobSummary, frozen=True, kw_only=True):
+    """The full status of a job.
+
+    Attributes:
+        version: Grows with every change; the `since` of the next long poll.
+        voters: Names of the nodes that keep its state.
+        term: The Raft term, which grows with each election of a coordinator.
+        attempts: The running ones.
+        results: Replica lists of the result URLs, once the job is ready.
+        side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
+            last counts.
+        forecasts: Those of its events that warn of its size.
+        warnings: Those that warn that its results may be wrong or lost, that it may wait long, or
+            that outputs are not cached or not reused.
+        sampling: The stages that find the ranges of keys for a total order, until they have.
+        ranges: Then the URL of these.
+        wire: The wire version of the nodes that run it; 0 if it is below 3 and unknown.
+        resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
+            has left none.
+        resumes: The job whose finished tasks it takes over.
+        cache_changes: Sentences on what has changed in its cache keys since the last job of its
+            name; null without a cache.
+        preparing: While no task runs, the latest word of a node that builds its environment.
+    """
+
+    version: int = 0
+    inputs: int = 0
+    voters: tuple[str, ...] = ()
+    term: int = 0
+    attempts: tuple[AttemptView, ...] = ()
+    results: tuple[tuple[str, ...], ...] = ()
+    error: ErrorView | None = None
+    side_results: tuple[tuple[str, str], ...] = ()
+    forecasts: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
+    sampling: tuple[StageView, ...] = ()
+    ranges: str = ""
+    wire: int = 0
+    resumable_until: float = 0.0
+    resumes: str = ""
+    cache_changes: tuple[str, ...] | None = None
+    preparing: str = ""
+
+
+class ResumableStages(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/resumable`: the stages with tasks to take over."""
+
+    stages: tuple[str, ...]
+
+
+class NewBlock(View, frozen=True, kw_only=True):
+    """Pickled items: in a blob with a `url`, or as `data`. `values` are blobs that they need."""
+
+    count: int
+    url: str = ""
+    data: bytes = b""
+    values: tuple[str, ...] = ()
+
+
+class NewItems(View, frozen=True, kw_only=True):
+    """The request of `POST /api/v1/jobs/{name}/items`.
+
+    Attributes:
+        first: The number of the first item, by which the job knows a repeated request.
+        close: Whether no more follow.
+    """
+
+    first: int
+    blocks: tuple[NewBlock, ...] = ()
+    close: bool = False
+
+
+class DoneBatch(View, frozen=True, kw_only=True):
+    """Items that are done, with the `url` of their results; or one whose worker was lost.
+
+    Attributes:
+        work_s: How long they took, without loading.
+        size: Of the blob.
+        failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
+    """
+
+    first: int
+    count: int
+    url: str = ""
+    error: ErrorView | None = None
+    work_s: float = 0.0
+    size: int = 0
+    failed: bytes = b""
+
+
+class Said(View, frozen=True, kw_only=True):
+    """A warning or a printed line of a call: the number and the text of that event."""
+
+    number: int
+    text: str
+
+
+class DoneBatches(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/batches`, in the order of their ends.
+
+    Attributes:
+        items: How many the job has.
+        next: Pass as `after` for those that follow.
+        error: Why the job failed, if it has.
+        is_last: Whether the job has ended, and none follow.
+        warnings: Those of the job's events that clients always show.
+        said: With `said_after`, the warnings of calls after the event of that number; with
+            `lines=1` also their printed lines.
+        lacks_lines: Whether lines before these may have been dropped.
+    """
+
+    items: int
+    batches: tuple[DoneBatch, ...]
+    next: int
+    state: JobState
+    error: ErrorView | None = None
+    is_last: bool = False
+    warnings: tuple[str, ...] = ()
+    said: tuple[Said, ...] = ()
+    lacks_lines: bool = False
+
+
+class JobPage(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs`, newest first.
+
+    Attributes:
+        next: Pass as `after` for the next page; empty at the end.
+        incomplete: Jobs may be missing, because not all nodes responded.
+        unsearched: With `state` or `owner`: the page ended early, perhaps empty, before so many
+            jobs that the node has yet to read. Follow `next`, or ask again in a moment.
+    """
+
+    jobs: tuple[JobSummary, ...]
+    next: str = ""
+    incomplete: bool = False
+    unsearched: int = 0
+
+
+class Submitted(View, frozen=True, kw_only=True):
+    """The response to `POST /api/v1/jobs`: the job is acknowledged and survives."""
+
+    name: str
+
+
+class OutputList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/stages/{stage}`: a URL for each output."""
+
+    outputs: tuple[str, ...]
+
+
+class OutputView(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/outputs`: the path of the output's bytes in this API.
+
+    With `pending=1` it is empty while the output is being recomputed.
+    """
+
+    path: str
+
+
+class JobResults(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/results`."""
+
+    state: JobState
+    results: tuple[tuple[str, ...], ...] = ()

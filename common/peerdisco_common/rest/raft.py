@@ -1,0 +1,125 @@
+"""The JSON messages of the REST API about Raft groups; see `messages.py` for the rules."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class GroupState(enum.StrEnum):
+    """The health of a Raft group."""
+
+    LED = "led"
+    """A leader is known."""
+    ELECTING = "electing"
+    """No leader is known, but a majority of the voters is alive."""
+    STUCK = "no majority"
+    """Too few voters are alive: nothing can be committed until they are back."""
+
+
+class GroupView(View, frozen=True, kw_only=True):
+    """A Raft group in a list.
+
+    Attributes:
+        name: `layout`, or `job/` and the job's name.
+        detail: What is wrong and what to do about it; empty when nothing is.
+        leader: Name of the leader's node; empty if none is known.
+        voters: Names of the nodes that vote.
+    """
+
+    name: str
+    state: GroupState
+    detail: str = ""
+    leader: str = ""
+    term: int = 0
+    voters: tuple[str, ...] = ()
+
+
+class GroupList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/raft`."""
+
+    groups: tuple[GroupView, ...]
+
+
+class GroupMember(View, frozen=True, kw_only=True):
+    """One member of a Raft group; -1 means unknown.
+
+    Attributes:
+        node: Name of its node.
+        part: `voter`, `leaving voter`, `learner` or `none`.
+        role: Its Raft role, or `silent` if it does not respond.
+        term: The latest that it has seen.
+        last: Newest entry of its log.
+        commit: Newest entry that it knows to be committed.
+        applied: Newest entry that its state machine has seen.
+        snapshot: Last entry in its snapshot.
+        match: Newest entry that the leader knows to be durable there.
+    """
+
+    node: str
+    id: str
+    part: str
+    role: str
+    term: int = -1
+    last: int = -1
+    commit: int = -1
+    applied: int = -1
+    snapshot: int = -1
+    match: int = -1
+
+
+class ElectionView(View, frozen=True, kw_only=True):
+    """The latest known election.
+
+    Attributes:
+        node: The candidate.
+        cause: What triggered it.
+    """
+
+    node: str
+    term: int
+    cause: str
+    seconds_ago: float
+
+
+class GroupDetail(GroupView, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/raft/{name}`.
+
+    Attributes:
+        members: Current and former members.
+        era: The recovery generation: incremented when the group is recovered or recreated.
+        recovery: What the latest forced recovery kept, and what may have been lost.
+    """
+
+    members: tuple[GroupMember, ...] = ()
+    election: ElectionView | None = None
+    era: int = 0
+    recovery: str = ""
+
+
+class Recover(View, frozen=True, kw_only=True):
+    """Body of `POST /api/v1/raft/{name}/recover`.
+
+    Attributes:
+        keep: Name or id of the node whose copy of the group is kept.
+        confirmed: Do it; otherwise only describe it.
+    """
+
+    keep: str
+    confirmed: bool = False
+
+
+class Recovery(View, frozen=True, kw_only=True):
+    """The response to `POST /api/v1/raft/{name}/recover`.
+
+    Attributes:
+        kept: Name of the node that is, or would be, the group's only member.
+        consequence: What is kept, and what may be lost.
+        done: Whether it has happened.
+    """
+
+    name: str
+    kept: str
+    consequence: str
+    done: bool

@@ -1,0 +1,29 @@
+"""The JSON messages of the REST API about settings; see `messages.py` for the rules."""
+
+from __future__ import annotations
+
+from peerdisco_common.rest.messages import View
+
+
+class SettingView(View, frozen=True, kw_only=True):
+    """An option of a node, or one of its settings.
+
+    Attributes:
+        name: Of the option, without dashes; or `set.` and the name of a `--set` setting.
+        value: At the start of the node; None if it is not set.
+        default: None where the node decides.
+        origin: The source of the value: a file, a variable, `command line` or `default`.
+    """
+
+    name: str
+    value: str | int | float | bool | None
+    default: str | int | float | bool | None
+    origin: str
+    meaning: str
+
+
+class SettingList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/settings`: the options of the node of that name come first."""
+
+    node: str
+    settings: tuple[SettingView, ...]

@@ -1,0 +1,105 @@
+"""The JSON messages of the REST API about the tree of tags and the retention of jobs."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class TreeOrder(enum.StrEnum):
+    """How a level of the tree is sorted: largest first, or by name."""
+
+    SIZE = "size"
+    NAME = "name"
+
+
+class TreeRow(View, frozen=True, kw_only=True):
+    """A tag, or a folder: the tags that begin with its name, which ends with `:`.
+
+    Attributes:
+        bytes: Each blob once, without copies. Rows that share a blob each count it.
+    """
+
+    name: str
+    is_folder: bool
+    tags: int
+    bytes: int
+
+
+class TagChange(View, frozen=True, kw_only=True):
+    """A tag that was changed `age_s` ago, and whether it exists since."""
+
+    name: str
+    exists: bool
+    age_s: float
+
+
+class TreePage(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/usage/tree`: what is directly below a prefix.
+
+    Attributes:
+        total: Rows on all pages.
+        next: Pass as `first` for the next page; -1 at the end.
+        tags: All tags that begin with the prefix.
+        bytes: Their size, each blob once.
+        unknown: Their blobs whose size no node that responded knows.
+        age_s: Since the count began that this page is from; null until the first has ended.
+        tags_read: By a count that is running; null if none is. Ask again to keep it going.
+        problem: Why the latest count failed, so that this page is from an earlier one.
+        changed: The latest changes below the prefix, oldest first, that were made through this
+            node since the count began.
+    """
+
+    prefix: str
+    rows: tuple[TreeRow, ...] = ()
+    total: int = 0
+    next: int = -1
+    tags: int = 0
+    bytes: int = 0
+    unknown: int = 0
+    age_s: float | None = None
+    tags_read: int | None = None
+    problem: str = ""
+    changed: tuple[TagChange, ...] = ()
+
+
+class RetentionPolicy(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The request of `PUT /api/v1/retention`. A job is purged when it exceeds either limit.
+
+    Attributes:
+        max_age_s: Since its end; null for no limit.
+        max_jobs: How many ended jobs stay; null for no limit.
+    """
+
+    max_age_s: float | None = None
+    max_jobs: int | None = None
+
+
+class RetentionView(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/retention`: the policy, and what the latest sweep did.
+
+    Attributes:
+        swept_at: 0 if there was none since the policy was set.
+        spared: Jobs that it kept because others need them.
+        problem: Why it ended early; empty if it did not.
+    """
+
+    max_age_s: float | None = None
+    max_jobs: int | None = None
+    swept_at: float = 0.0
+    purged: int = 0
+    spared: int = 0
+    problem: str = ""
+
+
+class JobNames(View, frozen=True, kw_only=True):
+    """The request of `POST /api/v1/retention/needed`: jobs that are to be purged together."""
+
+    jobs: tuple[str, ...]
+
+
+class NeededJobs(View, frozen=True, kw_only=True):
+    """Its response: for each of them that another job or a tag needs, the reason."""
+
+    reasons: dict[str, str]

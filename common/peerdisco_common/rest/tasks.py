@@ -1,0 +1,218 @@
+"""The JSON messages of the REST API about the tasks of a job; see `messages.py`."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class TaskState(enum.StrEnum):
+    """The state of a task."""
+
+    PENDING = "pending"
+    WAITING = "waiting"
+    RUNNING = "running"
+    DONE = "done"
+    FAILED = "failed"
+
+
+class AttemptState(enum.StrEnum):
+    """The state of an attempt.
+
+    It is `lost` with its node or its inputs, and `stopped` if another one won or the job ended.
+    """
+
+    RUNNING = "running"
+    DONE = "done"
+    FAILED = "failed"
+    LOST = "lost"
+    STOPPED = "stopped"
+
+
+class AttemptRecord(View, frozen=True, kw_only=True):
+    """An attempt of a task.
+
+    Attributes:
+        attempt: Its number within the job.
+        finished_at: 0 while it runs.
+        reason: Why it failed, was lost or was stopped.
+        backup: Whether it is a second copy of a slow attempt.
+    """
+
+    attempt: int
+    node: str
+    started_at: float
+    finished_at: float
+    state: AttemptState
+    reason: str = ""
+    backup: bool = False
+
+
+class TaskView(View, frozen=True, kw_only=True):
+    """A task of a job.
+
+    Attributes:
+        task: Its number within the stage.
+        input: What it reads: the name or URL of its first input, or the tasks before it.
+        bytes_in: Their size, once it is done.
+        node: Where it runs, or ran successfully.
+        started_at: When that began; 0 before.
+        finished_at: When that ended; 0 before.
+        history: The latest attempts.
+        results: URLs of its results (the first ten).
+        outputs: Number of its outputs; those of all stages but the last stay on the node.
+        bytes_out: Their size.
+        labels: The first and last label that it reads, in a job with automatic partitions.
+        made_by: If it was reused, the job that has made its outputs.
+    """
+
+    task: int
+    state: TaskState
+    input: str = ""
+    inputs: int = 0
+    bytes_in: int = 0
+    records_in: int = 0
+    records_out: int = 0
+    cpu_s: float = 0.0
+    node: str = ""
+    started_at: float = 0.0
+    finished_at: float = 0.0
+    attempts: int = 0
+    history: tuple[AttemptRecord, ...] = ()
+    results: tuple[str, ...] = ()
+    outputs: int = 0
+    bytes_out: int = 0
+    labels: tuple[int, int] | None = None
+    made_by: str = ""
+
+
+class TaskList(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/stages/{stage}/tasks`.
+
+    Attributes:
+        total: How many the filter selects.
+        next: Pass as `first` for the next page; -1 at the end.
+    """
+
+    tasks: tuple[TaskView, ...]
+    total: int
+    next: int = -1
+
+
+class SlowTaskView(View, frozen=True, kw_only=True):
+    """A task that takes or took much longer, or read much more, than most of its stage.
+
+    Attributes:
+        median_s: The median duration of the stage's tasks.
+        bytes_in: How much it read; 0 when unknown.
+        median_bytes: The median size of their input.
+        backup: The node that runs a second copy of it.
+    """
+
+    stage: str
+    task: int
+    node: str
+    duration_s: float
+    median_s: float
+    running: bool = False
+    bytes_in: int = 0
+    median_bytes: int = 0
+    backup: str = ""
+
+
+class Quantiles(View, frozen=True, kw_only=True):
+    """How a measure is spread over tasks; each value is that of one of them."""
+
+    min: float
+    p25: float
+    median: float
+    p75: float
+    p95: float
+    max: float
+
+
+class SpreadView(View, frozen=True, kw_only=True):
+    """The quantiles of so many tasks: those that are done, and were not reused."""
+
+    tasks: int
+    duration_s: Quantiles
+    bytes_in: Quantiles
+    records_in: Quantiles
+    bytes_out: Quantiles
+
+
+class StageTimes(View, frozen=True, kw_only=True):
+    """A stage that has begun.
+
+    Attributes:
+        started_at: When its tasks became known.
+        median_s: The median duration of its tasks; 0 before one is done.
+        median_bytes: The median size of their input.
+        spread: Null before a task is done, and for jobs that ran on earlier releases.
+        slow: The tasks that stand out most by their duration, at most five.
+        large: Those that do by the size of their input.
+    """
+
+    name: str
+    started_at: float
+    tasks: int
+    median_s: float = 0.0
+    median_bytes: int = 0
+    spread: SpreadView | None = None
+    slow: tuple[SlowTaskView, ...] = ()
+    large: tuple[SlowTaskView, ...] = ()
+
+
+class SpanView(View, frozen=True, kw_only=True):
+    """An attempt in the timeline, or several short ones that a node ran one after the other.
+
+    Attributes:
+        started_at: When the first began.
+        finished_at: When the last ended; 0 while it runs.
+        stage: Stage of the first one's task.
+        task: Number of that task.
+        state: Of several attempts, the worst.
+        failed: How many of them failed or were lost.
+        reason: The reason of the first of these.
+        backup: Whether a second copy of a slow attempt is among them.
+        retry: Whether one follows a failed or lost attempt of its task.
+        stage_number: The place of its stage in `stages`.
+    """
+
+    node: str
+    started_at: float
+    finished_at: float
+    stage: str
+    task: int
+    state: AttemptState
+    attempts: int = 1
+    failed: int = 0
+    reason: str = ""
+    backup: bool = False
+    retry: bool = False
+    stage_number: int = 0
+
+
+class CoordinatorChange(View, frozen=True, kw_only=True):
+    """A node began to coordinate the job."""
+
+    at: float
+    node: str
+
+
+class JobTimeline(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/jobs/{name}/timeline`.
+
+    Attributes:
+        at: When this snapshot was taken; for an ended job, when it ended.
+        spans: What each node ran.
+        coordinators: Each coordinator, with the time at which it took over.
+        slow: The tasks that stand out most, at most five.
+    """
+
+    at: float
+    stages: tuple[StageTimes, ...] = ()
+    spans: tuple[SpanView, ...] = ()
+    coordinators: tuple[CoordinatorChange, ...] = ()
+    slow: tuple[SlowTaskView, ...] = ()

@@ -1,0 +1,74 @@
+"""The JSON messages about tokens of the cluster. Only the response to a creation has a secret."""
+
+from __future__ import annotations
+
+import enum
+
+from peerdisco_common.rest.messages import View
+
+
+class TokenKind(enum.StrEnum):
+    """What a token is for."""
+
+    CLIENT = "client"
+    JOIN = "join"
+    SESSION = "session"
+
+
+class NewToken(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The optional body of `POST /api/v1/tokens`, `/join-command` and `/login-links`.
+
+    Any of its fields makes the token strict. A mistyped one is refused: it would give full access.
+
+    Attributes:
+        ttl_s: How long it is valid; by default 30 days, a day for a join, 12 hours for a session.
+    """
+
+    name: str = ""
+    ttl_s: float | None = None
+    read_only: bool = False
+
+
+class TokenView(View, frozen=True, kw_only=True):
+    """A token, without its secret.
+
+    Attributes:
+        strict: Whether a node refuses it while it cannot learn about revocations.
+        created_at: -1 for a token that was not listed before it was revoked.
+        creator: Who the creating client said it was.
+        parent: The id of the token with which it was created; empty for none.
+    """
+
+    id: str
+    kind: TokenKind
+    expires_at: float
+    name: str = ""
+    read_only: bool = False
+    strict: bool = False
+    created_at: float = -1
+    creator: str = ""
+    parent: str = ""
+
+
+class TokenPage(View, frozen=True, kw_only=True):
+    """The response to `GET /api/v1/tokens`: those that are valid, the oldest first."""
+
+    tokens: tuple[TokenView, ...]
+    notices: tuple[str, ...] = ()
+
+
+class Revoke(View, frozen=True, kw_only=True):
+    """The body of `POST /api/v1/tokens/revoke`: an id, a name, or the token itself."""
+
+    token: str
+
+
+class Revoked(View, frozen=True, kw_only=True):
+    """The response to it.
+
+    Attributes:
+        notices: What the revocation does not achieve.
+    """
+
+    token: TokenView
+    notices: tuple[str, ...] = ()

@@ -1,0 +1,1 @@
+"""Who may use a node: its tokens, the users of its machine, and the hosts it may deploy to."""

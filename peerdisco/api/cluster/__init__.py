@@ -1,0 +1,1 @@
+"""REST of the cluster and its nodes."""

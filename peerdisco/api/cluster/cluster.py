@@ -1,0 +1,263 @@
+"""REST of the node and of the cluster: health, status, members."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from functools import cached_property, lru_cache
+
+from aiohttp import web
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from peerdisco import __version__
+from peerdisco.access.client_access import left_open, open_to_network
+from peerdisco.config import NodeConfig
+from peerdisco.jobpack import PYTHON
+from peerdisco.joining.clocks import differing
+from peerdisco.joining.identity import Identity
+from peerdisco.joining.layout_group import LIVING
+from peerdisco.messages import GPU
+from peerdisco.security.certificates import authority_certificate
+from peerdisco.status.facts import (
+    FACTS_KEY,
+    FACTS_MAX,
+    NodeLoad,
+    build_of,
+    facts_of,
+    facts_of_workers,
+    has_left,
+    is_lasting,
+)
+from peerdisco.status.load import Loads
+from peerdisco.status.pauses import pause_of, paused
+from peerdisco.status.safety import drained, fewest_copies, joining, lacking, unavailable_groups
+from peerdisco.status.single_copies import single_copies
+from peerdisco_common.addresses import format_address, is_loopback
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.rest.errors import NotFound, Unavailable
+from peerdisco_common.rest.messages import (
+    ClusterFacts,
+    MemberList,
+    MemberState,
+    MemberView,
+)
+from peerdisco_dht import Layout, NodeState
+from peerdisco_gossip import Member, MemberChanged
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import json_response
+from peerdisco_webui.verdict import summarize
+
+STATES_MAX = 10_000
+DRAIN = {False: "draining", True: "drained"}
+
+
+class ClusterApi:
+    """This node and its view of the others.
+
+    Args:
+        members: The members of the cluster, and how busy each one is.
+        layout: Which nodes store data.
+        awaited: Names of unresponsive nodes without which some tags are unavailable.
+        now: The loop's clock.
+        name_of: The display name of a node, by its id.
+        join_after_s: How long a node must be alive before it stores data.
+        since: When a member got its state.
+        build: That of this node.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        config: NodeConfig,
+        members: Loads,
+        layout: Callable[[], Layout],
+        awaited: Callable[[], tuple[str, ...]],
+        now: Callable[[], float],
+        name_of: Callable[[str], str] = lambda node: node[:8],
+        join_after_s: float = 0.0,
+        since: Callable[[str], float] = lambda _: 0.0,
+        build: str = "",
+    ) -> None:
+        self._identity = identity
+        self._config = config
+        self._members, self._load_of = members.members, members.of
+        self.refresh = members.refresh
+        self._layout = layout
+        self._awaited = awaited
+        self._now = now
+        self._since = since
+        self._build = build
+        self._moved_at = -math.inf
+        """When a lasting member last joined or left."""
+        self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
+        self._name_of = name_of
+        self._join_after_s = join_after_s
+        members.subscribe(self._on_member)
+
+    def routes(self) -> tuple[Route, ...]:
+        return (
+            Route("GET", "/healthz", self._healthz, Access.PUBLIC),
+            Route("GET", "/readyz", self._readyz, Access.PUBLIC),
+            Route("GET", "/ca.pem", self._authority, Access.PUBLIC),
+            Route("GET", "/api/v1/status", self._status, Access.READ),
+            Route("GET", "/api/v1/members", self._list, Access.READ),
+        )
+
+    async def _healthz(self, request: web.Request) -> web.Response:
+        """The loop is alive. Costs the same however big the cluster is."""
+        del request
+        return json_response({"peerdisco": __version__})
+
+    async def _readyz(self, request: web.Request) -> web.Response:
+        """Whether the node has joined. One with a full disk is ready: it can still serve reads."""
+        del request
+        facts = self.status()
+        if not facts.ready:
+            raise Unavailable(facts.reason or "the node is not ready yet")
+        return json_response({"ready": True})
+
+    async def _authority(self, request: web.Request) -> web.Response:
+        """The authority's certificate; clients must compare its fingerprint."""
+        del request
+        if self.authority_pem is None:
+            raise NotFound("this node serves plain HTTP, and has no certificate authority")
+        return web.Response(body=self.authority_pem, content_type="application/x-pem-file")
+
+    async def _status(self, request: web.Request) -> web.Response:
+        """The cluster in one object, with the verdict."""
+        del request
+        await self.refresh()
+        return json_response(summarize(self.status(), self.members()))
+
+    async def _list(self, request: web.Request) -> web.Response:
+        """All members that this node knows."""
+        del request
+        await self.refresh()
+        return json_response(MemberList(members=tuple(self.members())))
+
+    @cached_property
+    def authority_pem(self) -> bytes | None:
+        """The certificate against which clients verify this node; None without TLS."""
+        if is_loopback(self._config.http_host):
+            return None
+        return authority_certificate(self._identity.secret).public_bytes(Encoding.PEM)
+
+    def status(self) -> ClusterFacts:
+        """What this node knows, without asking others."""
+        layout = self._layout()
+        ready = layout.epoch > 0
+        living = [member for member in self._members() if member.state in LIVING]
+        lasting = [member for member in living if is_lasting(member, layout)]
+        waiting = joining(layout, lasting)
+        quiet_s = self._now() - self._moved_at
+        workers = facts_of_workers(living)
+        return ClusterFacts(
+            cluster=self._identity.secret.cluster_id,
+            node=self._identity.node_id,
+            name=self._config.name,
+            version=__version__,
+            replicas=layout.replicas,
+            epoch=layout.epoch,
+            ready=ready,
+            reason=""
+            if ready
+            else "this node has not received the storage layout yet; retry in a moment",
+            stuck=unavailable_groups(layout, living),
+            awaited=self._awaited(),
+            python=PYTHON,
+            pythons=tuple(sorted({one.python for one in workers} - {""})),
+            platforms=tuple(sorted({one.platform for one in workers} - {""})),
+            lacking=lacking(layout, lasting, quiet_s),
+            copies=fewest_copies(lasting),
+            single_copies=single_copies(lasting),
+            notices=(
+                *left_open(living),
+                *open_to_network(living),
+                *differing(living),
+                *paused(living),
+                *drained(layout, lasting),
+            ),
+            joining=waiting,
+            joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
+            build=self._build,
+        )
+
+    def _on_member(self, change: MemberChanged) -> None:
+        member = change.member
+        if member.id == self._identity.node_id or self._states.get(member.id) == member.state:
+            return
+        if is_lasting(member, self._layout()):
+            self._states[member.id], self._moved_at = member.state, self._now()
+
+    def members(self) -> Sequence[MemberView]:
+        """All members and all nodes that store data, this one included, in a stable order.
+
+        Those that are down and that nothing misses are left out.
+        """
+        layout, members = self._layout(), self._members()
+        nodes = {node.id: node.state for node in layout.nodes}
+        views = {
+            member.id: self._view(member, nodes.get(member.id))
+            for member in members
+            if not has_left(member, layout)
+        }
+        known = {member.id for member in members}
+        for node, state in nodes.items():
+            # After a restart, gossip does not know nodes that are down, but their data is missing.
+            if node not in known and state is not NodeState.GONE:
+                views[node] = MemberView(
+                    id=node,
+                    name=self._name_of(node),
+                    address="",
+                    state=MemberState.DEAD,
+                    storage=state is NodeState.UP,
+                    drain="" if state is NodeState.UP else DRAIN[False],
+                )
+        return sorted(views.values(), key=lambda view: (view.name, view.id))
+
+    def _view(self, member: Member, state: NodeState | None) -> MemberView:
+        facts = facts_of(member.metadata.get(FACTS_KEY))
+        is_living = member.state in LIVING
+        load = self._load_of(member) if is_living else NodeLoad()
+        pause = pause_of(member)
+        return MemberView(
+            id=member.id,
+            name=facts.name or self._name_of(member.id),
+            address=format_address(member.address),
+            state=MemberState(member.state.name.lower()),
+            http=facts.http,
+            slots=facts.slots,
+            slots_busy=load.slots_busy,
+            free_bytes=load.free_bytes,
+            total_bytes=facts.total_bytes,
+            version=facts.version,
+            storage=state is NodeState.UP,
+            me=member.id == self._identity.node_id,
+            space=load.space,
+            rebuild_bytes=load.rebuild_bytes,
+            rebuild_s=load.rebuild_s,
+            paused="" if pause is None else pause.reason,
+            ended=load.ended,
+            memory_bytes=facts.memory_bytes,
+            memory_taken_bytes=load.memory_taken_bytes,
+            gpus=facts.gpus,
+            gpus_taken=tuple(share / GPU for share in load.gpus_taken),
+            labels=facts.labels,
+            python=facts.python,
+            platform=facts.platform,
+            ephemeral=member.is_ephemeral,
+            drain="" if state in (None, NodeState.UP) else DRAIN[bool(load.is_drained)],
+            removed=state is NodeState.GONE,
+            since=self._since(member.id),
+            url=_url(facts.http, facts.has_tls),
+            zone=facts.zone,
+            build=build_of(member),
+        )
+
+
+@lru_cache(FACTS_MAX)
+def _url(http: str, has_tls: bool) -> str:
+    """Beyond loopback, every release has TLS."""
+    is_plain = not has_tls and is_loopback(http.rpartition(":")[0].strip("[]"))
+    return f"{'http' if is_plain else 'https'}://{http}" if http else ""

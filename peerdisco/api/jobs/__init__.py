@@ -1,0 +1,1 @@
+"""REST of jobs, their tasks and their outputs."""

@@ -1,0 +1,485 @@
+"""REST of jobs: submit, list, watch, kill, purge."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+
+from aiohttp import web
+
+from peerdisco import jobpack
+from peerdisco.api.failures import translated
+from peerdisco.api.masking import Mask, mask_for, masked
+from peerdisco.coordination import (
+    JobPhase,
+    JobRefused,
+    JobStatus,
+    JobSummary,
+    JobUnreachable,
+    NoNodeFits,
+    NoSuchJob,
+    StageStatus,
+)
+from peerdisco.coordination.errors import JobLost
+from peerdisco.coordination.item_jobs import ItemJobs
+from peerdisco.coordination.jobs import Jobs
+from peerdisco.coordination.state.history import forecasts_in, numbered, preparing_in, urgent_in
+from peerdisco.coordination.state.view import job_summary
+from peerdisco.messages import TaskError
+from peerdisco_common.rest import errors
+from peerdisco_common.rest.jobs import (
+    STATE_FILTERS,
+    AttemptView,
+    ErrorView,
+    EventList,
+    EventView,
+    JobPage,
+    JobResults,
+    JobState,
+    JobView,
+    Outcome,
+    ResumableStages,
+    StageView,
+    Submitted,
+    is_owner,
+)
+from peerdisco_common.rest.jobs import JobSummary as JobLine
+from peerdisco_common.urls import SEGMENT
+from peerdisco_webui.events import PRINTED, EventFilter
+from peerdisco_webui.http.conditions import bytes_response
+from peerdisco_webui.http.routes import Route
+from peerdisco_webui.http.security import Access
+from peerdisco_webui.http.wire import (
+    Caller,
+    caller_of,
+    json_response,
+    query_flag,
+    query_int,
+    query_seconds,
+    read_body,
+)
+
+LIST_MAX = 1000
+PAGE_TRIES = 3
+"""Tries for a page of the archive; one that timed out gets further with each try."""
+WAIT_S_MAX = 30.0
+"""A long poll ends after this time at the latest."""
+PAGE_WAIT_S = 0.025
+"""How long a list waits by default for what the node reads in the background."""
+
+STATES = {
+    JobPhase.ACTIVE: JobState.ACTIVE,
+    JobPhase.READY: JobState.READY,
+    JobPhase.DEAD: JobState.DEAD,
+    JobPhase.KILLED: JobState.DEAD,
+}
+OUTCOMES = {
+    JobPhase.ACTIVE: Outcome.ACTIVE,
+    JobPhase.READY: Outcome.READY,
+    JobPhase.DEAD: Outcome.FAILED,
+    JobPhase.KILLED: Outcome.KILLED,
+}
+
+_PREDECESSOR = re.compile(r"(?<=^Took over from )\w+")
+"""The only node id that occurs in the text of events."""
+
+
+class JobsApi:
+    """All jobs of the cluster, on whichever node they are coordinated.
+
+    Args:
+        directory: Jobs by name.
+        name_of: Returns the display name of a node id.
+        pack: Makes a job pack of what a user submits.
+        items: Knows which items of a job have no result.
+    """
+
+    def __init__(
+        self,
+        directory: Jobs,
+        name_of: Callable[[str], str],
+        pack: Callable[[bytes, Caller], Awaitable[bytes]],
+        items: ItemJobs,
+    ) -> None:
+        self._items = items
+        self._directory = directory
+        self._name_of = name_of
+        self._pack = pack
+
+    def routes(self) -> tuple[Route, ...]:
+        job = "/api/v1/jobs/{name}"
+        return (
+            Route("GET", "/api/v1/jobs", self._list, Access.READ),
+            Route("POST", "/api/v1/jobs", self._submit, Access.WRITE),
+            Route("GET", job, self._show, Access.READ),
+            Route("DELETE", job, self._purge, Access.WRITE),
+            Route("GET", f"{job}/results", self._results, Access.READ),
+            Route("GET", f"{job}/events", self._events, Access.READ),
+            Route("GET", f"{job}/pack", self._send_pack, Access.WRITE),
+            Route("GET", f"{job}/resumable", self._resumable, Access.READ),
+            Route("POST", f"{job}/kill", self._kill, Access.WRITE),
+        )
+
+    async def _submit(self, request: web.Request) -> web.Response:
+        """The body is a job pack, or describes a job of commands in JSON.
+
+        Submitting the same pack again, at any node, yields the same job.
+        """
+        body = await read_body(request, jobpack.PACK_BYTES_MAX)
+        pack = await self._pack(body, caller_of(request))
+        with translated_jobs():
+            job = await self._directory.submit(pack)
+        return json_response(Submitted(name=job.name), status=201)
+
+    async def _list(self, request: web.Request) -> web.Response:
+        """Newest first, as far as the query selects."""
+        page = await self.list(
+            prefix=request.query.get("prefix", ""),
+            after=request.query.get("after", ""),
+            limit=query_int(request, "limit", 100, least=1, most=LIST_MAX),
+            state=",".join(request.query.getall("state", ())),
+            owner=request.query.get("owner", ""),
+            name=request.query.get("name", ""),
+            wait_s=query_seconds(request, "wait_s", PAGE_WAIT_S, most=WAIT_S_MAX),
+            with_stages=query_flag(request, "stages"),
+            is_periodic=query_flag(request, "periodic"),
+        )
+        return json_response(page)
+
+    async def _show(self, request: web.Request) -> web.Response:
+        """The status; with `since` and `wait_s` it waits for a newer one."""
+        name = request.match_info["name"]
+        wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
+        since = query_int(request, "since", 0, most=1 << 53)
+        if wait_s > 0:
+            return json_response(await self.wait(name, since, wait_s, mask_for(request)))
+        return json_response(await self.status(name, mask_for(request)))
+
+    async def _results(self, request: web.Request) -> web.Response:
+        """The URLs of the results, empty until the job is ready; 409 if they lack an item."""
+        job = await self.status(request.match_info["name"])
+        if job.state is JobState.READY and job.items_failed:
+            with translated_jobs():
+                lost = await self._items.first_lost(job.name)
+            if lost is not None and lost.error is not None:
+                raise errors.Conflict(
+                    f"the results of job {job.name} lack item {lost.first}: "
+                    f"{mask_for(request)(lost.error.message)}. "
+                    f"GET /api/v1/jobs/{job.name}/batches lists the others"
+                )
+        return json_response(JobResults(state=job.state, results=job.results))
+
+    async def _events(self, request: web.Request) -> web.Response:
+        """The events after number `after`, as far as `text`, `node` and `level` select."""
+        after = query_int(request, "after", 0, most=1 << 53)
+        limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
+        wanted = EventFilter.of(request.query)
+        name, mask = request.match_info["name"], mask_for(request)
+        events = await self.events(name, after=after, limit=sys.maxsize, mask=mask)
+        return json_response(EventList(events=tuple(filter(wanted.selects, events))[:limit]))
+
+    async def _send_pack(self, request: web.Request) -> web.Response:
+        """The job pack, as it was submitted."""
+        pack = await self.pack(request.match_info["name"])
+        return bytes_response(request, pack, "application/octet-stream")
+
+    async def _resumable(self, request: web.Request) -> web.Response:
+        """The stages of which a job that resumes this one can take over tasks."""
+        stages = await self.resumable_stages(request.match_info["name"])
+        return json_response(ResumableStages(stages=tuple(stages)))
+
+    async def _kill(self, request: web.Request) -> web.Response:
+        """Stop the job; it becomes dead. An ended job stays as it is."""
+        with translated_jobs():
+            await self._directory.kill(request.match_info["name"])
+        return web.Response(status=204)
+
+    async def _purge(self, request: web.Request) -> web.Response:
+        """Stop and forget the job, and delete its results and its temporary inputs."""
+        with translated_jobs():
+            await self._directory.purge(request.match_info["name"])
+        return web.Response(status=204)
+
+    async def list(
+        self,
+        *,
+        prefix: str = "",
+        after: str = "",
+        limit: int = 100,
+        state: str = "",
+        owner: str = "",
+        name: str = "",
+        wait_s: float = PAGE_WAIT_S,
+        with_stages: bool = False,
+        is_periodic: bool = False,
+    ) -> JobPage:
+        """Jobs whose name begins with the prefix, newest first, after the job `after`.
+
+        Args:
+            prefix: The beginning of the name.
+            after: The `next` of the page before.
+            limit: Maximum number of jobs.
+            state: Keys of STATE_FILTERS, with commas between.
+            owner: A user, or `user@host`.
+            name: A part of the name, in any case.
+            wait_s: How long to wait for unread jobs, and then for sizes; 0 leaves sizes out.
+            with_stages: Whether to add them, as far as the nodes report them.
+            is_periodic: Makes a request cheap that is repeated every few seconds.
+        """
+        outcomes, listing = _outcomes(state), self._directory.listing
+        if prefix and jobpack.NAME.fullmatch(prefix) is None:
+            return JobPage(jobs=())
+
+        def matches(job: JobSummary) -> bool:
+            return OUTCOMES[job.status] in outcomes and is_owner(owner, job.owner)
+
+        with translated_jobs():
+            if state or owner:
+                found = await listing.search(
+                    matches,
+                    prefix,
+                    text=name,
+                    after=after,
+                    limit=limit,
+                    wait_s=wait_s,
+                    periodic_as=(state, owner) if is_periodic else None,
+                )
+            else:
+                found = await listing.page(
+                    prefix, text=name, after=after, limit=limit, is_periodic=is_periodic
+                )
+        ended = [job.name for job in found.jobs if job.status is not JobPhase.ACTIVE]
+        sizes = await listing.sizes(ended, wait_s=wait_s) if wait_s else {}
+        return JobPage(
+            jobs=tuple(
+                self._line(job, sizes.get(job.name, -1), with_stages=with_stages)
+                for job in found.jobs
+            ),
+            next=found.next,
+            incomplete=not found.whole,
+            unsearched=found.unsearched,
+        )
+
+    async def active(self) -> Sequence[str]:
+        """The names of all active jobs."""
+        return await self._directory.active()
+
+    async def all_jobs(self) -> Sequence[JobLine]:
+        """All jobs, newest first, for callers that need a complete list. Raises Unavailable."""
+        jobs: list[JobLine] = []
+        after = ""
+        while True:
+            for _ in range(PAGE_TRIES):
+                page = await self.list(prefix="", after=after, limit=LIST_MAX, wait_s=0)
+                if not page.incomplete:
+                    break
+            else:
+                raise errors.Unavailable("cannot list all jobs, since not all nodes respond")
+            jobs += page.jobs
+            if not (after := page.next):
+                return jobs
+
+    async def status(self, name: str, mask: Mask = masked) -> JobView:
+        """The current status of the job."""
+        with translated_jobs():
+            return self._view(await self._directory.status(name), mask)
+
+    async def wait(self, name: str, since: int, timeout_s: float, mask: Mask) -> JobView:
+        """The status once its version exceeds `since`, the job ends, or the timeout expires."""
+        with translated_jobs():
+            job = await self._directory.wait(name, since=since, timeout_s=timeout_s)
+        return self._view(job, mask)
+
+    async def resumable_stages(self, name: str) -> Sequence[str]:
+        """Those of which another job can take over tasks."""
+        with translated_jobs():
+            return await self._directory.resumable_stages(name)
+
+    async def pack(self, name: str) -> bytes:
+        """The job pack of a job."""
+        with translated_jobs(), translated(f"the functions of {name}"):
+            pack = await self._directory.pack(name)
+        if not pack:
+            raise errors.NotFound(f"the functions of {name} were never stored")
+        return pack
+
+    async def events(
+        self, name: str, *, after: int, limit: int, mask: Mask = masked
+    ) -> Sequence[EventView]:
+        """Events with a number above `after`, oldest first."""
+        with translated_jobs():
+            status = await self._directory.status(name)
+        views: list[EventView] = []
+        for number, event in numbered(status):
+            if number > after:
+                if number > after + 1:
+                    views.append(_left_out(after, number - 1, event.at))
+                text = _PREDECESSOR.sub(lambda id_: self._name(id_[0]), event.message)
+                text = text if text.startswith(PRINTED) else mask(text)
+                node = self._name(event.node)
+                views.append(EventView(number=number, at=event.at, node=node, text=text))
+                after = number
+        if status.events_total > after:
+            at = views[-1].at if views else status.submitted
+            views.append(_left_out(after, status.events_total, at))
+        return views[:limit]
+
+    def _name(self, node: str) -> str:
+        return self._name_of(node) if node else ""
+
+    def _line(self, job: JobSummary, size: int, *, with_stages: bool) -> JobLine:
+        return JobLine(
+            name=job.name,
+            owner=job.owner,
+            state=STATES[job.status],
+            submitted_at=job.submitted,
+            finished_at=job.ended,
+            coordinator=self._name(job.coordinator),
+            tasks=job.tasks,
+            tasks_done=job.tasks_done,
+            stages=tuple(_stage(one, None) for one in job.stages) if with_stages else (),
+            items=job.items,
+            items_done=job.items_done,
+            items_failed=job.items_failed,
+            commands_failed=job.commands_failed,
+            function=job.function,
+            outcome=OUTCOMES[job.status],
+            reason=masked(job.reason),
+            bytes=size,
+        )
+
+    def _view(self, job: JobStatus, mask: Mask) -> JobView:
+        stages, summary = tuple(_stage(one, job.error) for one in job.stages), job_summary(job)
+        return JobView(
+            name=job.name,
+            owner=job.owner,
+            state=STATES[job.status],
+            submitted_at=job.submitted,
+            finished_at=job.ended,
+            coordinator=self._name(job.coordinator),
+            tasks=sum(stage.total for stage in stages),
+            tasks_done=sum(stage.done for stage in stages),
+            stages=stages,
+            version=job.version,
+            inputs=job.inputs,
+            voters=tuple(map(self._name, job.voters)),
+            term=job.term,
+            attempts=tuple(
+                AttemptView(
+                    stage=attempt.stage,
+                    task=attempt.task,
+                    attempt=attempt.attempt,
+                    node=self._name(attempt.node),
+                    started_at=attempt.since,
+                )
+                for attempt in job.running
+            ),
+            results=job.results,
+            error=error_view(job.error, mask) if job.error else None,
+            side_results=tuple((key, one.url) for one in job.side_results for key in one.keys),
+            forecasts=tuple(map(mask, forecasts_in(job.events))),
+            warnings=tuple(map(mask, _warnings(job))),
+            preparing=preparing_in(job),
+            sampling=tuple(_stage(one, job.error) for one in job.sampling),
+            ranges=job.ranges,
+            wire=job.wire,
+            resumable_until=job.resumable_until,
+            resumes=job.resumes,
+            cache_changes=job.cache_changes,
+            items=summary.items,
+            items_done=summary.items_done,
+            items_failed=summary.items_failed,
+            commands_failed=job.commands_failed,
+            function=job.function,
+            outcome=OUTCOMES[job.status],
+            reason=mask(summary.reason),
+        )
+
+
+def _outcomes(states: str) -> Sequence[Outcome]:
+    """Those that a filter selects; all without one."""
+    try:
+        return (
+            [one for state in states.split(",") for one in STATE_FILTERS[state]]
+            if states
+            else [*Outcome]
+        )
+    except KeyError:
+        known = ", ".join(STATE_FILTERS)
+        raise errors.BadRequest(f"invalid state {states[:40]!r}: use one of {known}") from None
+
+
+def _warnings(job: JobStatus) -> tuple[str, ...]:
+    """The warnings that clients always show."""
+    is_active = job.status is JobPhase.ACTIVE
+    lacks = job.lacks if is_active else ()
+    return (*urgent_in(job.events, is_active=is_active), *(f"WARNING: {lack}" for lack in lacks))
+
+
+def _left_out(after: int, number: int, at: float) -> EventView:
+    """A placeholder for dropped events, with the number of the last one."""
+    return EventView(number=number, at=at, node="", text=f"({number - after} omitted here)")
+
+
+def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
+    is_blamed = error is not None and error.stage == stage.name  # earlier releases do not count
+    return StageView(
+        name=stage.name,
+        waiting=stage.waiting,
+        pending=stage.pending,
+        running=stage.running,
+        done=stage.done,
+        failed=stage.failed,
+        reused=stage.reused,
+        failed_tasks=stage.failed_tasks or int(is_blamed and min(stage.pending, stage.failed) > 0),
+        skipped=stage.skipped,
+        records_in=stage.records_in,
+        records_out=stage.records_out,
+        bytes_in=stage.bytes_in,
+        bytes_out=stage.bytes_out,
+        ends_at=stage.estimate.ends_at if stage.estimate else 0.0,
+        estimate_expires_at=stage.estimate.expires_at if stage.estimate else 0.0,
+    )
+
+
+def error_view(error: TaskError, mask: Mask) -> ErrorView:
+    """An error as REST shows it."""
+    return ErrorView(
+        kind=error.kind.value,
+        message=mask(error.message),
+        traceback=mask(error.traceback),
+        input=mask(_input(error)),
+        record=error.record,
+        node=error.node,
+        stage=error.stage,
+        task=error.task,
+        exception=error.exception,
+    )
+
+
+def _input(error: TaskError) -> str:
+    """The input at which a task failed; a segment's URL would mean nothing to users."""
+    if error.input.startswith(SEGMENT):
+        return error.origin or "the output of an earlier task"
+    if error.input and f" of {error.input}" in error.origin:  # a split of it
+        return error.origin
+    return f"{error.origin} ({error.input})" if error.origin else error.input
+
+
+@contextlib.contextmanager
+def translated_jobs() -> Iterator[None]:
+    """Convert the errors of `coordination` into those of the API."""
+    try:
+        yield
+    except NoSuchJob as error:
+        raise errors.NotFound(str(error)) from error
+    except JobLost as error:
+        raise errors.Conflict(str(error)) from error
+    except NoNodeFits as error:
+        raise errors.Unsatisfiable(str(error)) from error
+    except JobRefused as error:
+        raise errors.BadRequest(str(error)) from error
+    except JobUnreachable as error:
+        raise errors.Unavailable(str(error)) from error

@@ -1,0 +1,1 @@
+"""REST of blobs, tags and files, and of the upkeep of the storage."""

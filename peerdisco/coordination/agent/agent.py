@@ -1,0 +1,612 @@
+"""`Agent`: gives this node's free slots to the jobs that it has been offered.
+
+It sends *heartbeats* to each job's coordinator: how attempts ended, which still run, how many more
+it can take. One per job is in transit at a time, so an attempt that a coordinator assigned and the
+next heartbeat does not mention is lost. Attempts outlive their coordinator: they continue, and the
+heartbeats find the new leader.
+
+Slots are bound late: a slot belongs to no job until an assignment for it arrives, and the policy
+decides which job may ask for it (`slots.py`). While a job's attempts are short, a slot takes
+several at a time and runs them one after the other, so that they share a heartbeat and a commit.
+Those that wait too long go back. A heartbeat asks for tasks of one need (`state/placement.py`).
+A job that requires libraries or an environment gets no slot until that is there (`preparation.py`).
+The agent does not know what an attempt does (`execution`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from peerdisco.coordination import calls
+from peerdisco.coordination.agent.leftovers import Leftovers
+from peerdisco.coordination.agent.preparation import Preparation
+from peerdisco.coordination.agent.slots import Claim, Shares, SlotQueue
+from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
+from peerdisco.coordination.leader_client import LeaderClient, Route
+from peerdisco.coordination.outputs import OutputReader
+from peerdisco.coordination.ports import Ports
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.placement import ONE_SLOT
+from peerdisco.coordination.state.history import PRINTED_MAX
+from peerdisco.coordination.state.log_events import Printed
+from peerdisco.coordination.state.messages import (
+    Heartbeat,
+    HeartbeatResponse,
+    InputsRequest,
+    Offer,
+    ReadyState,
+    Report,
+    Requirements,
+)
+from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
+from peerdisco.messages import (
+    RETURNED,
+    Assignment,
+    ErrorKind,
+    Failed,
+    Finished,
+    MoreInputs,
+    Outcome,
+    Resources,
+    TaskError,
+)
+from peerdisco.spec.disk_space import says_no_space
+from peerdisco_common.background import Spawn, background
+from peerdisco_common.bounded import BoundedDict
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.calls import NOTHING, Nothing
+
+logger = logging.getLogger(__name__)
+
+JOBS_MAX = 1000
+"""Jobs known at a time; when there are more, one that has nothing to do here is dropped."""
+OVER_REMEMBERED_MAX = 1000
+WIDTH_MAX = 64
+"""Attempts that one slot takes at a time."""
+VANISHING_S = 2.0
+"""How long an ephemeral node holds back a failure that is not the user's. When its machine is taken
+away, workers may be killed first; that must count as a lost node, which costs no retry."""
+
+
+class _Ended(NamedTuple):
+    """An attempt that has ended, and its times on the loop's clock."""
+
+    outcome: Outcome
+    began_at: float
+    ended_at: float
+
+
+@dataclass(slots=True, kw_only=True)
+class _Job:
+    """A job as this node knows it.
+
+    Attributes:
+        heard_at: Time of the last response.
+        claims: One for each need that its tasks have had.
+        claim: The one that has asked last.
+        running: Tasks of its attempts on this node.
+        lost: Whether the last heartbeat found no coordinator.
+        is_paused: Whether it waits for a moment after a failure.
+        has_ended: Whether it only keeps outputs.
+        is_declined: Whether its tasks are for nodes of another release.
+        reports: Outcomes that no coordinator has acknowledged.
+        uncommitted: Those of them that the coordinator has received and will acknowledge later.
+        wire: The job's wire version, from its offers.
+        printed: For each attempt the lines that no coordinator has acknowledged.
+        listened_at: When the lines that its attempts print were last collected.
+        is_due: Whether a heartbeat is due even without reports or free slots.
+        stage: The latest stage of which it had a task here.
+        faults: Consecutive attempts that failed without being the user's fault.
+        wake: Set when any of this changes.
+        call: The heartbeat in transit.
+        heartbeats: The task that sends them.
+        preparation: None unless it has requirements.
+        preparing: The task of that.
+    """
+
+    name: str
+    route: Route
+    heard_at: float
+    claims: dict[Resources, Claim]
+    claim: Claim
+    running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
+    lost: bool = False
+    is_paused: bool = False
+    has_ended: bool = False
+    is_declined: bool = False
+    reports: dict[int, _Ended] = field(default_factory=dict)
+    uncommitted: dict[int, None] = field(default_factory=dict)
+    wire: int = 1
+    printed: dict[int, Printed] = field(default_factory=dict)
+    listened_at: float = float("-inf")
+    is_due: bool = True
+    stage: int = 0
+    faults: int = 0
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    call: asyncio.Future[None] | None = None
+    heartbeats: asyncio.Future[None] | None = None
+    preparation: Preparation | None = None
+    preparing: asyncio.Future[None] | None = None
+
+    @property
+    def state(self) -> ReadyState:
+        """Whether this node can take its tasks."""
+        return self.preparation.readiness.state if self.preparation else ReadyState.READY
+
+    @property
+    def has_due_reports(self) -> bool:
+        """Whether reports are due; those of short attempts wait for others while more run here."""
+        unreported = len(self.reports) - len(self.uncommitted)
+        return unreported > 0 and (not self.running or 2 * unreported >= self.claim.width)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether its coordinator may have more tasks for this node."""
+        return any(claim.has_work for claim in self.claims.values())
+
+    def expect(self, needs: tuple[Resources, ...]) -> None:
+        """Its coordinator has tasks with just these needs for this node."""
+        for need in needs:
+            if need not in self.claims:
+                self.claims[need] = self.claim.for_need(need)
+        for need, claim in self.claims.items():
+            claim.has_work = need in needs
+
+
+class Agent:
+    """Requests attempts for this node's slots, and runs them."""
+
+    def __init__(self, ports: Ports, config: CoordinationConfig, outputs: OutputReader) -> None:
+        self._ports = ports
+        self._outputs = outputs
+        self._config = config
+        self._leader_client = LeaderClient(ports, config)
+        self._session = _session(ports.rng)
+        self._number = 0
+        self._slot_queue = SlotQueue(ports.execution.capacity, config.policy)
+        self._shares = Shares(ports.execution.capacity, config.policy)
+        self._jobs: dict[str, _Job] = {}
+        self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
+        self._leftovers = Leftovers(ports, config, self._jobs.__contains__)
+        self._spawn: Spawn | None = None
+        ports.pauses.subscribe(self.adapt)
+
+    async def run(self) -> None:
+        """Take offers and run attempts until cancelled."""
+        async with background() as spawn:
+            self._spawn = spawn
+            calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
+            spawn(self._leftovers.watch_room())
+            await self._leftovers.sweep()
+
+    def running(self) -> int:
+        """Attempts that run on this node now."""
+        return sum(len(job.running) for job in self._jobs.values())
+
+    def needed_by(self) -> list[str]:
+        """The jobs that work here, or that keep outputs here and have not ended."""
+        return [
+            job.name
+            for job in self._jobs.values()
+            if not job.has_ended
+            and (
+                job.running
+                or job.reports
+                or job.state is ReadyState.PREPARING
+                or self._ports.execution.keeps_outputs(job.name)
+            )
+        ]
+
+    async def more_inputs(self, assignment: Assignment) -> MoreInputs:
+        """What an attempt lacked when it began, or why it must give way to others.
+
+        It waits in a slot that nothing else wants, and like all attempts outlives its coordinator.
+        """
+        name, missing = assignment.job, assignment.missing
+        key = assignment.stage, assignment.task
+        request = InputsRequest(name, *key, missing, assignment.attempt)
+        call_timeout_s = self._config.inputs_wait_s + self._config.commit_timeout_s
+        while (job := self._jobs.get(name)) is not None:
+            try:
+                found = await self._leader_client.call(
+                    calls.INPUTS, request, job.route, call_timeout_s=call_timeout_s
+                )
+                if found.missing != missing or found.must_yield:
+                    return found
+            except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
+                await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
+            if self._shares.has_others(name):
+                self._pause_job(
+                    job, self._config.inputs_wait_s
+                )  # else its next task takes the slot
+                break
+            if not self._slot_queue.is_empty:
+                break
+        return MoreInputs((), missing, must_yield=True)
+
+    def over(self, name: str, may_keep: bool = False) -> None:
+        """A job is over: stop its attempts and delete their files. See `Over` for `may_keep`."""
+        self._over[name] = None
+        self._forget(name, may_keep=may_keep)
+
+    def _forget(self, name: str, *, may_keep: bool = False) -> None:
+        """Stop a job's attempts and delete their files; it may be offered again."""
+        job = self._jobs.pop(name, None)
+        if job is not None:
+            for task in list(job.running.values()):
+                task.cancel()
+            self._withdraw(job)
+            self._wake_next(job)
+        if self._spawn is not None:
+            self._spawn(self._leftovers.delete(name, may_keep=may_keep))
+
+    def _withdraw(self, job: _Job) -> None:
+        """End the heartbeats, the preparation and the claims of a job that is no longer known."""
+        for task in filter(None, (job.heartbeats, job.preparing)):
+            task.cancel()
+        for claim in job.claims.values():
+            self._shares.remove(claim)
+
+    # Offers.
+
+    async def _serve_offer(self, _node: str, offer: Offer) -> Nothing:
+        self._offered(offer)
+        return NOTHING
+
+    def _offered(self, offer: Offer) -> None:
+        assert self._spawn is not None
+        if offer.job in self._over:
+            return
+        job = self._jobs.get(offer.job)
+        if job is None:
+            if len(self._jobs) >= JOBS_MAX and not self._evict_idle_job():
+                return
+            now = asyncio.get_running_loop().time()
+            route = Route(offer.leader, offer.voters)
+            claim = Claim(
+                name=offer.job,
+                submitted=offer.submitted,
+                priority=offer.priority,
+                is_nested=offer.is_nested,
+            )
+            job = self._jobs[offer.job] = _Job(
+                name=offer.job, route=route, heard_at=now, claims={ONE_SLOT: claim}, claim=claim
+            )
+            job.heartbeats = self._spawn(self._send_heartbeats(job))
+        elif job.route.leader != offer.leader:
+            # The old leader will not respond to the heartbeat in transit, or too late.
+            job.route.leader, job.route.voters = offer.leader, offer.voters
+            if job.call is not None:
+                job.call.cancel()
+        job.wire = max(job.wire, offer.wire)  # an offer from before a restart may arrive late
+        # The coordinator of an older release would give tasks to any node that asks.
+        job.is_declined = job.wire != self._config.wire
+        job.claim.has_work, job.is_due, job.lost = True, True, False
+        self._prepare(job, offer.requirements)
+        job.wake.set()
+        self._wake_next(job)
+
+    def _prepare(self, job: _Job, requirements: Requirements | None) -> None:
+        """Begin to meet a job's requirements, or look again for what was missing."""
+
+        def on_change() -> None:
+            job.claim.has_work = job.is_due = True
+            job.wake.set()
+            self._wake_next(job)
+
+        if job.preparation is not None:
+            job.preparation.ask_again()
+        elif requirements is not None:
+            assert self._spawn is not None
+            job.preparation = Preparation(job.name, requirements, self._ports.execution, on_change)
+            job.preparing = self._spawn(job.preparation.run())
+
+    def _evict_idle_job(self) -> bool:
+        """Drop an idle job, such as one that only keeps outputs: it is offered again with work."""
+        for job in self._jobs.values():
+            if not (job.running or job.reports or job.claim.asking or job.has_work):
+                del self._jobs[job.name]
+                self._withdraw(job)
+                return True
+        return False
+
+    # Slots.
+
+    def _wake_next(self, changed: _Job) -> None:
+        """A job's claim has changed: wake the jobs whose turn it is to ask for slots."""
+        self._update(changed)
+        for claim in self._shares.next():
+            self._jobs[claim.name].wake.set()
+
+    def _update(self, job: _Job) -> None:
+        if self._jobs.get(job.name) is job:
+            may_ask = job.state is ReadyState.READY and not (
+                job.lost or job.is_paused or job.is_declined
+            )
+            for claim in job.claims.values():
+                claim.may_ask = may_ask
+                self._shares.update(claim)
+
+    def adapt(self) -> None:
+        """This node was resumed or paused, or has another number of slots."""
+        capacity = self._ports.execution.capacity
+        self._slot_queue.resize(capacity)
+        claims = (claim for job in self._jobs.values() for claim in job.claims.values())
+        self._shares.resize(capacity, claims)
+        for job in self._jobs.values():
+            job.wake.set()
+
+    def _share(self, job: _Job) -> int:
+        """How many attempts a job may ask for now, for the claim that becomes `job.claim`."""
+        if self._ports.pauses.own:
+            return 0
+        for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
+            if tasks := self._shares.free_for(claim):
+                job.claim = claim
+                return (claim.tasks + tasks) * claim.width - len(claim.running)
+        return 0
+
+    # Heartbeats.
+
+    async def _send_heartbeats(self, job: _Job) -> None:
+        """Send heartbeats to the job's coordinator until the job is over."""
+        loop = asyncio.get_running_loop()
+        if job.preparation is not None:  # mostly it is ready at once, which saves a heartbeat
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._config.gather_s):
+                    await job.preparation.has_news.wait()
+        while True:
+            slots = await self._next_heartbeat(job)
+            job.claim.asking, job.is_due = slots, False
+            if slots:
+                self._wake_next(job)
+            assert self._spawn is not None
+            call = job.call = self._spawn(self._heartbeat(job, slots))
+            try:
+                await asyncio.wait([call])
+            finally:
+                call.cancel()
+                job.claim.asking, job.call = 0, None
+                self._update(job)
+            if loop.time() - job.heard_at > self._config.give_up_s:
+                self._forget(job.name)
+                return
+
+    async def _next_heartbeat(self, job: _Job) -> int:
+        """Wait until a heartbeat is due; the number of attempts to ask for."""
+        loop = asyncio.get_running_loop()
+        while True:
+            job.wake.clear()
+            slots = self._share(job)
+            if (
+                self._collect_printed(job)
+                or job.has_due_reports
+                or job.is_due
+                or (job.has_work and slots > 0)
+            ):
+                return slots
+            interval = self._interval(job)
+            due = job.heard_at + interval
+            if job.wire >= PRINTING_WIRE and (job.running or job.printed):
+                due = min(due, job.listened_at + self._config.listen_s)
+            try:
+                async with asyncio.timeout_at(due):
+                    await job.wake.wait()
+            except TimeoutError:
+                if loop.time() >= job.heard_at + interval:
+                    return self._share(job)
+
+    def _interval(self, job: _Job) -> float:
+        """How long after the last response a heartbeat is due without any other reason."""
+        if len(job.reports) > len(job.uncommitted):
+            return self._config.gather_s
+        # Lasting processes wait for the end of their stage, of which only a response tells.
+        busy = job.running or job.reports or self._ports.execution.has_lasting(job.name)
+        busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
+        # Nothing must stay held for a task that another node has got meanwhile.
+        busy = busy or any(map(self._shares.is_holding, job.claims.values()))
+        return self._config.keepalive_s if busy else self._config.idle_check_s
+
+    def _collect_printed(self, job: _Job) -> bool:
+        """Collect at intervals what the job's attempts print; whether there is any to report.
+
+        Until a coordinator acknowledges them, the latest lines are kept; the number of the first
+        one says how many were omitted.
+        """
+        now = asyncio.get_running_loop().time()
+        if job.wire < PRINTING_WIRE or now < job.listened_at + self._config.listen_s:
+            return False
+        job.listened_at = now
+        for number, new in self._ports.execution.printed(job.name).items():
+            known = job.printed.get(number) or Printed(number, 0, ())
+            lines = known.lines + new
+            first = known.first + max(0, len(lines) - PRINTED_MAX)
+            job.printed[number] = Printed(number, first, lines[-PRINTED_MAX:])
+        return any(one.lines for one in job.printed.values())
+
+    async def _heartbeat(self, job: _Job, slots: int) -> None:
+        sent: dict[int, _Ended] = {}
+
+        def request() -> Heartbeat:
+            self._number += 1
+            sent.clear()
+            sent.update(job.reports)
+            now = asyncio.get_running_loop().time()
+            reports = tuple(
+                Report(number, one.outcome, now - one.began_at, now - one.ended_at)
+                for number, one in sent.items()
+            )
+            running = tuple(job.running)
+            printed = tuple(one for one in job.printed.values() if one.lines)
+            wire = self._config.wire
+            return Heartbeat(
+                job.name,
+                self._session,
+                self._number,
+                slots,
+                running,
+                reports,
+                wire,
+                printed,
+                job.claim.width,
+                self._ports.room_bytes(),
+                job.claim.need,
+                job.preparation.readiness if job.preparation else None,
+            )
+
+        try:
+            response = await self._leader_client.heartbeat(job.name, request, job.route)
+        except (JobOver, NoSuchJob):
+            self.over(job.name, may_keep=True)
+            return
+        except (JobUnreachable, JobRefused, BadMessage) as error:
+            logger.info("event=coordinator_unreachable job=%s error=%s", job.name, error)
+            job.lost, job.claim.asking = True, 0
+            self._wake_next(job)
+            await asyncio.sleep(self._config.pause_max_s)
+            job.is_due = True
+            return
+        self._process_response(job, slots, sent, response)
+
+    def _process_response(
+        self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse
+    ) -> None:
+        job.heard_at, job.lost = asyncio.get_running_loop().time(), False
+        job.uncommitted = dict.fromkeys(sent) if response.keep else {}
+        if not response.keep:
+            for number in sent:
+                job.reports.pop(number, None)
+            # Lines are only collected between heartbeats, so these are the ones that were sent.
+            job.printed = {
+                number: Printed(number, one.first + len(one.lines), ())
+                for number, one in job.printed.items()
+                if number in job.running or number in job.reports
+            }
+        if response.over:
+            self.over(job.name)
+            return
+        job.has_ended = response.has_ended
+        if job.has_ended and job.preparing is not None:
+            job.preparing.cancel()
+        elif job.preparation is None:
+            self._prepare(job, response.requirements)
+        for stage, last in response.released:
+            self._ports.execution.release(job.name, stage, last)
+        if response.complete:
+            self._ports.execution.end_stages(job.name, response.complete)
+        for number in response.unwanted:
+            if number in job.running:
+                job.running[number].cancel()
+        claim = job.claim
+        if response.needs is not None:
+            job.expect(response.needs)
+        elif slots:
+            claim.has_work = len(response.assignments) == slots or job.is_due
+        claim.asking = 0
+        assert self._spawn is not None
+        for assignment in response.assignments:
+            if assignment.stage > job.stage:  # whose tasks may take long
+                job.stage, claim.width = assignment.stage, 1
+            if assignment.attempt not in job.running:
+                claim.running[assignment.attempt] = ()
+                job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
+        self._wake_next(job)
+
+    async def _run(self, job: _Job, claim: Claim, assignment: Assignment) -> None:
+        """Run one attempt. Its report replaces it in the same step of the event loop."""
+        number = assignment.attempt
+        outcome: Outcome | None = None
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            async with self._slot_queue.slot(claim, self._wait_s(claim, assignment)) as devices:
+                began = loop.time()
+                if devices is None:
+                    outcome = RETURNED
+                    self._narrow()
+                else:
+                    claim.running[number] = devices
+                    outcome = await self._outputs.run(assignment, devices)
+                self._set_width(claim, assignment, outcome, loop.time() - began)
+            is_fault = isinstance(outcome, Failed) and outcome.error.kind is not ErrorKind.USER
+            if is_fault and self._ports.is_ephemeral:
+                await asyncio.sleep(VANISHING_S)
+        except Exception as error:
+            # A bug in execution must fail an attempt, not the node.
+            logger.exception("event=attempt_crashed job=%s attempt=%d", job.name, number)
+            outcome = Failed(TaskError(ErrorKind.NODE, f"{type(error).__name__}: {error}"))
+        finally:
+            job.running.pop(number, None)
+            claim.running.pop(number, None)
+            if outcome is not None:
+                job.reports[number] = _Ended(outcome, began, loop.time())
+                self._back_off(job, outcome)
+            job.wake.set()
+            self._wake_next(job)
+
+    def _wait_s(self, claim: Claim, assignment: Assignment) -> float:
+        """How long an attempt may wait here. Those that came with restored ones may all be long."""
+        if not (claim.is_restoring and assignment.queued_s_max):
+            return assignment.queued_s_max
+        config = self._config
+        return config.slot_work_s if assignment.stored is None else config.queued_s_max
+
+    def _set_width(self, claim: Claim, last: Assignment, outcome: Outcome, took_s: float) -> None:
+        """Set how many attempts of the job a slot takes, by the duration of the last one.
+
+        A slow attempt delays those queued behind it, until they go back or get backups. Batches are
+        cut to the right length already, and devices are counted for each attempt.
+        """
+        fitting = self._config.slot_work_s / max(took_s, self._config.slot_work_s / WIDTH_MAX)
+        may_queue = isinstance(outcome, Finished) and last.batch is None and not claim.need.gpus
+        claim.width = max(1, min(2 * claim.width, int(fitting))) if may_queue else 1
+        claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
+
+    def _narrow(self) -> None:
+        """An attempt could not begin, so some that count as short are long: count each in full."""
+        for job in self._jobs.values():
+            for claim in job.claims.values():
+                if claim.width > 1 and claim.running:
+                    claim.width = 1
+                    self._shares.update(claim)
+
+    def _back_off(self, job: _Job, outcome: Outcome) -> None:
+        """After a failure of this node, request no work of the job for a while, with backoff.
+
+        A node with a full disk fails tasks faster than others finish them, and would soon have
+        failed them all. Other jobs continue: they may not need what is missing here.
+        """
+        if isinstance(outcome, Finished):
+            self._ports.pauses.did_well()
+        if isinstance(outcome, Failed) and says_no_space(outcome.error.message):
+            self._leftovers.disk_was_full()
+        if not isinstance(outcome, Failed):
+            job.faults = 0
+        elif outcome.error.kind is ErrorKind.NODE:
+            job.faults += 1
+            pause_s = self._config.pause_min_s * 2.0 ** min(job.faults, 16)
+            self._pause_job(job, min(pause_s, self._config.rest_max_s))
+
+    def _pause_job(self, job: _Job, pause_s: float) -> None:
+        """Request no work of a job for a while, so that others get the free slots."""
+        if not job.is_paused:
+            assert self._spawn is not None
+            job.is_paused = True
+            self._update(job)
+            self._spawn(self._resume_after(job, pause_s))
+
+    async def _resume_after(self, job: _Job, pause_s: float) -> None:
+        await asyncio.sleep(pause_s)
+        job.is_paused = False
+        job.wake.set()
+        self._wake_next(job)
+
+
+def _session(rng: random.Random) -> str:
+    """A random name for this run of the daemon."""
+    return f"{rng.getrandbits(64):016x}"

@@ -1,0 +1,401 @@
+"""A node's slots: which job may ask for them (`Shares`), and which attempt is next (`SlotQueue`).
+
+`SlotQueue` guarantees that the attempts which run never take more slots, memory or GPUs than the
+node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
+In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
+all that it needs at once, so tasks cannot block each other with parts. While a job waits that a
+task has submitted, others hold nothing: they may be waiting for the end of that very task.
+
+Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
+free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
+those that need the same wait in one line, and only the first of each line is looked at.
+
+A slot takes several short attempts at a time. When these turn out to be long, they wait here for
+a while, and other jobs must not wait for all of them: then each slot counts twice, and the jobs
+take turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
+from operator import itemgetter
+
+from peerdisco.coordination.agent.headroom import Devices, Headroom
+from peerdisco.coordination.scheduling.config import Policy
+from peerdisco.coordination.scheduling.placement import ONE_SLOT, suffices
+from peerdisco.messages import GPU, Capacity, Resources
+from peerdisco.spec.resources import reserved
+
+Rank = tuple[float, int, float, str]
+"""The job's order by the policy, the slots of its attempts, its submission time and its name."""
+STALE_RANKS_MAX = 64
+"""Outdated ranks in the queue, beyond one for each waiting job."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Claim:
+    """A job's use of a node and its demand, for those of its tasks that need the same.
+
+    Attributes:
+        submitted: Wall time of its submission.
+        need: What each of these tasks asks for.
+        is_nested: Whether a task has submitted the job, and may wait for it.
+        running: Its attempts on this node, with the devices of those that have begun.
+        begun: How many of them have begun.
+        recent: The devices that its attempts have had, the last to be released first.
+        asking: Attempts that the heartbeat in transit has asked for.
+        width: How many attempts one slot takes, to run them one after the other.
+        is_restoring: Whether its last attempt has restored outputs, which says nothing about how
+            long the others take.
+        has_work: Whether its coordinator may have tasks for another slot.
+        may_ask: Whether it may have slots; else other jobs could have them.
+        counted: How many of its tasks `Shares` counts as running at the same time.
+        seated: How many of these fit the node, or have begun all the same.
+        rank: Its place among the jobs that wait for slots; None when it does not.
+        ticket: Higher for a claim that began to wait later.
+    """
+
+    name: str
+    submitted: float
+    priority: int = 0
+    need: Resources = ONE_SLOT
+    is_nested: bool = False
+    running: dict[int, Devices] = field(default_factory=dict)
+    begun: int = 0
+    recent: Devices = ()
+    asking: int = 0
+    width: int = 1
+    is_restoring: bool = False
+    has_work: bool = True
+    may_ask: bool = True
+    counted: int = 0
+    seated: int = 0
+    rank: Rank | None = None
+    ticket: int = 0
+
+    @property
+    def tasks(self) -> int:
+        """How many it runs or has asked for at a time; a half empty slot counts as free."""
+        return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
+
+    def for_need(self, need: Resources) -> Claim:
+        """A new claim of the same job."""
+        return Claim(
+            name=self.name,
+            submitted=self.submitted,
+            priority=self.priority,
+            need=need,
+            is_nested=self.is_nested,
+        )
+
+
+class _Line:
+    """The claims that wait for the same resources.
+
+    Attributes:
+        equals: How many wait at each place by the policy.
+    """
+
+    def __init__(self) -> None:
+        self.claims: dict[str, Claim] = {}
+        self.equals: Counter[float] = Counter()
+        self._queue: list[Rank] = []
+        """Their ranks as a heap; some are out of date."""
+
+    def place(self, claim: Claim, rank: Rank | None) -> None:
+        """Add a claim, move it, or with None remove it."""
+        if claim.rank is not None:
+            self.equals[claim.rank[0]] -= 1
+            if not self.equals[claim.rank[0]]:
+                del self.equals[claim.rank[0]]
+        claim.rank = rank
+        if rank is None:
+            del self.claims[claim.name]
+            return
+        self.equals[rank[0]] += 1
+        self.claims[claim.name] = claim
+        heappush(self._queue, rank)
+        if len(self._queue) > 2 * len(self.claims) + STALE_RANKS_MAX:
+            self._queue = [one.rank for one in self.claims.values() if one.rank is not None]
+            heapify(self._queue)
+
+    def first(self) -> tuple[Rank, Claim]:
+        """The claim with the smallest rank; there is one."""
+        while True:
+            rank = self._queue[0]
+            claim = self.claims.get(rank[-1])
+            if claim is not None and claim.rank == rank:
+                return rank, claim
+            heappop(self._queue)
+
+    def turn(self) -> tuple[float, int, int]:
+        """Its order among the lines. Equals take turns, so that neither wide nor narrow starve."""
+        rank, claim = self.first()
+        return rank[0], rank[1], claim.ticket
+
+
+class Shares:
+    """What a node has, and the jobs that want some of it. Call `update` when a claim changes."""
+
+    def __init__(self, capacity: Capacity, policy: Policy) -> None:
+        self._capacity = capacity
+        self._policy = policy
+        self._slots_taken = self._memory_taken = 0
+        self._on_gpus: dict[Claim, None] = {}
+        self._crowding = 0
+        """How many claims have more attempts here than fit into all slots."""
+        self._lines: dict[Resources, _Line] = {}
+        self._tickets = 0
+        self._nested = 0
+        """How many claims of nested jobs wait."""
+        self._holding: list[Claim] = []
+
+    def update(self, claim: Claim) -> None:
+        """Account for a new or changed claim."""
+        self._count(claim, claim.tasks)
+        self._place(claim, claim.has_work and not claim.asking and self._may_have(claim))
+
+    def remove(self, claim: Claim) -> None:
+        """Remove a claim."""
+        self._count(claim, 0)
+        self._place(claim, is_waiting=False)
+
+    def resize(self, capacity: Capacity, claims: Iterable[Claim]) -> None:
+        """Change the number of slots; `claims` must be all claims on this node."""
+        self._capacity = capacity
+        self._slots_taken = self._memory_taken = self._crowding = 0
+        self._on_gpus.clear()
+        for claim in claims:
+            claim.counted = claim.seated = 0
+            self.update(claim)
+
+    def free_for(self, claim: Claim) -> int:
+        """How many further tasks a claim may run now, so that all that want some get some."""
+        self.update(claim)
+        has_all = claim.counted * claim.need.slots >= self._capacity.slots
+        if self._free_slots <= 0 or has_all or not self._may_have(claim):
+            return 0
+        was_waiting = claim.rank is not None
+        self._place(claim, is_waiting=True)  # it may ask without knowing of work
+        line, mine = self._lines[claim.need], self._rank(claim)
+        free, (rank, first) = self._divide().get(line, 0), line.first()
+        waiting = line.equals[mine[0]]
+        self._place(claim, was_waiting)
+        if rank[0] < mine[0]:
+            return 0
+        return -(-free // waiting) if first is claim else free // waiting
+
+    def has_others(self, job: str) -> bool:
+        """Whether other jobs wait for a slot."""
+        return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
+
+    def is_holding(self, claim: Claim) -> bool:
+        """Whether free resources are kept for a claim, as of the last `next` or `free_for`."""
+        return claim in self._holding
+
+    def next(self) -> list[Claim]:
+        """The claims that hold resources, and those that may ask for some now.
+
+        While more wait than can run, that is one of a line: the next follows when it has asked.
+        """
+        found: list[Claim] = []
+        for line, free in self._divide().items():
+            (place, *_), first = line.first()
+            if free < line.equals[place]:
+                found.append(first)
+            else:
+                found += (one for one in line.claims.values() if self._rank(one)[0] == place)
+        return found + self._holding
+
+    def _divide(self) -> dict[_Line, int]:
+        """How many further tasks each line may run; lines of one place share the free slots."""
+        self._holding = []
+        if self._free_slots <= 0 or not self._lines:
+            return {}
+        if len(self._lines) == 1 and ONE_SLOT in self._lines:
+            return {self._lines[ONE_SLOT]: self._free_slots}
+        free, shares = self._headroom(), {}
+        lines = sorted(self._lines.values(), key=_Line.turn)
+        needs = [reserved(line.first()[1].need, self._capacity) for line in lines]
+        for number, (line, need) in enumerate(zip(lines, needs, strict=True)):
+            if free.slots <= 0:
+                break
+            (place, *_), first = line.first()
+            if not (fitting := free.count(need)):
+                if first.is_nested or not self._nested:
+                    free.hold(need)
+                    self._holding.append(first)
+                continue
+            rivals = zip(lines[number:], needs[number:], strict=True)
+            waiting = sum(one.equals[place] for one, its in rivals if free.count(its))
+            slots = -(-free.slots * line.equals[place] // waiting)
+            shares[line] = min(fitting, max(1, slots // need.slots))
+            for _ in range(shares[line]):
+                free.take(need, first.recent)
+        return shares
+
+    @property
+    def _free_slots(self) -> int:
+        return self._capacity.slots * (2 if self._crowding else 1) - self._slots_taken
+
+    def _headroom(self) -> Headroom:
+        """What is free when all attempts have begun that are here or asked for."""
+        memory_bytes = self._capacity.memory_bytes - self._memory_taken
+        free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus)
+        coming: list[Claim] = []
+        for claim in self._on_gpus:
+            begun = [devices for devices in claim.running.values() if devices]
+            for devices in begun:
+                free.take_gpus(claim.need.gpus, devices)
+            coming += [claim] * (claim.counted - len(begun))
+        for claim in coming:
+            free.take_gpus(claim.need.gpus, free.pick(claim.need.gpus, claim.recent))
+        return free
+
+    def _may_have(self, claim: Claim) -> bool:
+        """The coordinator may not know yet that the node has less than it had."""
+        return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
+
+    def _count(self, claim: Claim, tasks: int) -> None:
+        if tasks == claim.counted == claim.seated:
+            return
+        need, slots = reserved(claim.need, self._capacity), self._capacity.slots
+        seated = min(tasks, max(1, slots // need.slots, claim.begun))
+        more = seated - claim.seated
+        self._crowding += (tasks > seated) - (claim.counted > claim.seated)
+        self._slots_taken += more * need.slots
+        self._memory_taken += more * need.memory_bytes
+        claim.counted, claim.seated = tasks, seated
+        if need.gpus and tasks:
+            self._on_gpus[claim] = None
+        elif need.gpus:
+            del self._on_gpus[claim]
+
+    def _place(self, claim: Claim, is_waiting: bool) -> None:
+        rank = self._rank(claim) if is_waiting else None
+        if rank == claim.rank:
+            return
+        if claim.is_nested:
+            self._nested += (rank is not None) - (claim.rank is not None)
+        if claim.rank is None:
+            claim.ticket = self._tickets = self._tickets + 1
+        line = self._lines.get(claim.need) or self._lines.setdefault(claim.need, _Line())
+        line.place(claim, rank)
+        if not line.claims:
+            del self._lines[claim.need]
+
+    def _rank(self, claim: Claim) -> Rank:
+        """Jobs in the order of the policy: the smallest is next."""
+        place = self._policy.place(claim.priority, claim.submitted)
+        return (place, len(claim.running) * claim.need.slots, claim.submitted, claim.name)
+
+
+_Grant = tuple[Resources, Devices]
+"""What is reserved for an attempt."""
+_Key = tuple[float, Claim]
+"""A claim, after its place by the policy."""
+
+
+class SlotQueue:
+    """What a node has. Attempts wait for their part, by job: equal jobs get theirs in turn."""
+
+    def __init__(self, capacity: Capacity, policy: Policy) -> None:
+        self._capacity = capacity
+        self._free = Headroom.of(capacity)
+        self._policy = policy
+        self._waiting: dict[_Key, deque[asyncio.Future[_Grant | None]]] = {}
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no attempt waits."""
+        return not self._waiting
+
+    def resize(self, capacity: Capacity) -> None:
+        """Change the number of slots. Attempts keep theirs, so the free count may be negative."""
+        self._free.slots += capacity.slots - self._capacity.slots
+        self._capacity = capacity
+        self._admit()
+
+    @asynccontextmanager
+    async def slot(self, claim: Claim, wait_s: float = 0.0) -> AsyncIterator[Devices | None]:
+        """Wait until an attempt fits, and reserve what it needs within the block.
+
+        Gives its devices; or None, and reserves nothing, after `wait_s` unless that is 0.
+        """
+        grant: _Grant | None
+        if claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
+            grant = ONE_SLOT, self._free.take(ONE_SLOT)
+        else:
+            grant = await self._wait(claim, wait_s)
+        claim.begun += grant is not None
+        try:
+            yield None if grant is None else grant[1]
+        finally:
+            claim.begun -= grant is not None
+            if grant is not None and grant[1]:
+                claim.recent = tuple(dict.fromkeys((*grant[1], *claim.recent)))
+            self._release(grant)
+
+    async def _wait(self, claim: Claim, wait_s: float) -> _Grant | None:
+        loop = asyncio.get_running_loop()
+        mine: asyncio.Future[_Grant | None] = loop.create_future()
+        key = self._policy.place(claim.priority, claim.submitted), claim
+        self._waiting.setdefault(key, deque()).append(mine)
+        self._admit()
+        timer = loop.call_later(wait_s, _give_up, mine) if wait_s and not mine.done() else None
+        try:
+            return await mine
+        except asyncio.CancelledError:
+            if not mine.cancelled():  # it was granted meanwhile
+                self._release(mine.result())
+            raise
+        finally:
+            if timer is not None:
+                timer.cancel()
+            if mine.cancelled() or mine.result() is None:
+                self._leave(key, mine)
+
+    def _leave(self, key: _Key, mine: asyncio.Future[_Grant | None]) -> None:
+        """An attempt waits no more, so what was held for it is free."""
+        if mine in (attempts := self._waiting.get(key, deque())):
+            attempts.remove(mine)
+            if not attempts:
+                del self._waiting[key]
+            self._admit()
+
+    def _release(self, grant: _Grant | None) -> None:
+        if grant is not None:
+            self._free.release(*grant)
+            self._admit()
+
+    def _admit(self) -> None:
+        """Let attempts begin; each moves its job to the end of the queue."""
+        while self._waiting and self._free.slots > 0 and (key := self._next()) is not None:
+            attempts = self._waiting.pop(key)
+            following = attempts.popleft()
+            if attempts:
+                self._waiting[key] = attempts
+            if not following.done():
+                need = reserved(key[1].need, self._capacity)
+                following.set_result((need, self._free.take(need, key[1].recent)))
+
+    def _next(self) -> _Key | None:
+        """The first job whose attempt fits beside what is held for those before it."""
+        free = self._free.copy()
+        for key in sorted(self._waiting, key=itemgetter(0)):  # of equals, who has waited longest
+            need = reserved(key[1].need, self._capacity)
+            if need is ONE_SLOT or suffices(self._capacity, need):
+                if free.count(need):
+                    return key
+                free.hold(need)
+        return None
+
+
+def _give_up(waiting: asyncio.Future[_Grant | None]) -> None:
+    if not waiting.done():
+        waiting.set_result(None)

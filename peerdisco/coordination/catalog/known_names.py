@@ -1,0 +1,95 @@
+"""The names of archived jobs for lists that are refreshed periodically.
+
+Listing 10,000 names takes a tenth of a second. But every list asks all nodes for their running
+jobs anyway, so each also says which jobs it has just archived or purged. `KnownNames` follows
+these changes for as long as it cannot have missed one.
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections import deque
+from collections.abc import Sequence
+
+from peerdisco.coordination.catalog.archive import newest_first
+from peerdisco.coordination.state.messages import JobChange, JobSummaries
+
+RECENT_S = 10.0
+"""For so long a node reports a change."""
+RECENT_MAX = 500
+UNFOLLOWED_S = 5.0
+"""After a longer pause between two lists, or with nodes that do not report changes, the names
+are listed anew."""
+FOLLOWED_S = 120.0
+"""And after this time in any case: a node may have died before it could report a change."""
+
+
+class RecentChanges:
+    """The jobs that this node has just archived or purged. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._changes: deque[tuple[float, JobChange]] = deque(maxlen=RECENT_MAX)
+
+    def add(self, job: str, now: float, *, is_purged: bool = False) -> None:
+        """Note a change that is complete."""
+        self._changes.append((now, JobChange(job, is_purged)))
+
+    def report(self, now: float) -> tuple[JobChange, ...] | None:
+        """The changes; None if they are too many."""
+        while self._changes and self._changes[0][0] < now - RECENT_S:
+            self._changes.popleft()
+        if len(self._changes) == RECENT_MAX:
+            return None
+        return tuple(change for _, change in self._changes)
+
+
+class KnownNames:
+    """All names in the archive, as far as this node can tell without listing them.
+
+    Attributes:
+        ordered: Newest first.
+        members: The same names.
+        is_whole: Whether all nodes had responded when they were listed.
+    """
+
+    def __init__(self) -> None:
+        self.ordered: list[str] = []
+        self.members: dict[str, None] = {}
+        self.is_whole = False
+        self._live: list[str] = []
+        self._purged: dict[str, float] = {}
+        self._seen_at = self._until = float("-inf")
+
+    def reset(self, ordered: list[str], live: Sequence[str], now: float, *, is_whole: bool) -> None:
+        """Begin with a list that was begun at `now`."""
+        self.ordered, self.members, self._live = ordered, dict.fromkeys(ordered), list(live)
+        self.is_whole = is_whole
+        self._seen_at, self._until = now, now + (FOLLOWED_S if is_whole else UNFOLLOWED_S)
+
+    def follow(self, responses: Sequence[JobSummaries], now: float) -> bool:
+        """Apply what all nodes report; whether the names can be used."""
+        if now > min(self._until, self._seen_at + UNFOLLOWED_S):
+            return False
+        self._seen_at = now
+        if any(response.changes is None for response in responses):
+            self._until = min(self._until, now + UNFOLLOWED_S)
+        changes = [change for response in responses for change in response.changes or ()]
+        self._purged = {job: at for job, at in self._purged.items() if at > now - 2 * RECENT_S}
+        self._purged |= {change.job: now for change in changes if change.is_purged}
+        for job in (change.job for change in changes):
+            if job in self._purged and job in self.members:
+                del self.members[job], self.ordered[self.place_after(job) - 1]
+            elif job not in self._purged and job not in self.members:
+                self.members[job] = None
+                self.ordered.insert(self.place_after(job), job)
+        live = {job.name: None for response in responses for job in response.jobs}
+        if any(
+            not (job in live or job in self.members or job in self._purged) for job in self._live
+        ):
+            self._until = float("-inf")  # nobody says what has become of it
+        self._live = list(live)
+        return now <= self._until
+
+    def place_after(self, job: str) -> int:
+        """The place in `ordered` of the first name that follows this one."""
+        return bisect.bisect_right(self.ordered, newest_first(job), key=newest_first)

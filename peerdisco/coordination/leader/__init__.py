@@ -1,0 +1,1 @@
+"""What a node does for a job while it leads the job's Raft group."""

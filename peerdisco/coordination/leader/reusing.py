@@ -1,0 +1,101 @@
+"""`Reusing`: reads the stored outputs that a job may take, for its coordinator.
+
+A cache that cannot be read in time is a miss. A job that resumes another one fails instead, since
+its user expects hours of work not to be repeated. Next: `state/reuse.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.core import CoordinatorCore
+from peerdisco.coordination.state.log_events import JobPhase
+from peerdisco.execution.stamps import Stamp
+from peerdisco.messages import ErrorKind, JobSpec, Reuse, Stored, TaskError
+from peerdisco.reuse.names import cache_tag, resume_tag
+from peerdisco_common.background import each
+from peerdisco_common.codec import BadMessage
+from peerdisco_dht.pacing import in_steps
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+class Reusing:
+    """The part of one coordinator that uses the tags of entries."""
+
+    def __init__(self, core: CoordinatorCore, ports: Ports, config: CoordinationConfig) -> None:
+        self._core = core
+        self._ports = ports
+        self._config = config
+        self._entries = ports.entries
+
+    async def read(self, spec: JobSpec, reuse: Reuse, *, is_open: bool) -> None:
+        """Give the core its entries. `is_open`: an earlier coordinator has opened the cache."""
+        core, stages = self._core, range(reuse.resumed_stages if reuse.resumes else 0)
+        try:
+            resumed = [await self._read(resume_tag(reuse.resumes, stage)) for stage in stages]
+        except STORAGE_ERRORS as error:
+            message = (
+                f"cannot read what job {reuse.resumes} has finished: {error}. Resume it again "
+                "when the cluster's storage is available"
+            )
+            core.end(JobPhase.DEAD, TaskError(ErrorKind.NODE, message), self._ports.wall_time())
+            return
+        for stage, entries in enumerate(resumed):
+            core.reusable.partitioned_into[stage] = await _partitioned_into(entries.values())
+        cached: list[dict[bytes, Stored]] = []
+        changes: list[str] = []
+        try:
+            for stage in range(len(reuse.recipes)):
+                if not is_open:
+                    changes.append(await self._retrying(partial(self._entries.open, spec, stage)))
+                cached.append(await self._read(cache_tag(spec, stage)))
+        except STORAGE_ERRORS as error:
+            changes.append(f"The cache could not be used: {error}")
+        if changes:
+            core.cache_opened([*dict.fromkeys(filter(None, changes))], self._ports.wall_time())
+        core.reusable.found(cached, resumed)
+
+    async def renew(self) -> None:
+        """Let the entries that were used stay longer. Without that they only expire earlier."""
+
+        async def renew(tag: str) -> None:
+            with suppress(*STORAGE_ERRORS):
+                await self._entries.used(tag, list(self._core.reusable.used[tag]))
+
+        await each(list(self._core.reusable.used), renew)
+
+    async def _read(self, tag: str) -> dict[bytes, Stored]:
+        return await self._retrying(partial(self._entries.read, tag))
+
+    async def _retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
+        """Raises the last error of the storage once `resolve_timeout_s` is over."""
+        loop, backoff = asyncio.get_running_loop(), self._config.backoff()
+        deadline = loop.time() + self._config.resolve_timeout_s
+        while True:
+            try:
+                return await operation()
+            except STORAGE_ERRORS as error:
+                if loop.time() >= deadline:
+                    raise
+                logger.info("event=entries_unavailable error=%s", error)
+            await asyncio.sleep(backoff.next())
+
+
+async def _partitioned_into(entries: Iterable[Stored]) -> int:
+    """The one number that these tasks have passed to `partitioned_output`; else 0."""
+    found = 0
+    async for one in in_steps(entries):
+        with suppress(BadMessage):  # its node misses it
+            if number := Stamp.decoded(one.outcome.stamp).partitioned_into:
+                found = number if found in (0, number) else -1
+    return max(0, found)

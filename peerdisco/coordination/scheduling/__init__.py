@@ -1,0 +1,1 @@
+"""The decisions of a job's coordinator: which task runs where, and when. Pure."""

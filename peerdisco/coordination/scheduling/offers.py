@@ -1,0 +1,205 @@
+"""`Offers`: which nodes a coordinator notifies of work, or asks for a heartbeat. Pure.
+
+Nodes request work; an offer only prompts one to do so. Part of `core.py`, which shares its `peers`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from zlib import crc32
+
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.scheduler import Scheduler
+from peerdisco.coordination.state.state import JobState
+from peerdisco.messages import Resources
+
+SPARE_OFFERS = 1
+"""Offers beyond the tasks that wait, in case a node is busy or unreachable."""
+KNOWN_OFFER_INTERVALS = 10
+"""A node that has responded to an offer requests work when it can, so the next offer comes later by
+this factor. With hundreds of waiting jobs, the offers would else keep the nodes from working."""
+
+
+@dataclass(slots=True)
+class Peer:
+    """What is known of a node.
+
+    Attributes:
+        session: The current run of its daemon.
+        number: Of its latest heartbeat.
+        heard_at: Time of that heartbeat.
+        offered_at: Time of the latest offer to it.
+        unserved: How many of the attempts that it requested it did not get.
+    """
+
+    session: str = ""
+    number: int = -1
+    heard_at: float = float("-inf")
+    offered_at: float = float("-inf")
+    unserved: int = 0
+
+
+class Offers:
+    """The offers of one job; `peers` is what the coordinator knows of the nodes."""
+
+    def __init__(
+        self,
+        job: str,
+        draft: JobState,
+        peers: dict[str, Peer],
+        scheduler: Scheduler,
+        config: CoordinationConfig,
+    ) -> None:
+        self._job = job
+        self._draft = draft
+        self._peers = peers
+        self._scheduler = scheduler
+        self._config = config
+        self._reclaimed, self._reclaimed_until = 0, float("-inf")
+        """How many attempts were asked for their slots, in an interval that ends then."""
+
+    def choose(
+        self, alive: Sequence[str], able: Collection[str], now: float
+    ) -> tuple[tuple[str, ...], float | None]:
+        """The nodes to send an offer to, and when to check again."""
+        if self._draft.ended or self._draft.spec is None:
+            return (), None
+        offers: dict[str, None] = {}
+        again: list[float] = []
+        self._to_unserved(able, now, offers, again)
+        self._to_silent(alive, able, now, offers, again)
+        chosen = list(offers)[: self._config.offers_max]
+        for node in chosen:
+            peer = self._peers.setdefault(node, Peer())
+            peer.offered_at, peer.unserved = now, 0
+        if len(offers) > len(chosen):
+            again.append(now)
+        return tuple(chosen), min(again, default=None)
+
+    def needs_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
+        """Whether a task before a stage needs a slot in which an attempt waits for its outputs.
+
+        There may be a thousand such attempts, so in each interval only as many leave as there are
+        tasks for.
+        """
+        if now >= self._reclaimed_until:
+            self._reclaimed, self._reclaimed_until = 0, now + self._config.inputs_wait_s
+        admits, before = self._scheduler.placement.admits, enumerate(self._draft.idle[:stage])
+        needed = sum(len(idle) - len(idle.pausing) for n, idle in before if admits(n, node))
+        if not needed:
+            needed = self._scheduler.backup(self._draft, node, alive, now).task is not None
+        is_one = self._reclaimed < needed
+        self._reclaimed += is_one
+        return is_one
+
+    def next_needs(
+        self, node: str, refused: Resources | None, able: Collection[str], now: float
+    ) -> tuple[Resources, ...]:
+        """The needs of the tasks that a node could have now, but for one that it was just refused.
+
+        It asks for these when it can. Without any, it is offered the next.
+        """
+        needs = tuple(
+            need
+            for need in self._scheduler.placement.needs(node)
+            if need != refused
+            and self._scheduler.choose(self._draft, node, alive=able, now=now, need=need).task
+        )
+        self._peers[node].unserved = 0 if needs else 1
+        return needs
+
+    def _to_unserved(
+        self, alive: Collection[str], now: float, offers: dict[str, None], again: list[float]
+    ) -> None:
+        """Offer work to nodes that got too little and could have some now.
+
+        When only backups are left, nodes that were never needed before count as well, and after a
+        while those that did not respond to the last offer: it may have been lost.
+        """
+        waiting = sum(map(len, self._draft.idle))
+        if not waiting:
+            backups_at = self._scheduler.backups_at(self._draft)
+            if backups_at is None or backups_at > now:
+                again += () if backups_at is None else (backups_at,)
+                return
+        peers = {node: self._peers.get(node) or Peer() for node in alive}
+        for node, peer in sorted(peers.items(), key=lambda item: item[1].offered_at):
+            is_silent = peer.offered_at >= peer.heard_at
+            is_unserved = peer.unserved > 0 or (waiting == 0 and is_silent)
+            if not is_unserved or waiting + SPARE_OFFERS <= len(offers):
+                continue
+            choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
+            # The slots of a node that may not have a task that would wait may still be full.
+            would_wait = choice.task is not None and self._draft.gains_inputs(choice.task[0])
+            due = now
+            if is_silent or would_wait:
+                due = peer.offered_at + self._config.offer_interval_s
+            if choice.task is not None and due > now:
+                again.append(due)
+            elif choice.task is not None:
+                offers[node] = None
+            elif choice.again_at is not None:
+                again.append(choice.again_at)
+
+    def _to_silent(
+        self,
+        alive: Sequence[str],
+        able: Collection[str],
+        now: float,
+        offers: dict[str, None],
+        again: list[float],
+    ) -> None:
+        """Offer work to nodes that do not know of it, and ask silent ones for a heartbeat.
+
+        The first kind gets no more offers than there are tasks, best nodes first.
+        """
+        work = sum(map(len, self._draft.idle))
+        holders = self._draft.attempts_on
+        interval = self._config.offer_interval_s
+        offers_left = work + SPARE_OFFERS - len(offers)
+        useful: list[str] = []
+        for node in alive:
+            peer = self._peers.get(node) or Peer()
+            if node in holders:
+                due = max(peer.heard_at + self._config.silence_s, peer.offered_at + interval)
+            elif work and peer.unserved == 0 and node in able and self._fits_work(node):
+                knows = peer.heard_at > peer.offered_at > float("-inf")
+                wait_s = interval * (KNOWN_OFFER_INTERVALS if knows else 1)
+                due = max(peer.heard_at, peer.offered_at) + wait_s
+            else:
+                continue
+            if due > now:
+                again.append(due)
+                offers_left -= node not in holders and peer.offered_at > peer.heard_at
+            elif node in holders:
+                offers[node] = None
+            else:
+                useful.append(node)
+        if len(useful) > offers_left:
+            useful = self._best_first(useful, able, now)[:offers_left] if offers_left > 0 else []
+        offers.update(dict.fromkeys(useful))
+
+    def _fits_work(self, node: str) -> bool:
+        """Whether a node fits a stage that has idle tasks."""
+        placement, stages = self._scheduler.placement, enumerate(self._draft.idle)
+        return not placement.stages or any(idle and placement.admits(n, node) for n, idle in stages)
+
+    def _best_first(self, nodes: Sequence[str], alive: Collection[str], now: float) -> list[str]:
+        """Nodes without a recent offer first, then those that hold inputs, then this node.
+
+        The rest is in an order that differs between jobs, so that small jobs use all nodes.
+        """
+
+        def rank(node: str) -> tuple[float, bool, bool, int]:
+            peer = self._peers.get(node) or Peer()
+            choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
+            is_far = node != self._draft.coordinator
+            return (
+                peer.offered_at,
+                choice.task is None,
+                is_far,
+                crc32(f"{self._job} {node}".encode()),
+            )
+
+        return sorted(nodes, key=rank)

@@ -1,0 +1,162 @@
+"""Which nodes fit each stage of a job, by what they have in all, and what the others lack. Pure.
+
+What is free on a node only that node knows (`coordination/agent/slots.py`). It asks for tasks of
+one need at a time, and the response says which needs the job's next tasks for it have.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence, Sized
+from dataclasses import dataclass
+
+from peerdisco.messages import GPU, Capacity, JobSpec, Resources
+from peerdisco.spec.resources import missing_labels, resources_of
+
+ONE_SLOT = Resources()
+"""What a task needs that asks for nothing."""
+NEARLY_LARGEST = 0.9
+"""A node with this share of the largest memory counts as equal: alike machines differ a little."""
+
+Capacities = Mapping[str, Capacity]
+"""Of the nodes that have announced theirs."""
+
+
+@dataclass(frozen=True, slots=True)
+class StageFit:
+    """What the tasks of a stage need, and the nodes that get them.
+
+    Attributes:
+        lack: The warning for the user, if there is no such node.
+    """
+
+    need: Resources
+    nodes: Collection[str]
+    lack: str = ""
+
+
+class Placement:
+    """The fit of a job's stages, shared by the parts of its coordinator.
+
+    Attributes:
+        stages: As last judged; empty if the job asks for nothing.
+    """
+
+    def __init__(self) -> None:
+        self.stages: Sequence[StageFit] = ()
+
+    def nodes(self, stage: int, able: Collection[str]) -> Collection[str]:
+        """Those of the nodes that may run the job which fit a stage."""
+        return self.stages[stage].nodes if self.stages else able
+
+    def admits(self, stage: int, node: str, need: Resources | None = None) -> bool:
+        """Whether a node may have tasks of a stage, if it asks for those with this need."""
+        if not self.stages:
+            return True
+        fit = self.stages[stage]
+        return node in fit.nodes and need in (None, fit.need)
+
+    def needs(self, node: str) -> list[Resources]:
+        """The distinct needs of the stages that a node fits."""
+        return list(dict.fromkeys(fit.need for fit in self.stages if node in fit.nodes))
+
+    def lacks(self, idle: Sequence[Sized]) -> tuple[str, ...]:
+        """The warnings of the stages that are not opened yet, or have `idle` tasks."""
+        fits = enumerate(self.stages)
+        return tuple(fit.lack for n, fit in fits if fit.lack and (n >= len(idle) or idle[n]))
+
+
+def needs_of(spec: JobSpec) -> list[Resources]:
+    """What the tasks of each stage need; empty if none asks for anything."""
+    needs = [resources_of(spec, stage) for stage in range(len(spec.stages))]
+    return needs if any(need != ONE_SLOT for need in needs) else []
+
+
+def suffices(capacity: Capacity, need: Resources) -> bool:
+    """Whether a node could run such a task. Too little memory only makes it run alone."""
+    is_enough = need.slots <= capacity.slots and need.gpus <= capacity.gpus * GPU
+    return is_enough and not missing_labels(need.labels, capacity.labels)
+
+
+def suitable(need: Resources, nodes: Collection[str], capacities: Capacities) -> list[str]:
+    """The nodes that suffice. One that has announced nothing yet is taken to have a slot."""
+    return [node for node in nodes if suffices(capacities.get(node, Capacity(1)), need)]
+
+
+def fit_stages(
+    spec: JobSpec, able: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
+) -> tuple[StageFit, ...]:
+    """The fit of each stage, among the nodes that may run the job now."""
+    fits = []
+    for stage, need in zip(spec.stages, needs_of(spec), strict=False):
+        nodes, lack = _with_memory(need, suitable(need, able, capacities), capacities), ""
+        if not nodes and _is_choosy(need):
+            lack = (
+                f"the job waits: {_needs(stage.name, need)}, and any node that has that is paused, "
+                f"down or gone{_best(need, able, capacities, name_of)}. Resume or start such a "
+                "node, or kill the job"
+            )
+        fits.append(StageFit(need, dict.fromkeys(nodes), lack))
+    return tuple(fits)
+
+
+def refusal(
+    spec: JobSpec, nodes: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
+) -> str:
+    """Why these nodes can never run a job; empty if they can, or if that is not known."""
+    if not nodes or any(node not in capacities for node in nodes):
+        return ""
+    for stage, need in zip(spec.stages, needs_of(spec), strict=False):
+        if _is_choosy(need) and not suitable(need, nodes, capacities):
+            return (
+                f"{_needs(stage.name, need)}, and no node has that"
+                f"{_best(need, nodes, capacities, name_of)}. Ask for less, or first start a node "
+                "that has it"
+            )
+    return ""
+
+
+def _with_memory(need: Resources, nodes: Sequence[str], capacities: Capacities) -> Sequence[str]:
+    """The nodes that have the memory, or else the largest; also those whose memory is unknown."""
+    sizes = {node: capacities[node].memory_bytes for node in nodes if node in capacities}
+    largest = max(sizes.values(), default=0)
+    least = need.memory_bytes if need.memory_bytes <= largest else largest * NEARLY_LARGEST
+    return [node for node in nodes if not 0 < sizes.get(node, 0) < least]
+
+
+def _is_choosy(need: Resources) -> bool:
+    """Whether a node with a slot may not suffice."""
+    return not suffices(Capacity(1), need)
+
+
+def _needs(stage: str, need: Resources) -> str:
+    options = {
+        "cpus": need.cpus if need.cpus > 1 else 0,
+        "gpus": need.gpus and f"{need.gpus / GPU:g}",
+        "labels": ",".join(need.labels),
+    }
+    wanted = " and ".join(f"{name}={value}" for name, value in options.items() if value)
+    return f"each task of stage {stage!r} needs {wanted}"
+
+
+def _best(
+    need: Resources, nodes: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
+) -> str:
+    """The node that lacks least, and what it has; empty if none is known."""
+
+    def shortfall(node: str) -> float:
+        has = capacities[node]
+        gpus = max(0.0, 1 - has.gpus * GPU / need.gpus) if need.gpus else 0.0
+        labels = len(missing_labels(need.labels, has.labels))
+        return max(0.0, 1 - has.slots / need.slots) + gpus + labels
+
+    best = min((node for node in nodes if node in capacities), key=shortfall, default=None)
+    if best is None:
+        return ""
+    has = capacities[best]
+    labels = f"the labels {','.join(has.labels)}" if has.labels else "no labels"
+    amounts = f"{_counted(has.slots, 'slot')}, {_counted(has.gpus, 'GPU')}"
+    return f"; the closest is {name_of(best)}, with {amounts} and {labels}"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count or 'no'} {noun}{'' if count == 1 else 's'}"

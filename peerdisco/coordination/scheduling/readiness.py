@@ -1,0 +1,301 @@
+"""`NodeReadiness`: what nodes say of a job's libraries or environment, and what follows. Pure.
+
+Offers tell a node what the job requires, and its heartbeats say whether it is ready, preparing or
+unable (`coordination/agent/preparation.py`). Only the coordinator knows that; its successor asks
+again. `fitness.py` keeps nodes off the job by it, and `core.py` records the events that it returns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.scheduling.offers import Peer
+from peerdisco.coordination.state.log_events import NodeChecked
+from peerdisco.coordination.state.messages import Heartbeat, Readiness, ReadyState, Requirements
+from peerdisco.coordination.state.state import JobState
+from peerdisco.coordination.state.wire_versions import READINESS_WIRE
+from peerdisco.messages import ErrorKind, Finished, Library, TaskError
+from peerdisco.spec.library_notes import (
+    PREPARING,
+    Difference,
+    described,
+    differences_in,
+    listed,
+    remedy,
+    versions_warning,
+)
+
+NOTES_MAX = 100
+"""Events about single nodes that a coordinator records; more would displace all others."""
+REASONS_SHOWN_MAX = 3
+GONE_WAIT_S = 600.0
+"""How long a job that has begun waits for a ready node, while none is known to be down. After a
+restart, nodes do not know of those that have yet to return."""
+
+
+@dataclass(frozen=True, slots=True)
+class Candidates:
+    """The nodes that could run a stage if they were ready: living ones, and those that are down.
+
+    Attributes:
+        is_narrowed: Whether other living nodes lack the stage's resources.
+    """
+
+    living: Sequence[str]
+    absent: Sequence[str]
+    is_narrowed: bool = False
+
+
+class NodeReadiness:
+    """That of the nodes for one job; `peers` is what else the coordinator knows of them.
+
+    Attributes:
+        is_changed: Whether the nodes' fitness must be judged anew; whoever does so resets it.
+    """
+
+    def __init__(
+        self,
+        draft: JobState,
+        peers: dict[str, Peer],
+        config: CoordinationConfig,
+        name_of: Callable[[str], str],
+    ) -> None:
+        self._draft = draft
+        self._peers = peers
+        self._config = config
+        self._name_of = name_of
+        self._said: dict[str, Readiness] = {}
+        self._hindered: dict[str, Readiness] = {}
+        """Those of them that are not ready, or lack something."""
+        self._asked_since: dict[str, float] = {}
+        """For nodes that have not responded."""
+        self._notes: list[tuple[str, str]] = []
+        self._notes_left = NOTES_MAX
+        self._differences: dict[Difference, list[str]] = {}
+        """Those that no event has named yet, with the names of their nodes."""
+        self._differs_since = 0.0
+        self._gone_since: float | None = None
+        warnings = draft.history.warnings
+        self._named = dict.fromkeys(row for one in warnings for row in differences_in(one.message))
+        self.is_changed = False
+
+    @property
+    def applies(self) -> bool:
+        """Whether the job requires anything, and its nodes can say so."""
+        spec = self._draft.spec
+        if spec is None or self._draft.wire < READINESS_WIRE:
+            return False
+        return bool(spec.libraries) or spec.environment is not None
+
+    def requirements_for(self, node: str) -> Requirements | None:
+        """Those to send to a node; None if it has them, since a lock may be large."""
+        spec = self._draft.spec
+        if spec is None or not self.applies or node in self._said or self._draft.ended:
+            return None
+        return Requirements(spec.libraries, spec.environment)
+
+    def allows(self, heartbeat: Heartbeat) -> bool:
+        """Whether it may get tasks in response."""
+        said = heartbeat.readiness
+        return not self.applies or (said is not None and said.state is ReadyState.READY)
+
+    def heard(self, node: str, said: Readiness | None, now: float) -> None:
+        """Note a heartbeat. `said` is None without the requirements, as after a restart."""
+        before = self._said.get(node)
+        if said == before or not self.applies:
+            return
+        self.is_changed |= bool(self._hindered)
+        self._hindered.pop(node, None)
+        self._asked_since.pop(node, None)
+        if said is None:
+            del self._said[node]
+            return
+        self._said[node] = said
+        if said.state is not ReadyState.READY or said.missing:
+            self._hindered[node], self.is_changed = said, True
+        if (text := self._note(said, before)) and self._notes_left:
+            self._notes.append((node, text))
+            self._notes_left -= 1
+        if said.versions and (before is None or said.versions != before.versions):
+            self._compare(node, dict(said.versions), now)
+
+    # Fitness.
+
+    def is_unable(self, node: str) -> bool:
+        """Whether a node has said that it cannot run the job."""
+        return self._state(node) is ReadyState.UNABLE
+
+    def is_preparing(self, node: str) -> bool:
+        """Whether a node has said that it will soon be ready or unable."""
+        return self._state(node) is ReadyState.PREPARING
+
+    def held_back(self, able: Sequence[str]) -> list[str]:
+        """Those of the nodes that prepare, or that lack what items need while others may have it.
+
+        If each lacks something, all get tasks, and each item finds out for itself.
+        """
+        if not self._hindered:
+            return []
+        preparing = list(filter(self.is_preparing, able))
+        lacks = {
+            node: self._hindered[node].missing if node in self._hindered else ()
+            for node in able
+            if not self._is_silent(node)
+        }
+        best = min(lacks.values(), key=len, default=())
+        if not all(module in missing for missing in lacks.values() for module in best):
+            return preparing
+        return preparing + [node for node, missing in lacks.items() if missing != best]
+
+    def _state(self, node: str) -> ReadyState | None:
+        return self._said[node].state if node in self._said else None
+
+    def _is_silent(self, node: str) -> bool:
+        """Whether a living node has not responded for so long that nothing waits for it."""
+        since = self._asked_since.get(node)
+        return (
+            since is not None and self._peers[node].offered_at - since >= self._config.all_failing_s
+        )
+
+    # The turn.
+
+    def to_ask(self, stages: Sequence[Candidates], now: float) -> tuple[str, ...]:
+        """The nodes to ask for a heartbeat, beyond those that are offered work.
+
+        These are all that have not said anything once one lacks something; before that, one for
+        each later stage, so that a job does not fail only then. Hindered nodes are asked at
+        intervals: they may have restarted, or have got what they lacked.
+        """
+        if not self._hindered and all(one is stages[0] for one in stages):
+            return ()
+        is_lacking = any(one.state is not ReadyState.PREPARING for one in self._hindered.values())
+        nodes: list[str] = []
+        for stage in self._ahead(stages):
+            unknown = [node for node in stage.living if node not in self._said]
+            if is_lacking:
+                nodes += unknown
+            elif len(unknown) == len(stage.living) and stage != stages[0]:
+                nodes += unknown[:1]
+            nodes += (node for node in stage.living if node in self._hindered)
+        due = [node for node in dict.fromkeys(nodes) if self._is_due(node, now)]
+        for node in due[: self._config.offers_max]:
+            self._peers.setdefault(node, Peer()).offered_at = now
+        asked = (node for node in nodes if node in self._peers and node not in self._said)
+        self._asked_since = {node: self._asked_since.get(node, now) for node in asked}
+        return tuple(due[: self._config.offers_max])
+
+    def _is_due(self, node: str, now: float) -> bool:
+        peer = self._peers.get(node) or Peer()
+        if node in self._said:
+            return now >= max(peer.heard_at, peer.offered_at) + self._config.unseen_grace_s
+        return now >= peer.offered_at + self._config.offer_interval_s
+
+    def _ahead(self, stages: Sequence[Candidates]) -> list[Candidates]:
+        """Those of the stages that are not opened yet, or not done."""
+        opened = self._draft.stages
+        if self._draft.ended or self._draft.complete:
+            return []
+        return [one for n, one in enumerate(stages) if n >= len(opened) or not opened[n].is_done]
+
+    def verdict(
+        self, stages: Sequence[Candidates], now: float
+    ) -> tuple[TaskError | None, tuple[str, ...]]:
+        """The job's error if all nodes of a stage are unable; or else why it waits.
+
+        A job that has begun waits instead, if the nodes that were ready may be those that are away.
+        """
+        since, self._gone_since = self._gone_since, None
+        for stage in self._ahead(stages) if self._hindered else ():
+            unable = [node for node in stage.living if self.is_unable(node)]
+            silent = [node for node in stage.living if self._is_silent(node)]
+            if not unable or len(unable) + len(silent) < len(stage.living):
+                continue
+            away = [node for node in (*stage.absent, *silent) if not self.is_unable(node)]
+            why = self._reasons(unable)
+            self._gone_since = now if away or since is None else since
+            may_return = not stage.is_narrowed and now < self._gone_since + GONE_WAIT_S
+            if self._draft.attempts_given and (away or may_return):
+                return None, (f"the job waits for a node that is down or gone, since {why}",)
+            if away:
+                why += f"\n(Not asked, since down or unreachable: {self._names(away)})"
+            which = "node that has the resources it asks for" if stage.is_narrowed else "node"
+            message = f"the job can run on no {which}: {why}"
+            return TaskError(ErrorKind.WORKER_LOST, message, is_unloadable=True), ()
+        return None, ()
+
+    def events(self, heartbeats: Iterable[Heartbeat], now: float, wall: float) -> list[NodeChecked]:
+        """What users are to learn now, before these heartbeats' reports are recorded."""
+        events = [NodeChecked(node, text, False, wall) for node, text in self._notes]
+        self._notes.clear()
+        if self._differences and self._is_table_due(heartbeats, now):
+            spec = self._draft.spec
+            is_own = spec is not None and spec.environment is not None
+            text = versions_warning(self._differences, has_environment=is_own)
+            events.append(NodeChecked("", text, not self._named, wall))  # there is one warning
+            self._named.update(dict.fromkeys(self._differences))
+            self._differences = {}
+        return [] if self._draft.ended else events
+
+    def _is_table_due(self, heartbeats: Iterable[Heartbeat], now: float) -> bool:
+        """It waits a moment for the nodes that were offered work, unless the job may end now."""
+        if now >= self._differs_since + self._config.offer_interval_s:
+            return True
+        outcomes = [report.outcome for one in heartbeats for report in one.reports]
+        if outcomes and not any(map(len, self._draft.idle)):
+            return True
+        if not all(isinstance(one, Finished) for one in outcomes):
+            return True
+        has_offered = len(self._peers) > 1
+        return has_offered and all(
+            self._state(node) not in (None, ReadyState.PREPARING) for node in self._peers
+        )
+
+    def _compare(self, node: str, versions: dict[str, str], now: float) -> None:
+        if not self._differences:
+            self._differs_since = now
+        rows = ((one.name, one.version, versions[one.module]) for one in self._libraries(versions))
+        for row in dict.fromkeys(rows):
+            if row not in self._named:
+                self._differences.setdefault(row, []).append(self._name_of(node))
+
+    # Texts.
+
+    def _note(self, said: Readiness, before: Readiness | None) -> str:
+        """The event for a node's change; empty if it is worth none."""
+        if said.state is ReadyState.PREPARING:
+            return f"{PREPARING}{said.text}" if said.text else ""
+        if said.state is ReadyState.UNABLE:
+            reason = said.text or f"it lacks {described(self._libraries(said.missing))}"
+            return f"This node gets no tasks: {reason}"
+        if said.missing:
+            return f"This node lacks {described(self._libraries(said.missing))}, which items need"
+        has_told = before is not None and bool(before.text or before.missing)
+        return "This node is ready for the job's tasks" if has_told else ""
+
+    def _reasons(self, unable: Sequence[str]) -> str:
+        """Why these nodes are unable, with the nodes of each reason, and what to do."""
+        groups: dict[Readiness, list[str]] = {}
+        for node in unable:
+            said = self._said[node]
+            groups.setdefault(Readiness(said.state, said.text, said.missing), []).append(node)
+        parts = [
+            f"on {self._names(nodes)}: {said.text}"
+            if said.text
+            else f"{self._names(nodes)} cannot import {described(self._libraries(said.missing))}"
+            for said, nodes in list(groups.items())[:REASONS_SHOWN_MAX]
+        ]
+        if len(groups) > REASONS_SHOWN_MAX:
+            parts.append("the job's events have the reasons of the other nodes")
+        if missing := self._libraries([module for said in groups for module in said.missing]):
+            installers = [self._said[node].installer for node in unable]
+            return f"{'; '.join(parts)}. {remedy(missing, installers)}"
+        return "\n".join(["its environment cannot be built", *parts])
+
+    def _libraries(self, modules: Collection[str]) -> list[Library]:
+        spec = self._draft.spec
+        return [one for one in spec.libraries if one.module in modules] if spec else []
+
+    def _names(self, nodes: Iterable[str]) -> str:
+        return listed(sorted(map(self._name_of, nodes)))

@@ -1,0 +1,1 @@
+"""What this machine has and uses: cores, memory, GPUs, its platform and its address."""

@@ -1,0 +1,1 @@
+"""The child processes of a node: workers, exporters, and deployments."""

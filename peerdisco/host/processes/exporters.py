@@ -1,0 +1,59 @@
+"""Starts exporters: the short-lived processes that make previews and downloads (`exporter/`)."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from peerdisco.host.processes.task_processes import worker_variables
+from peerdisco.spec.export_messages import FRAME_BYTES_MAX, LENGTH
+
+
+class HostExporter:
+    """The connection to one process."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+
+    async def send(self, frame: bytes) -> None:
+        with suppress(ConnectionError):  # `receive` tells that it has ended
+            self._writer.write(LENGTH.pack(len(frame)) + frame)
+            await self._writer.drain()
+
+    async def receive(self) -> bytes | None:
+        try:
+            (size,) = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))
+            return await self._reader.readexactly(size) if size <= FRAME_BYTES_MAX else None
+        except (asyncio.IncompleteReadError, ConnectionError):
+            return None
+
+
+@asynccontextmanager
+async def start_exporter(memory_bytes_max: int) -> AsyncIterator[HostExporter]:
+    """A process that is killed at the end of the block. Raises OSError."""
+    ours, theirs = socket.socketpair()
+    with ours:
+        with theirs:
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-P", "-m", "peerdisco.exporter"),
+                *(str(theirs.fileno()), str(memory_bytes_max)),
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.DEVNULL,
+                env=worker_variables(),
+                pass_fds=(theirs.fileno(),),
+                start_new_session=True,
+            )
+        try:
+            reader, writer = await asyncio.open_unix_connection(sock=ours, limit=1 << 20)
+            try:
+                yield HostExporter(reader, writer)
+            finally:
+                writer.transport.abort()
+        finally:
+            with suppress(ProcessLookupError):
+                process.kill()
+            await process.wait()

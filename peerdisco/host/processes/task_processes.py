@@ -1,0 +1,419 @@
+"""The node's end of task processes: requested from a parent process, each with its own socket.
+
+What a task prints comes through a pipe, so it arrives at once and survives the task. The other end
+is in `peerdisco/worker/process/`.
+
+The parent of all task processes adopts and kills orphans. If it is killed itself they survive, but
+still have the mark in their environment that it got from the node. The node kills these leftovers
+when it notices that, and before it starts a new parent (Linux only).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO
+
+from peerdisco.machine import Output
+from peerdisco.spec.resources import Variables
+from peerdisco.worker.foreign.user import WorkerUser
+from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, Request, send
+
+FRAME_BYTES_MAX = 64 * 1024 * 1024
+"""A longer frame means that the worker is broken."""
+
+WORKER = "peerdisco.worker"
+"""The module that the parent of all task processes runs."""
+
+READ_BYTES = 1 << 16
+READS_MAX = 64
+"""Maximum number of reads of a process's output before the loop runs something else."""
+
+NOT_FORKED = "" if sys.platform == "linux" else "processes cannot be forked safely on this system"
+
+MATHS_THREADS = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+)
+"""A task without `cpus` has one slot. Libraries that start a thread for each core when they are
+imported would use the cores of all other slots, and could not be forked."""
+
+OOM_COUNTERS = ("memory.events", "memory.oom_control")
+"""The files with a control group's counter, in version 2 and in version 1."""
+
+SCANS_MAX = 10
+"""Maximum number of scans, since a process may start another one just before it is killed."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Parent:
+    process: asyncio.subprocess.Process
+    control: socket.socket
+    log: IO[bytes]
+
+
+class HostProcesses:
+    """Starts processes through `python -m peerdisco.worker`, which it keeps running.
+
+    Args:
+        worker_user: Runs workers in other languages, if not the node's own user.
+        environment: The folder of a virtual environment to run in, instead of the node's own.
+    """
+
+    def __init__(
+        self, root: Path, worker_user: WorkerUser | None = None, environment: Path | None = None
+    ) -> None:
+        self._root = root
+        self._environment = environment
+        self._is_closed = False
+        self._worker_user = worker_user.variable() if worker_user else {}
+        self._parent: _Parent | None = None
+        self._starting = asyncio.Lock()
+        self._fresh: dict[str, dict[Variables, str]] = {}
+        """Why the processes of a job's pack, with these variables, cannot be forked."""
+        self._oom_kills = OomKills()
+
+    async def prepare(self) -> None:
+        await self._running_parent()
+
+    async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> HostProcess:
+        parent = await self._running_parent()
+        fresh = NOT_FORKED or self._fresh.get(pack, {}).get(variables, "")
+        frames, theirs = socket.socketpair()
+        frames.setblocking(False)
+        output, their_output = os.pipe()
+        status, their_status = os.pipe()
+        descriptors = Descriptors(theirs.detach(), their_output, their_status)
+        try:
+            send(parent.control, Request(pack, path, fresh, variables), descriptors)
+        except BaseException:
+            frames.close()
+            os.close(output)
+            os.close(status)
+            raise
+        finally:
+            descriptors.close()
+
+        def on_fresh(why: str) -> None:
+            self._fresh.setdefault(pack, {})[variables] = why
+
+        return HostProcess(frames, output, status, self._oom_kills, on_fresh)
+
+    def forget(self, pack: str) -> None:
+        self._fresh.pop(pack, None)
+        if self._parent is not None:
+            with contextlib.suppress(OSError):  # the parent is gone, and all its children
+                send(self._parent.control, Request(pack))
+
+    async def close(self) -> None:
+        self._is_closed = True
+        async with self._starting:
+            if (parent := self._parent) is not None:
+                self._parent = None
+                self._disconnect(parent)  # it exits, and kills all its children
+                parent.log.close()
+                await parent.process.wait()
+
+    async def _running_parent(self) -> _Parent:
+        async with self._starting:
+            if self._is_closed:
+                raise OSError("the parent process of its workers has been ended")
+            parent = self._parent
+            if parent is not None and parent.process.returncode is not None:
+                self._parent = None
+                self._disconnect(parent)
+                with parent.log:
+                    parent.log.seek(0)
+                    printed = parent.log.read().decode(errors="replace").strip()
+                parent = None
+                if printed:
+                    raise OSError(
+                        f"the parent process of all tasks exited: {printed.splitlines()[-1]}"
+                    )
+            if parent is None:
+                parent = self._parent = await self._start_parent()
+                # The parent never writes here, so a readable socket means that it has closed.
+                loop = asyncio.get_running_loop()
+                loop.add_reader(parent.control, self._on_parent_gone, parent)
+            return parent
+
+    def _on_parent_gone(self, parent: _Parent) -> None:
+        """Kill what its tasks had started now, since this node may never run another task."""
+        asyncio.get_running_loop().remove_reader(parent.control)
+        kill_leftovers(self._mark())
+
+    def _mark(self) -> dict[str, str]:
+        return mark_of(self._root, self._environment.name if self._environment else None)
+
+    @staticmethod
+    def _disconnect(parent: _Parent) -> None:
+        asyncio.get_running_loop().remove_reader(parent.control)
+        parent.control.close()
+
+    async def _start_parent(self) -> _Parent:
+        mark, environment = self._mark(), self._environment
+        kill_leftovers(mark)
+        control, theirs = socket.socketpair()
+        control.setblocking(False)
+        log = tempfile.TemporaryFile("ab+", dir=self._root, prefix="worker-")  # noqa: SIM115 - kept
+        try:
+            process = await asyncio.create_subprocess_exec(
+                environment / "bin/python" if environment else sys.executable,
+                "-m",
+                WORKER,
+                str(theirs.fileno()),
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=self._root,
+                env=worker_variables(environment) | mark | self._worker_user,
+                pass_fds=(theirs.fileno(),),
+                start_new_session=True,
+            )
+        except BaseException:
+            control.close()
+            log.close()
+            raise
+        finally:
+            theirs.close()
+        return _Parent(process, control, log)
+
+
+class HostProcess:
+    """One task process.
+
+    Args:
+        frames: The socket for messages.
+        output: The pipe of what it prints.
+        status: The pipe of its parent's reports about it; see `handover.py`.
+        on_fresh: Called with a reason when it cannot be forked.
+    """
+
+    def __init__(
+        self,
+        frames: socket.socket,
+        output: int,
+        status: int,
+        oom_kills: OomKills,
+        on_fresh: Callable[[str], object],
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._frames = frames
+        self._received = b""
+        self._output = output
+        self._printed: Output | None = None
+        self._status = status
+        self._partial_report = b""
+        self._on_fresh = on_fresh
+        self._pid = 0
+        self._is_unwanted = False
+        self._ended: asyncio.Future[int] = self._loop.create_future()
+        self._oom_kills = oom_kills
+        self._oom_kills_before = oom_kills.count()
+        os.set_blocking(output, False)
+        os.set_blocking(status, False)
+        self._loop.add_reader(status, self._read_status)
+
+    async def send(self, frame: bytes, output: Output) -> None:
+        if self._ended.done():
+            raise ConnectionResetError("the process has exited")
+        if self._printed is None:
+            self._loop.add_reader(self._output, self._read_output)
+        self._printed = output
+        await self._loop.sock_sendall(self._frames, len(frame).to_bytes(4, "big") + frame)
+
+    async def receive(self) -> bytes | None:
+        try:
+            size = int.from_bytes(await self._exactly(4), "big")
+            if size > FRAME_BYTES_MAX:
+                self.kill()
+                return None
+            return await self._exactly(size)
+        except ConnectionError:
+            return None
+        finally:
+            self._read_output()
+
+    def kill(self) -> None:
+        self._is_unwanted = True
+        if self._pid and not self._ended.done():
+            self._kill_group()
+
+    async def wait(self) -> int:
+        status = await asyncio.shield(self._ended)
+        self._frames.close()
+        return status
+
+    def ran_out_of_memory(self) -> bool:
+        is_killed = self._ended.done() and self._ended.result() == -signal.SIGKILL
+        return is_killed and self._oom_kills.count() > self._oom_kills_before
+
+    async def _exactly(self, size: int) -> bytes:
+        """The next bytes that it sends. Raises ConnectionError when there are no more."""
+        while len(self._received) < size:
+            if self._frames.fileno() < 0:
+                raise ConnectionResetError("the process was already waited for")
+            part = await self._loop.sock_recv(self._frames, max(READ_BYTES, size))
+            if not part:
+                raise ConnectionResetError("the process has exited")
+            self._received += part
+        data, self._received = self._received[:size], self._received[size:]
+        return data
+
+    def _read_output(self) -> None:
+        """Forward what was printed."""
+        if self._printed is None or self._output < 0:
+            return
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(READS_MAX):
+                data = os.read(self._output, READ_BYTES)
+                if not data:
+                    self._loop.remove_reader(self._output)
+                    return
+                self._printed.write(data)
+
+    def _read_status(self) -> None:
+        """Read the parent's reports; the end of that pipe means that the process has ended."""
+        data = os.read(self._status, 4096)
+        *lines, self._partial_report = (self._partial_report + data).split(b"\n")
+        for line in lines:
+            word, _, rest = line.decode().partition(" ")
+            if word == "started":
+                self._pid = int(rest)
+                if self._is_unwanted:
+                    self._kill_group()
+            elif word == "fresh":
+                self._on_fresh(rest)
+            elif word == "ended":
+                self._end(int(rest))
+        if not data and not self._ended.done():
+            self._end(-signal.SIGKILL)  # its parent died, which killed it
+
+    def _end(self, status: int) -> None:
+        self._ended.set_result(status)
+        if self._pid:
+            self._kill_group()  # whatever it started ends with it
+        self._read_output()
+        if self._printed is not None:
+            self._loop.remove_reader(self._output)
+        self._loop.remove_reader(self._status)
+        os.close(self._output)
+        os.close(self._status)
+        self._output = -1
+
+    def _kill_group(self) -> None:
+        # A task that ran `sudo` may leave a process that only root can end.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            try:
+                os.killpg(self._pid, signal.SIGKILL)
+            except ProcessLookupError:
+                if not self._ended.done():  # it has not made its process group yet
+                    os.kill(self._pid, signal.SIGKILL)
+
+
+def worker_variables(environment: Path | None = None) -> dict[str, str]:
+    """This process's environment, in which the worker finds the same peerdisco.
+
+    In a virtual `environment`, which has that itself, it finds nothing else of the node's.
+    """
+    packages = str(Path(__file__).parents[3])
+    known = os.environ.get("PYTHONPATH", "")
+    paths = [packages, *(path for path in known.split(os.pathsep) if path and path != packages)]
+    variables = {
+        **dict.fromkeys(MATHS_THREADS, "1"),
+        # Arrow's allocator would reserve 1 GB at once, which counts against a job's `memory`.
+        "MIMALLOC_ARENA_RESERVE": "32M",
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join(paths),
+        # A partition function may call `hash`, which must agree for a string in every worker.
+        "PYTHONHASHSEED": "0",
+    }
+    if environment is not None:
+        for name in ("PYTHONPATH", "PYTHONHOME", "PYTHONPYCACHEPREFIX"):
+            variables.pop(name, None)
+        variables["PATH"] = os.pathsep.join([str(environment / "bin"), *os.get_exec_path()])
+        variables["VIRTUAL_ENV"] = str(environment)
+    return variables
+
+
+class OomKills:
+    """Counts out-of-memory kills in this process's control group, or else on the whole machine.
+
+    Args:
+        proc: The mount point of procfs.
+        groups: The mount point of control groups.
+    """
+
+    def __init__(self, proc: Path = Path("/proc"), groups: Path = Path("/sys/fs/cgroup")) -> None:
+        self._file = next(
+            (file for file in _oom_counter_files(proc, groups) if _oom_count(file) is not None),
+            proc / "vmstat",
+        )
+
+    def count(self) -> int:
+        """The number of kills so far; 0 where the system does not report it."""
+        return _oom_count(self._file) or 0
+
+
+def _oom_counter_files(proc: Path, groups: Path) -> list[Path]:
+    """Where the counter may be: below the group's own path, or at the root in a container."""
+    found = []
+    for line in _text(proc / "self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if controllers in ("", "memory"):
+            root = groups / controllers
+            name = OOM_COUNTERS[controllers == "memory"]
+            found += [root / path.lstrip("/") / name, root / name]
+    return found
+
+
+def _oom_count(file: Path) -> int | None:
+    for line in _text(file).splitlines():
+        name, _, value = line.partition(" ")
+        if name == "oom_kill":
+            return int(value)
+    return None
+
+
+def _text(file: Path) -> str:
+    try:
+        return file.read_text()
+    except OSError:
+        return ""
+
+
+def mark_of(root: Path, part: str | None = None) -> dict[str, str]:
+    """The environment variable that marks a node's task processes and their descendants.
+
+    It identifies the node's data directory, whatever path leads to it. The processes of an
+    environment, and those of builds, are each a `part` with a mark of its own.
+    """
+    status = root.stat()
+    node = f"{status.st_dev}:{status.st_ino}"
+    return {OWNER_VARIABLE: node if part is None else f"{node}/{part}"}
+
+
+def kill_leftovers(mark: dict[str, str], *, is_prefix: bool = False) -> None:
+    """Kill all processes with that mark. Call it only while no parent of tasks is running."""
+    [wanted] = [f"\0{name}={value}".encode() for name, value in mark.items()]
+    wanted += b"" if is_prefix else b"\0"
+    for _ in range(SCANS_MAX):
+        found = False
+        for entry in Path("/proc").glob("[0-9]*"):
+            # It may have ended meanwhile, or belong to another user.
+            with contextlib.suppress(OSError):
+                if wanted in b"\0" + (entry / "environ").read_bytes():
+                    os.kill(int(entry.name), signal.SIGKILL)
+                    found = True
+        if not found:
+            break

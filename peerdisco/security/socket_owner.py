@@ -1,0 +1,112 @@
+"""Finds the user at the other end of a local connection, on Linux.
+
+`sock_diag(7)` finds the client's socket by its two addresses. That takes some 50 microseconds
+however many connections there are; with 20,000 of them, /proc/net/tcp takes 100 milliseconds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import socket
+import struct
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from peerdisco.config import LOOPBACK
+from peerdisco_common.addresses import Address
+
+_SOCK_DIAG = 4
+_BY_FAMILY, _REQUEST, _ALL_STATES = 20, 1, 0xFFFFFFFF
+_HEADER = struct.Struct("=IHHII")
+"""Length, type, flags, number and sender of a netlink message."""
+_WANTED = struct.Struct("=BBxxI")
+"""Family, protocol and states."""
+_ENDS = struct.Struct("!HH16s16s12s")
+"""Ports and addresses, the socket's own first; an interface, and a cookie."""
+_ANY = bytes(4) + b"\xff" * 8
+_FOUND = struct.Struct("=BBxx48x12xII")
+"""Family, state, user and inode."""
+_ESTABLISHED = 1
+_EVERYBODY = ["0", "0", "4294967295"]
+"""The user map of a process outside user namespaces."""
+
+
+class SocketOwners:
+    """Finds the users of connections. It keeps its netlink socket, as descriptors may run out.
+
+    Raises nothing: without such a socket, as on other systems than Linux, all users are unknown.
+
+    Args:
+        trusted_users: Users who count as this process's own.
+    """
+
+    def __init__(self, *trusted_users: int) -> None:
+        self._trusted_users = trusted_users
+        self._kernel: socket.socket | None = None
+        self._sequence = 0
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):
+                self._kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG)
+
+    def close(self) -> None:
+        """Close the netlink socket."""
+        if self._kernel is not None:
+            self._kernel.close()
+
+    def from_own_user(self, client: Address, server: Address) -> bool:
+        """Whether the client of a connection runs as the user of this process, or as root.
+
+        False when that is unknown, as for a client in another network namespace, or one that has
+        disconnected. A program that runs as another user, as by `sudo`, counts as that user's.
+        """
+        if self._kernel is None:
+            return False
+        try:
+            user = self._user_of(self._kernel, client, server)
+        except OSError:
+            return False
+        return user in (0, os.geteuid(), *self._trusted_users) and user != _overflow_uid()
+
+    def _user_of(self, kernel: socket.socket, client: Address, server: Address) -> int | None:
+        """The user of the client's socket; None when it is closed."""
+        self._sequence = (self._sequence + 1) % (1 << 32)
+        family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
+        ends = [socket.inet_pton(family, host.partition("%")[0]) for host, _ in (client, server)]
+        size = _HEADER.size + _WANTED.size + _ENDS.size
+        kernel.send(
+            _HEADER.pack(size, _BY_FAMILY, _REQUEST, self._sequence, 0)
+            + _WANTED.pack(family, socket.IPPROTO_TCP, _ALL_STATES)
+            + _ENDS.pack(client[1], server[1], *ends, _ANY)
+        )
+        while True:
+            response = kernel.recv(4096, socket.MSG_DONTWAIT)  # queued before `send` returned
+            _, kind, _, number, _ = _HEADER.unpack_from(response)
+            if number == self._sequence:
+                break
+        if kind != _BY_FAMILY:
+            return None
+        _, state, user, inode = _FOUND.unpack_from(response, _HEADER.size)
+        return user if state == _ESTABLISHED and inode else None
+
+
+def kernel_reports_users(from_own_user: Callable[[Address, Address], bool]) -> bool:
+    """Whether the kernel reports the user of a connection: not on all systems and containers."""
+    try:
+        with (
+            socket.create_server((LOOPBACK, 0)) as server,
+            socket.create_connection(server.getsockname()) as client,
+        ):
+            return from_own_user(client.getsockname(), client.getpeername())
+    except OSError:
+        return False
+
+
+@functools.cache
+def _overflow_uid() -> int | None:
+    """The overflow id, which stands for unmapped users; see user_namespaces(7)."""
+    if Path("/proc/self/uid_map").read_text().split() == _EVERYBODY:
+        return None
+    return int(Path("/proc/sys/kernel/overflowuid").read_text())

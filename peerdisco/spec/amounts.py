@@ -1,0 +1,132 @@
+"""The checks of job options that are numbers or resources; see `Check` in `job_options.py`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from peerdisco.messages import GPU
+from peerdisco.spec.resources import CPUS_MAX, GPUS_MAX, checked_labels
+from peerdisco_common.sizes import parse_size
+
+PRIORITY_MAX = 1000
+MEMORY_BYTES_MIN = 64 << 20
+"""Python and its libraries alone need about this much."""
+SPLIT_BYTES_MIN = 1 << 10
+DAY_S = 86_400
+RETENTION_DAYS_MAX = 365
+
+
+class BadOption(ValueError):
+    """An option has an invalid value. The message names the option."""
+
+
+def integer(name: str, value: Any, minimum: int, maximum: float = math.inf) -> Any:
+    """An integer within limits."""
+    if not is_integer(value) or not minimum <= value <= maximum:
+        limits = f"from {minimum} to {maximum}" if maximum < math.inf else f"of {minimum} or more"
+        raise BadOption(f"{name} must be an integer {limits}; got {value!r:.100}")
+    return value
+
+
+def priority(name: str, value: Any) -> Any:
+    """A priority; None for the default."""
+    return integer(name, value, -PRIORITY_MAX, PRIORITY_MAX) or None
+
+
+def seconds(name: str, value: Any) -> float:
+    """Seconds; 0 for no limit."""
+    if not _is_number(value) or not value > 0:
+        raise BadOption(
+            f"{name} must be a number of seconds above 0, or math.inf for no limit; "
+            f"got {value!r:.100}"
+        )
+    return 0.0 if value == math.inf else float(value)
+
+
+def retention(name: str, value: Any) -> float:
+    """Seconds for which something stays; 0 for not at all."""
+    if not _is_number(value) or not 0 <= value <= RETENTION_DAYS_MAX * DAY_S:
+        raise BadOption(
+            f"{name} must be a number of seconds from 0 to {RETENTION_DAYS_MAX * DAY_S} "
+            f"({RETENTION_DAYS_MAX} days); got {value!r:.100}"
+        )
+    return float(value)
+
+
+def share(name: str, value: Any) -> float:
+    """A share below 1."""
+    if not _is_number(value) or not 0 <= value < 1:
+        raise BadOption(
+            f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
+        )
+    return float(value)
+
+
+def memory(name: str, value: Any) -> Any:
+    """Bytes, from a number or a text such as `512M`; 0 for no limit."""
+    size: Any = parse_size(value) if isinstance(value, str) else value
+    if size == math.inf:
+        return 0
+    if not is_integer(size) or size < MEMORY_BYTES_MIN:
+        raise BadOption(
+            f"{name} must be a number of bytes or a size such as '2G', at least "
+            f"{MEMORY_BYTES_MIN >> 20}M; got {value!r:.100}"
+        )
+    return size
+
+
+def split_size(name: str, value: Any) -> Any:
+    """Bytes, from a number or a text; 0 for whole files."""
+    size: Any = parse_size(value) if isinstance(value, str) else value
+    if not is_integer(size) or size < 0 or 0 < size < SPLIT_BYTES_MIN:
+        raise BadOption(
+            f"{name} must be 0, a number of bytes or a size such as '64M', at least "
+            f"{SPLIT_BYTES_MIN >> 10}K; got {value!r:.100}"
+        )
+    return size
+
+
+def cpus(name: str, value: Any) -> Any:
+    """A number of slots."""
+    return integer(name, value, 1, CPUS_MAX)
+
+
+def gpus(name: str, value: Any) -> int:
+    """Thousandths of a device, rounded down so that three thirds fit one."""
+    if _is_number(value) and 0 <= value <= GPUS_MAX:
+        if value == int(value):
+            return int(value) * GPU
+        if 1 / GPU <= value < 1:
+            return min(GPU - 1, int(round(value * GPU, 6)))
+    raise BadOption(
+        f"{name} must be a whole number of devices up to {GPUS_MAX}, or a fraction of one from "
+        f"{1 / GPU} on, such as 0.25; got {value!r:.100}"
+    )
+
+
+def labels(name: str, value: Any) -> tuple[str, ...]:
+    """Labels, from a list, a mapping from names to values, or a text with commas between."""
+    if isinstance(value, Mapping) and all(isinstance(one, str) for one in value.values()):
+        value = [f"{key}={one}" for key, one in value.items()]
+    is_list = isinstance(value, list | tuple | set | frozenset) and all(
+        isinstance(one, str) for one in value
+    )
+    if not is_list and not isinstance(value, str):
+        raise BadOption(
+            f"{name} must be a list of strings, such as ['ssd', 'gpu=a100']; got {value!r:.100}"
+        )
+    try:
+        return tuple(sorted(checked_labels(value)))
+    except ValueError as error:
+        raise BadOption(f"invalid {name}: {error}") from None
+
+
+def is_integer(value: object) -> bool:
+    """Whether it is an int, and no bool."""
+    return isinstance(value, int) and not isinstance(value, bool)
+
+
+def _is_number(value: object) -> bool:
+    return is_integer(value) or isinstance(value, float)

@@ -1,0 +1,14 @@
+"""The names of jobs, which clients and nodes make in the same way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from peerdisco_common.rest.disco_urls import stamp
+
+PREFIX_CHARACTERS_MAX = 100
+
+
+def job_name(prefix: str, now: float, entropy: Callable[[int], bytes]) -> str:
+    """`<prefix>@<hex>:<hex>:<hex>`: the time of submission, as in Disco, then random digits."""
+    return f"{prefix}@{stamp(now).replace('-', ':')}{entropy(4).hex()}"

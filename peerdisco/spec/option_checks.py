@@ -1,0 +1,354 @@
+"""The checks of the options in `job_options.py`; those of numbers are in `amounts.py`."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping
+from importlib import import_module
+from inspect import isasyncgenfunction, iscoroutinefunction
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from peerdisco.spec import amounts
+from peerdisco.spec.amounts import BadOption
+from peerdisco.spec.written_output import FORMATS, shown
+from peerdisco_common.urls import FILE, TAG, is_foreign, split_token, tag_name
+
+NOT_ASYNC = (
+    "is an `async def`, which tasks do not await: make it a plain function that calls asyncio.run "
+    "(checked everywhere since 0.3.0)"
+)
+
+BYTES = "bytes"
+"""As a job's encoding: lines of files are not decoded."""
+TOTAL = "total"
+"""As a job's `sort`: its results are sorted as a whole."""
+AUTO = "auto"
+"""As a job's `partitions`: its reduces are sized by the data."""
+FILES_DIRECTORY = "lib"
+"""Where tasks find the `required_files` that are given as a list, in their working directory."""
+SAME = "same"
+"""As a job's `packages`: the client's versions of what it imports."""
+SCRIPT = "script"
+"""As a job's `packages`: those in the header of the running program."""
+INPUT_NAME_CHARACTERS_MAX = 100
+_PACKAGE_FILES = (".txt", ".in", ".toml", ".lock")
+
+Check = Callable[[str, Any], Any]
+"""Takes an option's name and a value other than None. Returns the value in its canonical form, or
+None if it means that the option is not set. Raises BadOption."""
+
+
+def switch(_name: str, value: Any) -> bool | None:
+    """True, or not set."""
+    return True if value else None
+
+
+def boolean(name: str, value: Any) -> bool:
+    """True or False, and nothing that only counts as such."""
+    if not isinstance(value, bool):
+        raise BadOption(f"{name} must be True, False or None; got {value!r:.100}")
+    return value
+
+
+def truth(text: str) -> bool:
+    """The value of a flag that can turn something on or off. Raises ValueError."""
+    if text.lower() not in ("true", "false"):
+        raise ValueError(f"{text!r} is neither true nor false")
+    return text.lower() == "true"
+
+
+def unless_empty(check: Check) -> Check:
+    """A check for which an empty value, or 0, means that the option is not set."""
+    return lambda name, value: check(name, value) if value else None
+
+
+def unless_zero(check: Check) -> Check:
+    """A check whose result 0, or an empty one, means that the option is not set."""
+    return lambda name, value: check(name, value) or None
+
+
+def one_function(name: str, value: Any) -> Any:
+    """A function that is no `async def`."""
+    if not callable(value):
+        raise BadOption(f"{name} must be a function; got {value!r:.100}")
+    check_not_async(name, value)
+    return value
+
+
+def check_not_async(name: str, function: Any) -> None:
+    """Raises BadOption for an `async def`."""
+    if iscoroutinefunction(function) or isasyncgenfunction(function):
+        raise BadOption(f"{name} {NOT_ASYNC}")
+
+
+def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
+    """A chain of streams; a single function is a chain, too. Raises BadOption."""
+    chain = streams if isinstance(streams, list | tuple) else (streams,)
+    if not all(map(callable, chain)):
+        raise BadOption(f"{name} must be a list of functions; got {streams!r:.100}")
+    for stream in chain:
+        check_not_async(name, stream)
+    return tuple(chain)
+
+
+def named_inputs(name: str, inputs: Any) -> dict[str, Any]:
+    """Inputs by their names."""
+    if not isinstance(inputs, Mapping) or not inputs:
+        raise BadOption(
+            f"{name} must map names to inputs, as in {{'orders': 'orders.csv'}}; got "
+            f"{inputs!r:.100}. For inputs without names, use input"
+        )
+    for one in inputs:
+        is_text = isinstance(one, str) and one.isprintable()
+        if not is_text or not 0 < len(one) <= INPUT_NAME_CHARACTERS_MAX:
+            raise BadOption(
+                f"invalid name of an input, {one!r:.100}: use 1-{INPUT_NAME_CHARACTERS_MAX} "
+                "printable characters"
+            )
+    return dict(inputs)
+
+
+def partitions(name: str, value: Any) -> Any:
+    """A number of partitions, or `AUTO`."""
+    if isinstance(value, str) and value == AUTO:
+        return AUTO
+    if not amounts.is_integer(value) or value < 0:
+        raise BadOption(f"{name} must be an integer, {AUTO!r} or None; got {value!r}")
+    return value
+
+
+def sort_kind(text: str) -> bool | str:
+    """The value of `--sort`. Raises ValueError."""
+    kinds: dict[str, bool | str] = {"true": True, "false": False, TOTAL: TOTAL}
+    if text.lower() not in kinds:
+        raise ValueError(f"{text!r} is none of {', '.join(kinds)}")
+    return kinds[text.lower()]
+
+
+def number_or_auto(text: str) -> int | str:
+    """The value of `--partitions`. Raises ValueError."""
+    if text.lower() == AUTO:
+        return AUTO
+    if not text.isdecimal():
+        raise ValueError(f"{text!r} is neither a number from 0 on nor {AUTO}")
+    return int(text)
+
+
+def encoding(_name: str, value: Any) -> Any:
+    """A text encoding, or `BYTES`."""
+    try:
+        if value == BYTES or (isinstance(value, str) and "".encode(value) is not None):
+            return value
+    except LookupError:
+        pass
+    raise BadOption(
+        f"unknown text encoding {value!r}: use one that Python supports, such as 'latin-1'"
+    )
+
+
+def string(name: str, value: Any) -> str:
+    """Any string."""
+    if not isinstance(value, str):
+        raise BadOption(f"{name} must be a string; got {value!r:.100}")
+    return value
+
+
+def cache(name: str, value: Any) -> bool | str | None:
+    """True, or a word that stands in for the code."""
+    if not isinstance(value, bool) and not (isinstance(value, str) and value.strip()):
+        raise BadOption(f"{name} must be True, False or a word such as 'v3'; got {value!r:.100}")
+    switches = ("true", "false", "yes", "no", "on", "off", "1", "0", "none")
+    if isinstance(value, str) and value.strip().lower() in switches:
+        raise BadOption(
+            f"{name}={value!r} would be a word that stands in for the code, so that changes to it "
+            "go unnoticed: pass True, False or a word such as 'v3'"
+        )
+    return str(value) if isinstance(value, str) else value or None
+
+
+def cache_word(text: str) -> bool | str:
+    """The value of `--cache`, which must not swallow the argument after it. Raises ValueError."""
+    if text.lower() in ("true", "false"):
+        return truth(text)
+    if not re.fullmatch(r"\w[\w.+-]*(?<!\.py)", text) or os.path.isfile(text):
+        raise ValueError(
+            f"{text!r} looks like a program or an input, not a word such as v3: put --cache last"
+        )
+    return text
+
+
+def job_name(name: str, value: Any) -> str:
+    """The name of a job, from itself or from the object that stands for it."""
+    text = value if isinstance(value, str | os.PathLike) else getattr(value, "name", None)
+    if not isinstance(text, str) or not text:
+        raise BadOption(f"{name} must be a job, or the name of one; got {value!r:.100}")
+    return text
+
+
+def runner(name: str, value: Any) -> Any:
+    """The name of a runner."""
+    if value != "inline":
+        raise BadOption(f"{name} must be 'inline' or None; got {value!r:.100}")
+    return value
+
+
+def required_files(name: str, files: Any) -> dict[str, bytes]:
+    """Contents by their paths in the working directory of a task."""
+    if isinstance(files, Mapping):
+        for path, content in files.items():
+            parts = PurePosixPath(path).parts if isinstance(path, str) else ()
+            if not parts or parts[0] == "/" or ".." in parts or not isinstance(content, bytes):
+                raise BadOption(f"{name} must map relative paths to bytes; got {path!r:.100}")
+        return dict(files)
+    try:
+        paths = list(map(Path, [files] if isinstance(files, str | os.PathLike) else files))
+        found = {f"{FILES_DIRECTORY}/{path.name}": path.read_bytes() for path in paths}
+    except TypeError:
+        raise BadOption(
+            f"{name} must be a list of files or a mapping; got {files!r:.100}"
+        ) from None
+    except OSError as error:
+        raise BadOption(f"cannot read {error.filename}, one of {name}: {error.strerror}") from None
+    if len(found) < len(set(paths)):
+        raise BadOption(f"two of {name} have the same name: map paths to contents instead")
+    return found
+
+
+def required_modules(name: str, modules: Any) -> tuple[str, ...]:
+    """Names of modules that can be imported."""
+    names = [modules] if isinstance(modules, str) else list(modules)
+    if not all(isinstance(module, str) for module in names):
+        raise BadOption(f"{name} must be a list of names of modules; got {modules!r:.100}")
+    for module in names:
+        try:
+            import_module(module)
+        except Exception as error:
+            raise BadOption(f"cannot import {module}, one of {name}: {error}") from error
+    return tuple(names)
+
+
+def scheme_openers(name: str, schemes: Any) -> dict[str, Callable[..., Any]]:
+    """Functions by the schemes of the URLs that they open."""
+    if not isinstance(schemes, Mapping) or not all(map(callable, schemes.values())):
+        raise BadOption(f"{name} must map schemes of URLs to functions; got {schemes!r:.100}")
+    return dict(schemes)
+
+
+def output_url(name: str, value: Any) -> str:
+    """The URL of a tag or a folder that tasks can write."""
+    url = string(name, os.fspath(value) if isinstance(value, os.PathLike) else value)
+    if split_token(url)[1] is not None:
+        raise BadOption(f"{name} cannot have a tag's token, since every user can read a job")
+    if url.startswith(TAG) and not re.fullmatch(
+        r"(?!disco:)[\w@:-]{1,511}", tag_name(url), re.ASCII
+    ):
+        raise BadOption(
+            f"invalid {name} {shown(url)!r:.100}: a tag's name has A-Z a-z 0-9 _ - @ : and does "
+            "not begin with disco:"
+        )
+    if not (url.startswith((TAG, f"{FILE}/")) or is_foreign(url)):
+        raise BadOption(
+            f"{name} must be tag://name, file:///folder if all nodes share that, or a URL such as "
+            f"s3://bucket/folder; got {shown(url)!r:.100}. For a file on this machine, "
+            "leave it out, and redirect what the command prints or use result().save() in Python"
+        )
+    return url
+
+
+def output_format(name: str, value: Any) -> Any:
+    """One of `FORMATS`."""
+    if not isinstance(value, str) or value not in FORMATS:
+        raise BadOption(f"{name} must be one of {', '.join(FORMATS)}; got {value!r:.100}")
+    return value
+
+
+def columns(name: str, value: Any) -> list[str]:
+    """Unique names, from a list or a text with commas between."""
+    names = [one.strip() for one in value.split(",")] if isinstance(value, str) else value
+    names = list(names) if isinstance(names, Iterable) else []
+    if not names or not all(one and isinstance(one, str) for one in names):
+        raise BadOption(f"{name} must be a list of names; got {value!r:.100}")
+    if len(set(names)) < len(names):
+        raise BadOption(f"{name} must be unique names; got {value!r:.100}")
+    return names
+
+
+def entry_count(name: str, value: Any) -> Any:
+    """A number of entries."""
+    if not amounts.is_integer(value) or value < 0:
+        raise BadOption(f"{name} must be a number of entries; got {value!r:.100}")
+    return value
+
+
+def exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
+    """One exception class or several, as a tuple."""
+    classes = tuple(value) if isinstance(value, Iterable) else (value,)
+    if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
+        raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
+    return classes
+
+
+def packages(name: str, value: Any) -> str | tuple[str, ...]:
+    """A keyword, the absolute path of a file, or requirements. Errors show no credentials."""
+    if isinstance(value, str) and value in (SAME, SCRIPT):
+        return value
+    if isinstance(value, str | os.PathLike):
+        if os.path.isfile(value):
+            path = os.path.abspath(value)
+            return (path,) if path.endswith((".whl", ".tar.gz", ".zip")) else path
+        which = "such file" if "://" in str(value) else f"file {str(value)!r:.200}"
+        problem = f"there is no {which}"
+    elif isinstance(value, list | tuple | set | frozenset):
+        lines = [os.path.abspath(one) if isinstance(one, os.PathLike) else one for one in value]
+        if all(isinstance(one, str) and one.strip() and one.isprintable() for one in lines):
+            _refuse_misplaced(name, lines)
+            return tuple(sorted(lines) if isinstance(value, set | frozenset) else lines)
+        problem = "each item must be one line of text, or a path"
+    else:
+        problem = f"got {type(value).__name__}"
+    raise BadOption(
+        f"{name} must be a list of requirements such as ['numpy>=2'], a requirements or lock file, "
+        f"{SCRIPT!r} or {SAME!r}; {problem}"
+    )
+
+
+def _refuse_misplaced(name: str, lines: list[str]) -> None:
+    """An index may have a stranger's project of such a name, and building it would run its code."""
+    for line in map(str.strip, lines):
+        is_file = line.endswith(_PACKAGE_FILES) or (line.endswith(".py") and os.path.isfile(line))
+        if line.lower() in (SAME, SCRIPT):
+            raise BadOption(
+                f"{name} has {line!r} in a list; did you mean {name}={line.lower()!r}? For a "
+                f"project of that name, write '{line}>=0'"
+            )
+        if is_file and not line.startswith("-") and not re.search(r"://|\s#", line):
+            raise BadOption(
+                f"{name} has the file {line!r} in a list; did you mean {name}={line!r}? Among "
+                "other requirements, a requirements file is '-r FILE'"
+            )
+
+
+def packages_flag(text: str) -> str | list[str]:
+    """The value of `--packages`: as the option, but requirements have commas between them."""
+    looks_like_file = text.endswith((*_PACKAGE_FILES, ".py")) and "," not in text
+    if text in (SAME, SCRIPT) or looks_like_file or os.path.isfile(text):
+        return text
+    # Not at the commas in `a>=1,<3` and `a[b,c]`.
+    return [one.strip() for one in re.split(r",(?!\s*[<>=!~]|[^\[]*\])", text) if one.strip()]
+
+
+def wheels(name: str, value: Any) -> bool | str:
+    """True, False, or the absolute path of a folder."""
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, str | os.PathLike) and os.path.isdir(value):
+        return os.path.abspath(value)
+    got = "a URL" if "://" in str(value) else f"{value!r:.100}"
+    raise BadOption(f"{name} must be True, False or a folder that exists; got {got}")
+
+
+def wheels_flag(text: str) -> bool | str:
+    """The value of `--wheels`."""
+    return {"true": True, "false": False}.get(text.lower(), text)

@@ -1,0 +1,125 @@
+"""The output that a job's tasks write: formats, names, and what its stages pass on. Pure.
+
+The last of the job's own stages writes *parts*: as blobs for a tag, or to a hidden place in a
+folder. Each task also writes a *manifest*, which names its parts and their columns. One more stage,
+`COMMIT`, has a single task that reads the manifests and gives all parts one schema. It moves them
+into the folder; a tag is replaced by the coordinator, when the job has ended.
+
+Next: `worker/output/`, `coordination/state/output_stage.py` and
+`coordination/leader/output_tag.py`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from hashlib import blake2b
+from urllib.parse import unquote
+
+from peerdisco.messages import Input, JobSpec
+from peerdisco_common.urls import TAG
+
+PARQUET = "parquet"
+FORMATS = {"text": "txt", "csv": "csv", "jsonl": "jsonl", PARQUET: "parquet"}
+"""The extension of each format's files."""
+EXTENSIONS = {extension: form for form, extension in FORMATS.items()} | {
+    "text": "text",
+    "ndjson": "jsonl",
+}
+"""The format of each file extension. In the name of a tag, @ stands for the dot."""
+
+COMMIT = "commit"
+MANIFEST = 0
+"""The label of a manifest, and of the job's result. That of a part is a checksum of its columns."""
+SUCCESS = "_SUCCESS"
+"""Lists the parts of a folder, a name on each line."""
+TEMPORARY = "_temporary"
+"""Has the parts of a folder until they are committed."""
+DIGITS_MIN = 5
+
+_PART = re.compile(r"part-[0-9]{5,}-[0-9a-f]{8}\.(txt|csv|jsonl|parquet)")
+_MARK = re.compile(r"[0-9a-f]{8}")
+_LOGIN = re.compile(r"(?<=://)(?:[^/]*|[^/:]*:[^@]*)@")
+_QUERY = re.compile(r"\?.*?(?=::|$)")
+
+
+def is_commit(spec: JobSpec, stage: int) -> bool:
+    """Whether a stage is the one that commits a job's output."""
+    return bool(spec.output) and stage == len(spec.stages) - 1
+
+
+def is_writing(spec: JobSpec, stage: int) -> bool:
+    """Whether the tasks of a stage write a job's output."""
+    return is_commit(spec, stage + 1)
+
+
+def commit_inputs(written: Sequence[Input]) -> list[Input]:
+    """What the commit reads of the outputs before it: parts only if their columns differ."""
+    kinds = {one.label for one in written} - {MANIFEST}
+    return [one for one in written if one.label == MANIFEST or len(kinds) > 1]
+
+
+def final_parts(written: Sequence[Input], committed: Sequence[Input]) -> list[Input]:
+    """The parts for a tag: those that the commit has made instead, or else those of the tasks."""
+    replaced = [one for one in committed if one.label != MANIFEST]
+    return replaced or [one for one in written if one.label != MANIFEST]
+
+
+def part_names(job: str, form: str, count: int) -> list[str]:
+    """Names that sort in the order of the parts, and differ from those of other jobs."""
+    digits = max(DIGITS_MIN, len(str(count - 1)))
+    end = f"{mark_of(job)}.{FORMATS[form]}"
+    return [f"part-{number:0{digits}}-{end}" for number in range(count)]
+
+
+def mark_of(job: str) -> str:
+    """What the names of a job's files have in common."""
+    return blake2b(job.encode(), digest_size=4).hexdigest()
+
+
+def is_mark(name: str) -> bool:
+    """Whether a name in `TEMPORARY` is that of some job's folder. Spark has its own there."""
+    return _MARK.fullmatch(name) is not None
+
+
+def is_part(name: str) -> bool:
+    """Whether a file's name is that of a part that some job has written."""
+    return _PART.fullmatch(name) is not None
+
+
+def is_later_part(name: str) -> bool:
+    """Whether it is that of a part after a job's first one."""
+    return is_part(name) and int(name.split("-")[1]) > 0
+
+
+def is_tag(output: str) -> bool:
+    """Whether an output is a tag rather than a folder."""
+    return output.startswith(TAG)
+
+
+def is_folder(output: str) -> bool:
+    """Whether a job has an output, and that is a folder."""
+    return bool(output) and not is_tag(output)
+
+
+def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
+    """The jobs whose parts in its folder a job may take over."""
+    reuse = spec.reuse
+    if reuse is None or not is_folder(spec.output) or reuse.resumed_stages < len(spec.stages) - 1:
+        return ()
+    return (reuse.resumes, *reuse.earlier)
+
+
+def shown(url: str) -> str:
+    """A URL without its login and its query, which may be credentials."""
+    return url if is_tag(url) else _QUERY.sub("", _LOGIN.sub("", url))
+
+
+def without_credentials(text: str, url: str) -> str:
+    """A message without the credentials of a URL, which a library may have put into it."""
+    logins = (login.removesuffix("@").split(":", 1)[-1] for login in _LOGIN.findall(url))
+    pairs = (pair for query in _QUERY.findall(url) for pair in query[1:].split("&"))
+    text = text.replace(url, shown(url))
+    for secret in filter(None, (*logins, *(pair.split("=", 1)[-1] for pair in pairs))):
+        text = text.replace(secret, "***").replace(unquote(secret), "***")
+    return text

@@ -1,0 +1,1 @@
+"""From the inputs of a task to the records that its function gets."""

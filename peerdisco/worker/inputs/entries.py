@@ -1,0 +1,503 @@
+"""From the inputs of a task to the entries that its function sees, counted on the way.
+
+What a map function gets, as an entry:
+
+- of a text, also of one that is compressed or in a chunk, each line as `str` *with* its newline;
+  `dataflow/texts/decoding.py` describes encodings, line ends and bytes that do not decode;
+- of a job with `encoding="bytes"`, each line as bytes, as it is in the file;
+- of a `raw://` input, its whole text, without a newline;
+- of a result of another job, each record as a (key, value) pair;
+- of a stream in Disco's format, each record as it is, strings of Python 2 as `str`;
+- of a chunk that a reader made, each record as that yielded it;
+- of a job with `map_reader(fd, size, url[, params])`, whatever that yields. `fd` is a binary file:
+  the text in a chunk or in a compressed file, the bytes of any other, such as an archive. In a job
+  with an `encoding` it is UTF-8. `size` is that of `fd`, and `url` the name of the file
+  if it has one. `chain_reader` gets chunks as they are.
+
+A reduce function gets the records of the stage before it. If it is the first stage itself, it gets
+entries as above, with `reduce_reader` in place of `map_reader`.
+
+Counting runs no Python code per entry: `itertools.repeat` counts how often it was called.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from itertools import chain, compress, islice, repeat, takewhile
+from operator import length_hint
+from typing import IO, TYPE_CHECKING, Any, BinaryIO
+
+from peerdisco.dataflow.batches import (
+    batches_in,
+    read_batches,
+    read_stored,
+    read_tables,
+    table_of,
+    tables_of,
+)
+from peerdisco.dataflow.collect import CHUNK_RECORDS, columns
+from peerdisco.dataflow.columns import ColumnOrder
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.formats import (
+    PLAIN,
+    RECORD_STREAM,
+    TABLE_STREAM,
+    TEXT_CHUNK,
+    FileFormat,
+    ReadOptions,
+    identify,
+)
+from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of, needs_size
+from peerdisco.dataflow.record_stream import BATCH_BYTES_TARGET, MAGIC, Batch, joined_batches
+from peerdisco.dataflow.snapshot_records import take_chunk
+from peerdisco.dataflow.texts.compression import is_damage, wants_compressed
+from peerdisco.dataflow.texts.csv_parts import header_of
+from peerdisco.dataflow.texts.decoding import origin_of, utf8
+from peerdisco.dataflow.texts.streams import READ_BYTES, measured
+from peerdisco.functions.commands import feeds_command
+from peerdisco.program.per_process import built
+from peerdisco.spec.file_versions import FileChanged, unchanged
+from peerdisco.spec.input_versions import InputVersions
+from peerdisco.spec.job_options import BYTES
+from peerdisco.spec.splits import CHANGED, checksum, reading_at
+from peerdisco.util import call_reader
+from peerdisco.worker.inputs.early_ends import watched
+from peerdisco.worker.inputs.gauge import Gauge
+from peerdisco.worker.inputs.key_kinds import KeyKinds
+from peerdisco.worker.inputs.named_inputs import NamedInputs
+from peerdisco.worker.inputs.ranged_file import InputError, check_whole, failures_naming
+from peerdisco.worker.inputs.remote_inputs import RemoteInputs
+from peerdisco.worker.inputs.split_rows import SplitRows
+from peerdisco.worker.messages import InputKind, LocalInput
+from peerdisco_common.plural import plural
+from peerdisco_common.urls import FILE
+
+COUNT_MAX = (1 << 63) - 1
+
+DAMAGE_BYTES = 4 * READ_BYTES
+"""More than decompression reads ahead."""
+
+TINY_BYTES = 16 << 10
+"""Unlisted outputs of this average size are read as one: errors do not name them anyway."""
+
+WARNINGS_MAX = 20
+"""The maximum number of warnings per task."""
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.columns import Columns
+
+Reader = Callable[..., Any]
+Read = Callable[[LocalInput, FileFormat, BinaryIO], Iterator[Any]]
+
+
+class EntryCounter:
+    """Counts the items of an iterator that runs in C."""
+
+    def __init__(self) -> None:
+        self._left = repeat(True, COUNT_MAX)
+
+    @property
+    def count(self) -> int:
+        """Items that passed so far."""
+        return COUNT_MAX - length_hint(self._left)
+
+    def add(self, count: int) -> None:
+        """Count items that passed elsewhere; those of earlier iterators no longer count."""
+        self._left = repeat(True, length_hint(self._left) - count)
+
+    def through(self, items: Iterator[Any]) -> Iterator[Any]:
+        """The same items, counted."""
+        return compress(items, self._left)
+
+
+class Entries:
+    """The inputs of one task as one stream.
+
+    Attributes:
+        stream: All entries, counted.
+        url: The input being read; empty before the first and after the last.
+        shuffled: The formats in which the stage before has written what was read so far.
+        gauge: If it is set before the first entry, it follows how far the input has been read.
+    """
+
+    def __init__(
+        self,
+        files: Files,
+        inputs: Sequence[LocalInput],
+        reader: Reader | None,
+        params: Any,
+        encoding: str | None = None,
+        ticks: EntryCounter | None = None,
+        remote: RemoteInputs | None = None,
+        named: NamedInputs | None = None,
+        key_kinds: KeyKinds | None = None,
+    ) -> None:
+        self._on_table = key_kinds.add_table if key_kinds else None
+        self._split_rows: SplitRows | None = None
+        self._named = named or NamedInputs({})
+        self._files = files
+        self._inputs = inputs
+        self._reader = reader
+        self._params = params
+        self._is_raw = encoding == BYTES
+        self._encoding = None if self._is_raw else encoding
+        self._counter = ticks or EntryCounter()
+        self._remote = remote or RemoteInputs(files, "", {})
+        self._input_began = 0
+        self.url = ""
+        self.bytes_in = 0
+        self.warnings: dict[str, None] = {}
+        self.shuffled: dict[FileFormat, None] = {}
+        self._order = ColumnOrder(self._on_table)
+        self._begun: Iterator[Any] | None = None
+        self.gauge: Gauge | None = None
+        self._opening = self._opened(self._entries)
+        self.stream = self._counter.through(chain.from_iterable(self._opening))
+
+    @property
+    def count(self) -> int:
+        """Entries that were handed out."""
+        return self._counter.count
+
+    @property
+    def position(self) -> int:
+        """Number of the last entry in the current input, from 0; -1 when there is none."""
+        return self.count - self._input_began - 1 if self.url else -1
+
+    @property
+    def rows(self) -> str:
+        """Which rows of its file the last entry has, if that is split; else empty."""
+        return self._split_rows.described() if self.url and self._split_rows else ""
+
+    @property
+    def are_records(self) -> bool:
+        """Whether all inputs come from a stage before, in its usual format."""
+        return all(local.kind is InputKind.RECORDS and not local.name for local in self._inputs)
+
+    def are_tables(self) -> bool:
+        """Whether the stage before has written tables; `tables` or else `batches` reads on."""
+        self._opening = self._opened(self._stored)
+        stored = chain.from_iterable(self._opening)
+        first = list(islice(stored, 1))
+        self._begun = chain(first, stored)
+        return bool(first) and not isinstance(first[0], Batch)
+
+    def holding(self, tables: Sequence[Columns]) -> Entries:
+        """These entries, which have no inputs, as the rows of tables that are in memory."""
+        self._begun = iter(tables)
+        return self
+
+    def counted(self, records: Iterator[Any]) -> Iterator[Any]:
+        """Count records in place of the entries, such as sorted ones."""
+        return self._counter.through(records)
+
+    def close(self) -> None:
+        """Close the input being read."""
+        self._opening.close()
+
+    def batches(self) -> Iterator[Batch]:
+        """All inputs as batches of records, for sorting. `count` does not include them."""
+        if self._begun is not None:
+            return chain.from_iterable(batches_in(one, self._order) for one in self._begun)
+        is_tiny = self.stored_bytes < TINY_BYTES * len(self._inputs)
+        is_wide = is_tiny and self.are_records and self._inputs[0].label is not None
+        self._opening = self._joined() if is_wide else self._opened(self._batches)
+        return chain.from_iterable(self._opening)
+
+    def tables(self, *, counted: bool = True) -> Iterator[Columns]:
+        """All inputs as tables, whose rows are counted unless they are only stored anew."""
+        if self._begun is None:
+            self._opening = self._opened(self._tables)
+        for one in self._begun or chain.from_iterable(self._opening):
+            table = table_of(one) if isinstance(one, Batch) else one
+            if self._on_table:
+                self._on_table(table.table, table.keys, table.name)
+            if counted:
+                self._counter.add(len(table))
+            yield table
+
+    @property
+    def stored_bytes(self) -> int:
+        """The size of all inputs, as far as it is known."""
+        return sum(local.size for local in self._inputs)
+
+    @property
+    def _reads_row_groups(self) -> bool:
+        return kind_of(self._reader) is ReaderKind.ROW_GROUPS
+
+    def _joined(self) -> Generator[Iterator[Batch], None, None]:
+        """The batches of thousands of tiny outputs, without the cost of opening each."""
+        inputs, others = iter(self._inputs), list[LocalInput]()
+
+        def pairs() -> Iterator[bytes]:
+            for local in inputs:
+                is_small = local.size <= BATCH_BYTES_TARGET
+                data = open_input(self._files, local).read() if is_small else b""
+                if not data.startswith(MAGIC):
+                    others.append(local)
+                    return
+                self.bytes_in += local.size
+                yield data
+
+        while True:
+            before = self.bytes_in
+            yield joined_batches(pairs())
+            if self.bytes_in > before:
+                self._is_record_stream(self._inputs[0], RECORD_STREAM)
+            if not others:
+                return
+            yield from self._opened(self._batches, [others.pop()])
+
+    def _opened(
+        self, read: Read, inputs: Sequence[LocalInput] = ()
+    ) -> Generator[Iterator[Any], None, None]:
+        """The contents of each input in turn; each is closed when the next is opened."""
+        for local in inputs or self._inputs:
+            self._input_began = self.count
+            self.url = local.url
+            self._reader = self._named.readers.get(local.name, self._reader)
+            self._named.enter([local])
+            if local.split and local.split.number and not self._reads_row_groups:
+                continue  # the first split stands for the whole file
+            with (
+                open_input(self._files, local, self._remote) as raw,
+                _one_version(local, raw, self._remote.versions) as file,
+            ):
+                self.bytes_in += _size(local, file) // (local.split.count if local.split else 1)
+                if self.gauge is not None:
+                    self.gauge.follow_file(raw, _size(local, file))
+                yield read(local, *identify(file, _name(local)))
+        self.url = ""
+        self._named.enter(self._inputs)
+
+    def _batches(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Batch]:
+        if self._is_record_stream(local, form):
+            return read_batches(file, trusted=True, order=self._order)
+        entries = self._entries(local, form, file)
+        chunks = takewhile(len, map(take_chunk, repeat(entries), repeat(CHUNK_RECORDS)))
+        return (Batch(*columns(chunk), None) for chunk in chunks)
+
+    def _stored(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Any]:
+        if self._is_record_stream(local, form):
+            return read_stored(file)
+        return self._batches(local, form, file)
+
+    def _tables(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Columns]:
+        if self._is_record_stream(local, form):
+            stored = read_tables(file, trusted=True)
+            return (one.renamed(local.name or one.name) for one in stored)
+        made = tables_of(self._entries(local, form, file))
+        return (one.renamed(one.name or local.name) for one in made)
+
+    def _is_record_stream(self, local: LocalInput, form: FileFormat) -> bool:
+        """Whether the batches of an input can be used as they are stored.
+
+        Raises BadRecord if the previous stage wrote both tables and pairs. These are partitioned by
+        different hashes, so equal keys may be in different partitions.
+        """
+        if local.kind is not InputKind.RECORDS:
+            is_stream = form in (RECORD_STREAM, TABLE_STREAM) and local.kind is InputKind.LINES
+            return is_stream and self._reader is None
+        if not local.name:
+            self.shuffled[form] = None
+        if RECORD_STREAM in self.shuffled and TABLE_STREAM in self.shuffled:
+            raise BadRecord(
+                "some tasks of the previous stage yielded Columns and others pairs, which "
+                "are partitioned differently: yield Columns everywhere, or nowhere"
+            )
+        return True
+
+    def _entries(self, local: LocalInput, form: FileFormat, file: BinaryIO) -> Iterator[Any]:
+        is_shuffled = local.kind is InputKind.RECORDS
+        reader = self._reader
+        if reader is not None and (not is_shuffled or kind_of(reader) is ReaderKind.TABLES):
+            return self._read_by_user(reader, local, form, file)
+        if local.kind is InputKind.TEXT:
+            return iter((local.text,))
+        options = ReadOptions(
+            name=_name(local),
+            trusted=True,
+            raw=self._is_raw,
+            terminated=True,
+            encoding=self._encoding,
+            warn=self.warn,
+            random_access=True,
+            order=self._order,
+        )
+        # A segment with a damaged header must fail, not be read as a text.
+        return (RECORD_STREAM if is_shuffled else form).records(file, options)
+
+    def _read_by_user(
+        self, reader: Reader, local: LocalInput, form: FileFormat, file: BinaryIO
+    ) -> Iterator[Any]:
+        name, kind = _name(local), kind_of(reader)
+        if local.split and kind is ReaderKind.ROW_GROUPS:
+            reader = partial(reader, split=(local.split.number, local.split.count))
+
+        def read(file: IO[Any], size: int) -> Iterator[Any]:
+            returned = call_reader(built(reader), file, size, name, self._params)
+            entries = iter(watched("the reader", self.warn, returned))
+            if local.split and kind is ReaderKind.ROW_GROUPS:
+                self._split_rows = SplitRows(file, local.split)
+                entries = self._split_rows.through(entries)
+            if self.gauge is None or kind is not ReaderKind.ROW_GROUPS:
+                return entries
+            return self.gauge.follow_rows(file, local.split.count if local.split else 1, entries)
+
+        if self._is_raw and local.kind is InputKind.TEXT:
+            return read(io.StringIO(local.text), len(local.text))
+        if kind is ReaderKind.STORED:
+            return read(file, local.size)
+        stored_size, content = _length(file), file
+        if form.is_compressed:
+            header = partial(self._header_of, reader, name) if kind is ReaderKind.FILES else None
+            options = ReadOptions(name=name, archives=True, random_access=True, header_of=header)
+            content = form.text(file, options)
+        is_chunk = form is TEXT_CHUNK
+        converts = self._encoding is not None and (is_chunk or identify(content, name)[0] is PLAIN)
+        if not converts and (is_chunk or content is file):
+            return read(content, _length(content))
+
+        def text() -> BinaryIO:
+            content.seek(0)
+            if not converts:
+                return content
+            return utf8(content, self._encoding, name=name, warn=self.warn, stored=is_chunk)
+
+        size = _measured(text()) if needs_size(reader) else 0
+        if is_chunk or content is file:
+            return read(text(), size)
+        read_file = partial(read, file, stored_size)
+        return _read_decompressed(partial(read, text(), size), read_file, file)
+
+    def _header_of(self, reader: Reader, name: str, beginning: bytes) -> bytes:
+        header, is_sure = header_of(beginning)
+        file = origin_of(name)[0]
+        if header and not is_sure:
+            self.warn(
+                f"{file}: each part of this table begins with what is taken for a header "
+                f"({plural(len(header.splitlines()), 'line')} from its top); if that is data, "
+                "store the file with `ddfs chunk --reader lines`"
+            )
+        elif header and feeds_command(reader):
+            self.warn(
+                f"{file}: each part of this table begins with its header, so the command reads "
+                "that once for each task; drop it with `tail -n +2`, or store the file with `ddfs "
+                "chunk --reader lines`"
+            )
+        elif not is_sure:
+            self.warn(
+                f"{file}: only the first part of this table has its first row, which is taken for "
+                "data; if it is a header, use `csv_reader`, or store the file whole with `ddfs "
+                "push`. If it is data, `ddfs chunk --reader lines` avoids this warning"
+            )
+        return header
+
+    def warn(self, message: str) -> None:
+        """Add a warning, unless there are too many."""
+        if len(self.warnings) < WARNINGS_MAX:
+            self.warnings[message] = None
+
+
+def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = None) -> BinaryIO:
+    """The bytes of an input; `remote` opens those that the node did not. Raises InputError."""
+    if local.kind is InputKind.TEXT:
+        return io.BytesIO(local.text.encode())
+    if local.data:
+        return io.BytesIO(local.data)
+    if not local.path:
+        if remote is None:
+            raise InputError(f"cannot read {local.url}: unsupported URL scheme for an input")
+        with failures_naming(local.url):
+            return remote.open(local.url, local.split.stamp if local.split else "")
+    failures: list[OSError] = []
+    for path in (local.path, *local.replicas):
+        try:
+            return files.open_read(path)
+        except OSError as error:
+            failures.append(error)
+    first = failures[0]
+    raise InputError(f"cannot open {_name(local)}: {first.strerror or first}") from first
+
+
+@contextmanager
+def _one_version(local: LocalInput, file: BinaryIO, versions: InputVersions) -> Iterator[BinaryIO]:
+    """The file to read. Raises InputError, also after the block, if it has changed."""
+    try:
+        if is_local := local.url.startswith(FILE):
+            versions.note_file(local.url, file)
+        with unchanged(file, _name(local)) if is_local else nullcontext(file) as checked:
+            if local.split and local.split.checksum:
+                found = checksum(reading_at(checked), _length(checked), local.split.stamp)
+                if found != local.split.checksum:
+                    raise InputError(f"cannot read {_name(local)}: {CHANGED}")
+                checked.seek(0)
+            yield checked
+        check_whole(file)
+        if is_local:
+            versions.note_file(local.url, file)
+    except FileChanged as error:
+        raise InputError(str(error)) from None
+
+
+def _size(local: LocalInput, file: BinaryIO) -> int:
+    """How many bytes an input has, as stored; 0 if that is unknown."""
+    if local.size or not (local.path or local.text or local.data):
+        return local.size
+    try:
+        return _length(file)
+    except OSError:
+        return 0
+
+
+def _length(file: BinaryIO) -> int:
+    """The size of a seekable file, which is left at its start."""
+    size = file.seek(0, io.SEEK_END)
+    file.seek(0)
+    return size
+
+
+def _name(local: LocalInput) -> str:
+    """The display name of an input."""
+    return local.origin or local.url
+
+
+def _measured(text: BinaryIO) -> int:
+    """The size of a text; of a damaged one, enough for its reader to meet the damage."""
+    try:
+        return measured(text)
+    except Exception as error:
+        if not is_damage(error):
+            raise
+        return text.tell() + DAMAGE_BYTES
+
+
+def _read_decompressed(
+    read_text: Callable[[], Iterator[Any]], read_file: Callable[[], Iterator[Any]], file: BinaryIO
+) -> Iterator[Any]:
+    """The entries of a reader that gets the decompressed text of a file.
+
+    The first release passed the file unchanged. A reader that fails because it decompresses by
+    itself is therefore retried with the original file.
+    """
+    try:
+        entries = read_text()
+        first = next(entries)
+    except StopIteration as end:
+        return _returning(end.value)
+    except Exception as error:
+        if not wants_compressed(error):
+            raise
+        file.seek(0)
+        return read_file()
+    return chain([first], entries)
+
+
+def _returning(value: Any) -> Generator[Any, None, Any]:
+    """A reader without entries; see `tables_of` for what it may return."""
+    yield from ()
+    return value

@@ -1,0 +1,231 @@
+"""Inputs that are ranges of streams, which the node may still be downloading.
+
+`InputStreams` stands in for a task's `Files`, and opens such an input by its URL like any file. An
+output of another task is checked first, so no function sees a damaged one. The node's side is
+`execution/downloads.py`.
+"""
+
+from __future__ import annotations
+
+import io
+from bisect import bisect_right
+from collections.abc import Callable, Generator, Iterable, Sequence
+from itertools import accumulate
+from operator import itemgetter
+from typing import TYPE_CHECKING, BinaryIO, NoReturn
+
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.texts.streams import READ_BYTES
+from peerdisco.spec.file_versions import FileChanged
+from peerdisco.spec.output_index import Checksum, checksum_of, outputs_in
+from peerdisco.worker.inputs.ranged_file import open_ranged
+from peerdisco.worker.messages import Extent, ExtentWanted, InputKind, LocalInput, Stream
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+HELD_BYTES_MAX = 4 << 20
+"""A larger output is not held in memory: it is read once for its check, and again for its use."""
+AHEAD_BYTES = 256 << 10
+"""Smaller outputs are read together with those after them."""
+
+Ask = Callable[[ExtentWanted], Extent]
+"""Waits for the node's response."""
+
+
+class InputStreams:
+    """The files of one attempt, with its streams.
+
+    Attributes:
+        damaged: The first stream that could not be read, and why. The task's code may have caught
+            that error, but must not succeed.
+        bundled_records: How many records the tables of its streams list.
+    """
+
+    def __init__(self, files: Files, ask: Ask | None) -> None:
+        self._files = files
+        self._ask = ask
+        self._streams: dict[int, _StreamReader] = {}
+        self._inputs: dict[str, LocalInput] = {}
+        self.bundled_records = 0
+        self.damaged: tuple[int, OSError] | None = None
+
+    def add(
+        self, streams: Iterable[Stream], inputs: Sequence[LocalInput]
+    ) -> tuple[LocalInput, ...]:
+        """Take new streams and inputs; returns these inputs, and those in the streams' tables."""
+        bundled: list[tuple[int, LocalInput]] = []
+        for stream in streams:
+            self._streams[stream.number] = _StreamReader(stream, self._files, self._ask)
+            offset = 0
+            for place, attempt, position, label, records, size, checksum in outputs_in(
+                stream.table
+            ):
+                self.bundled_records += records
+                url = f"{stream.home}/{attempt}/{position}"
+                local = LocalInput(
+                    url,
+                    InputKind.RECORDS,
+                    url,
+                    size=size,
+                    stream=stream.number,
+                    offset=offset,
+                    checksum=checksum,
+                    label=label,
+                )
+                bundled.append((place, local))
+                offset += size
+        bundled.sort(key=itemgetter(0))
+        every = (*inputs, *map(itemgetter(1), bundled))
+        self._inputs.update((local.path, local) for local in every if local.stream)
+        return every
+
+    def wait_for_all(self) -> Generator[ExtentWanted, Extent, None]:
+        """Without `ask`, the node must have all bytes before the task's code reads any."""
+        for reader in self._streams.values() if self._ask is None else ():
+            yield from reader.locate_all()
+
+    def open_read(self, path: str) -> BinaryIO:
+        if (local := self._inputs.get(path)) is None:
+            return self._files.open_read(path)
+        if (stream := self._streams[local.stream].stream).block_bytes and self._ask is not None:
+            return open_ranged(_FileSource(stream, self._files, self._ask), local.url)
+        if local.size <= HELD_BYTES_MAX:
+            data = self.read(local, 0, local.size)
+            if local.checksum and checksum_of(data) != local.checksum:
+                self._fail(local, OSError("it is damaged"))
+            return io.BytesIO(data)
+        if local.checksum:
+            checksum = Checksum()
+            for offset in range(0, local.size, READ_BYTES):
+                checksum.add(self.read(local, offset, READ_BYTES))
+            if checksum.value != local.checksum:
+                self._fail(local, OSError("it is damaged"))
+        return io.BufferedReader(_InputFile(self, local), READ_BYTES)
+
+    def open_write(self, path: str) -> BinaryIO:
+        return self._files.open_write(path)
+
+    def remove(self, path: str) -> None:
+        self._files.remove(path)
+
+    def read(self, local: LocalInput, offset: int, size: int) -> bytes:
+        """Bytes of an input; fewer only at its end. Raises OSError."""
+        size = max(0, min(size, local.size - offset))
+        try:
+            reader = self._streams[local.stream]
+            reader.within = local.offset, local.offset + local.size
+            return reader.read(local.offset + offset, size)
+        except OSError as error:
+            self._fail(local, error)
+
+    def _fail(self, local: LocalInput, error: OSError) -> NoReturn:
+        self.damaged = self.damaged or (local.stream, error)
+        raise error
+
+
+class _StreamReader:
+    """Reads ranges of one stream. It keeps no file open, since there may be hundreds of streams."""
+
+    def __init__(self, stream: Stream, files: Files, ask: Ask | None) -> None:
+        self.stream = stream
+        self._files = files
+        self._ask = ask
+        self._extents = list(stream.extents)
+        self._starts = [0, *accumulate(extent.size for extent in stream.extents)]
+        self._held, self._held_at = stream.data, 0
+        self.within = 0, 0
+        """The input that is being read."""
+
+    def locate_all(self) -> Generator[ExtentWanted, Extent, None]:
+        while not self.stream.data and self._starts[-1] < self.stream.size:
+            extent = yield ExtentWanted(self.stream.number, self._starts[-1], keep=True)
+            self._extents.append(extent)
+            self._starts.append(self._starts[-1] + extent.size)
+
+    def read(self, offset: int, size: int) -> bytes:
+        start = offset - self._held_at
+        if not size or 0 <= start <= len(self._held) - size:
+            return self._held[start : start + size]
+        pieces, left = [], size
+        while left:
+            piece = self._read_some(offset, left)
+            pieces.append(piece[:left])
+            if len(piece) > left:
+                self._held, self._held_at = piece, offset
+            offset, left = offset + len(pieces[-1]), left - len(pieces[-1])
+        return b"".join(pieces)
+
+    def _read_some(self, offset: int, size: int) -> bytes:
+        if not self._starts[0] <= offset < self._starts[-1]:
+            assert self._ask is not None
+            extent = self._ask(ExtentWanted(self.stream.number, offset, within=self.within))
+            self._extents, self._starts = [extent], [offset, offset + extent.size]
+        number = bisect_right(self._starts, offset) - 1
+        extent, within = self._extents[number], offset - self._starts[number]
+        with self._files.open_read(extent.path) as file:
+            file.seek(extent.offset + within)
+            piece = file.read(min(max(size, AHEAD_BYTES), extent.size - within))
+        if not piece:
+            raise OSError(f"{extent.path} is too short")
+        return piece
+
+
+class _FileSource:
+    """A stream that is a file of the job's input, as a `RangeSource`."""
+
+    def __init__(self, stream: Stream, files: Files, ask: Ask) -> None:
+        self._number = stream.number
+        self._files = files
+        self._ask = ask
+        self.size = stream.size
+        self.block_bytes = stream.block_bytes
+
+    def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
+        end, pieces = min(offset + size, self.size), []
+        while offset < end:
+            wanted = ExtentWanted(self._number, offset, size=0 if goes_on else end - offset)
+            if not (extent := self._ask(wanted)).size:
+                return None
+            with self._files.open_read(extent.path) as file:
+                file.seek(extent.offset)
+                pieces.append(file.read(min(extent.size, end - offset)))
+            if not pieces[-1]:
+                raise OSError(f"{extent.path} is too short")
+            offset += len(pieces[-1])
+        return b"".join(pieces)
+
+    def copy(self) -> BinaryIO:
+        extent = self._ask(ExtentWanted(self._number, 0, is_whole=True))
+        if extent.size < self.size:
+            raise FileChanged("it", "changed")
+        return self._files.open_read(extent.path)
+
+    def close(self) -> None:
+        """The node removes the files, with those of the attempt."""
+
+
+class _InputFile(io.RawIOBase):
+    """A large input as a seekable file."""
+
+    def __init__(self, streams: InputStreams, local: LocalInput) -> None:
+        self._streams = streams
+        self._local = local
+        self._position = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        self._position = max(0, (0, self._position, self._local.size)[whence] + offset)
+        return self._position
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        with memoryview(buffer) as view:
+            data = self._streams.read(self._local, self._position, view.nbytes)
+            view[: len(data)] = data
+        self._position += len(data)
+        return len(data)

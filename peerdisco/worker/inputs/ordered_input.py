@@ -1,0 +1,116 @@
+"""What a reduce gets with `sort="total"`: however it reads its input, the keys ascend."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import cached_property
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from peerdisco.dataflow.columns import ColumnOrder
+from peerdisco.dataflow.errors import BadRecord
+from peerdisco.dataflow.ranges import Sample
+from peerdisco.dataflow.runs import expand
+from peerdisco.dataflow.segments import Segment, SegmentWriter
+from peerdisco.worker.inputs.entries import Entries
+from peerdisco.worker.inputs.reduce_input import EXPANSION, ReduceInput
+from peerdisco.worker.messages import InputKind, LocalInput
+
+if TYPE_CHECKING:
+    from peerdisco.dataflow.columns.columns import Columns
+
+KEYS_PER_PART = 256
+"""How many keys are sampled for each part."""
+
+
+def unchanged(records: OrderedInput, params: Any) -> Iterator[Any]:
+    """The reduce of a job that has none."""
+    del params
+    return records.tables() if records.are_tables else iter(records)
+
+
+class OrderedInput(ReduceInput):
+    """The records of a range of keys."""
+
+    @cached_property
+    def are_tables(self) -> bool:
+        """Whether the maps have yielded Columns."""
+        return self._entries.are_tables()
+
+    def tables(self) -> Iterator[Columns]:
+        """All rows in sorted tables that fit into memory."""
+        return chain.from_iterable(map(OrderedInput._columns, self.parts()))
+
+    def _columns(self) -> list[Columns]:
+        from peerdisco.dataflow.columns.columns import uncopied
+        from peerdisco.dataflow.columns.ranges import check_keys
+
+        tables = [uncopied(table, self._keys[name], name) for name, table in self._tables.items()]
+        for one in tables:
+            check_keys(one.keys)
+        return tables
+
+    def parts(self) -> Iterator[OrderedInput]:
+        """This input in ascending ranges that fit into memory. Raises BadRecord and OSError."""
+        reading = self._reading
+        count = -(-self._entries.stored_bytes * EXPANSION // reading.memory_bytes_max)
+        if count < 2:
+            yield self
+            return
+        from peerdisco.dataflow.columns.collect import Target
+        from peerdisco.dataflow.columns.ranges import TableKeys
+
+        # An input is read only once, and its ranges are known only at its end.
+        sample = Sample(TableKeys(), KEYS_PER_PART * count)
+        (whole,) = self._stored(self._sampled(sample), Target(), "whole")
+        bounds = sample.bounds(count)
+        target = Target(1 if bounds is None else len(bounds) + 1, bounds=bounds)
+        parts = self._stored(self._read(whole).tables(counted=False), target, "parts")
+        reading.files.remove(whole.path)
+        for part in parts:
+            within = replace(reading, directory=f"{reading.directory}/part-{part.label}")
+            yield OrderedInput(self._read(part), within)
+            reading.files.remove(part.path)
+
+    def _sampled(self, sample: Sample) -> Iterator[Columns]:
+        for table in self._entries.tables(counted=False):
+            sample.add([table])
+            yield table
+
+    def _stored(self, tables: Iterator[Columns], target: Any, name: str) -> list[Segment]:
+        from peerdisco.dataflow.columns.collect import TableCollector
+
+        reading = self._reading
+        segments = SegmentWriter(reading.files, f"{reading.directory}/{name}")
+        collector = TableCollector(segments, reading.memory_bytes_max, target)
+        for table in tables:
+            collector.add([table])
+        return collector.finish()
+
+    def _read(self, part: Segment) -> Entries:
+        """The entries of a part. They have no size, so they are not cut again."""
+        return self._reading.entries(
+            [LocalInput(f"part {part.label}", InputKind.RECORDS, part.path)]
+        )
+
+    @cached_property
+    def _pairs(self) -> Iterator[Any]:
+        if not self.are_tables:
+            assert self._reading.ordered is not None
+            return self._reading.ordered(self._entries)
+        return chain.from_iterable(self._rows())
+
+    def _rows(self) -> Iterator[Iterator[Any]]:
+        """Rows as pairs, in the order of the ranges: Python's differs for nulls and categories."""
+        from peerdisco.dataflow.columns.tables import rows
+
+        order = ColumnOrder()
+        for tables in map(OrderedInput._columns, self.parts()):
+            if len(tables) > 1:
+                raise BadRecord(
+                    'with sort="total", read tables of several names by records.to_arrow(name) or '
+                    "records.to_pandas(name), not as pairs"
+                )
+            for one in tables:
+                yield from map(expand, rows(order.table(one.table, one.keys, one.name), one.keys))

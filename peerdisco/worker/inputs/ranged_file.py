@@ -1,0 +1,203 @@
+"""A remote file that is fetched in ranges while it is read, and that can seek like a local one.
+
+It reads ahead while the reading is sequential, except in Parquet, whose readers ask for just what
+they need. Where ranges will not do, it continues in a whole copy, unnoticed by its reader: when the
+file has grown, when a reader wants a descriptor or a path, and when it keeps coming back.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
+
+from peerdisco.dataflow.formats import PARQUET, detect
+from peerdisco.dataflow.texts.streams import HEAD_BYTES, buffered
+from peerdisco.spec.disk_space import NO_SPACE
+from peerdisco.spec.file_versions import Checksums, FileChanged
+from peerdisco.spec.library_notes import WHERE_NEEDED
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+STREAMED_BYTES_MIN = 1 << 20
+"""A smaller file is copied, which takes fewer requests."""
+RANGE_BYTES_MAX = 16 << 20
+PASSES_MAX = 3
+"""When a reader has fetched this many times the size of a file, the file is copied."""
+
+
+class InputError(OSError):
+    """An input could not be opened, or it changed while it was read."""
+
+
+class RangeSource(Protocol):
+    """One version of a remote file, which has `size` bytes. Its methods may raise anything.
+
+    Attributes:
+        block_bytes: A range costs as much as the blocks of this size that it touches.
+    """
+
+    size: int
+    block_bytes: int
+
+    def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
+        """These bytes, fewer only at the end of the file; None if they need a `copy`.
+
+        `goes_on` says that those after them will probably be wanted next.
+        """
+
+    def copy(self) -> BinaryIO:
+        """The whole file on this machine; it may have grown."""
+
+    def close(self) -> None:
+        """Release the file."""
+
+
+def open_ranged(source: RangeSource, url: str) -> BinaryIO:
+    """A file that closes its source. It raises InputError when that fails."""
+    file = _RangedFile(source, url)
+    try:
+        is_parquet = detect(file.read(HEAD_BYTES)) is PARQUET
+    except BaseException:
+        file.close()
+        raise
+    file.seek(0)
+    file.reads_ahead = not is_parquet
+    return cast("BinaryIO", file) if is_parquet else buffered(file)
+
+
+def check_whole(file: BinaryIO) -> None:
+    """Raises the InputError of a file again: its reader may have taken that for the end."""
+    if isinstance(raw := getattr(file, "raw", file), _RangedFile) and raw.failure is not None:
+        raise raw.failure
+
+
+@contextmanager
+def failures_naming(url: str) -> Iterator[None]:
+    """Turn whatever an opener of the job or of a library raises into an InputError."""
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, InputError) or getattr(error, "errno", None) in NO_SPACE:
+            raise  # without space, it is the copy that fails
+        reason = f"{type(error).__name__}: {error}"
+        if isinstance(error, ImportError):
+            reason += f"; install that library {WHERE_NEEDED}"
+        raise InputError(f"cannot read {url}: {reason}") from error
+
+
+class _RangedFile(io.RawIOBase):
+    def __init__(self, source: RangeSource, url: str) -> None:
+        self._source = source
+        self._url = url
+        self._position = 0
+        self._start, self._window = 0, memoryview(b"")
+        self._fetched = 0
+        self._checksums = Checksums()
+        self._copy: BinaryIO | None = None
+        self.reads_ahead = False
+        self.failure: OSError | None = None
+
+    @property
+    def name(self) -> _Path:
+        return _Path(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self.copied().fileno()
+
+    def tell(self) -> int:
+        return self._position
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        position = offset + (0, self._position, self._source.size)[whence]
+        if position < 0:
+            raise OSError(f"cannot seek to {position} in {self._url}")
+        self._position = position
+        if self._copy is not None:
+            self._copy.seek(position)
+        return position
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        """Fills the buffer, unless the file ends."""
+        view, count = memoryview(buffer).cast("B"), 0
+        while count < len(view) and (part := self._next(len(view) - count)):
+            view[count : count + len(part)] = part
+            count += len(part)
+            self._position += len(part)
+        return count
+
+    def readall(self) -> bytes:
+        return b"".join(iter(lambda: self.read(RANGE_BYTES_MAX), b""))
+
+    def close(self) -> None:
+        self._window = memoryview(b"")
+        super().close()
+        if self._copy is not None:
+            self._copy.close()
+        self._source.close()
+
+    def copied(self) -> BinaryIO:
+        """The copy, at this file's position. It must have what was read so far."""
+        if self._copy is None:
+            with self._failing():
+                self._copy = self._source.copy()
+                if not self._checksums.match(self._copy.fileno()):
+                    raise FileChanged("it", "changed")
+                self._copy.seek(self._position)
+        return self._copy
+
+    def _next(self, size: int) -> bytes | memoryview:
+        """Some bytes at the position, at most so many."""
+        if self.failure is not None:
+            raise self.failure
+        if self._copy is None and not 0 <= self._position - self._start < len(self._window):
+            self._fetch(size)
+        if self._copy is not None:
+            self._copy.seek(self._position)
+            return self._copy.read(size)
+        return self._window[self._position - self._start :][:size]
+
+    def _fetch(self, size: int) -> None:
+        goes_on = self.reads_ahead and self._position == self._start + len(self._window)
+        size = min(max(size, 2 * len(self._window)) if goes_on else size, RANGE_BYTES_MAX)
+        block = self._source.block_bytes
+        start, end = self._position // block * block, -(-(self._position + size) // block) * block
+        data = None
+        if self._fetched < PASSES_MAX * self._source.size:
+            with self._failing():
+                data = self._source.fetch(start, end - start, goes_on=goes_on)
+        if data is None:
+            self.copied()
+            return
+        self._checksums.add(start, data)
+        self._fetched += len(data)
+        self._start, self._window = start, memoryview(data)
+
+    @contextmanager
+    def _failing(self) -> Iterator[None]:
+        try:
+            with failures_naming(self._url):
+                yield
+        except OSError as error:
+            self.failure = error
+            raise
+
+
+class _Path:
+    """The path of a file's copy. Libraries look at `name` in passing, which must not make one."""
+
+    def __init__(self, file: _RangedFile) -> None:
+        self._file = file
+
+    def __fspath__(self) -> str:
+        return str(self._file.copied().name)
+
+    __str__ = __fspath__

@@ -1,0 +1,208 @@
+"""Opens the inputs that a node leaves to its worker: by the job's functions, or by fsspec.
+
+A large file of fsspec is read in ranges as its reader asks for them (`ranged_file.py`). Any other
+is first copied, so that readers can seek. Each range and each copy is checked against the file's
+metadata before it is used, since most file systems do not notice a change between two ranges.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.texts.streams import READ_BYTES
+from peerdisco.spec.file_versions import FileChanged
+from peerdisco.spec.input_versions import InputVersions
+from peerdisco.spec.splits import CHANGED, stamp_of_info
+from peerdisco.stores.urls import is_encoded, locate
+from peerdisco.worker.inputs.ranged_file import STREAMED_BYTES_MIN, open_ranged
+
+Schemes = Mapping[str, Callable[[str], BinaryIO]]
+"""For each scheme a function that gets a URL and returns an open binary file."""
+
+VERSION_KEYS = ("size", "ETag", "etag", "generation", "version", "mtime", "modify", "created")
+"""What file systems call the metadata that change when a file is written, but not when read."""
+ENCODED_BYTES_MAX = 64 << 20
+"""An object that its store unpacks has no ranges, and is read into memory."""
+
+
+class RemoteInputs:
+    """The remote inputs of one task, whose copies are in `directory`.
+
+    Attributes:
+        versions: Gets those that are read. What the job's own functions open has none.
+    """
+
+    def __init__(
+        self, files: Files, directory: str, schemes: Schemes, versions: InputVersions | None = None
+    ) -> None:
+        self.versions = versions or InputVersions()
+        self._files = files
+        self._directory = directory
+        self._schemes = schemes
+        self._copies = 0
+
+    def open(self, url: str, stamp: str = "") -> BinaryIO:
+        """What is at a URL, in the version with this stamp if there is one.
+
+        Raises what its opener raises, OSError and ImportError.
+        """
+        self._copies += 1
+        copy = f"{self._directory}/remote-{self._copies}"
+        if (opener := self._schemes.get(url.partition(":")[0])) is not None:
+            _copy(opener(url), self._files, copy)
+            return self._files.open_read(copy)
+        source = _Source(url, stamp, self._files, copy, partial(self.versions.note_info, url))
+        if not source.is_read_at_once and source.size >= STREAMED_BYTES_MIN and source.open():
+            return open_ranged(source, url)
+        return source.copy()
+
+    def look_up(self, url: str) -> None:
+        """Note the version that `open` would read now. Raises as that does."""
+        if url.partition(":")[0] not in self._schemes:
+            _Source(url, "", self._files, "", partial(self.versions.note_info, url))
+
+
+class _Source:
+    """A file of fsspec, as a `RangeSource`."""
+
+    block_bytes = 1
+
+    def __init__(
+        self,
+        url: str,
+        stamp: str,
+        files: Files,
+        copy: str,
+        note: Callable[[Mapping[str, Any]], None],
+    ) -> None:
+        self._system, self._path = locate(url)  # an archive closes when its system is collected
+        self._files = files
+        self._copy = copy
+        self._opened = ExitStack()
+        self._note = note
+        self._before = self._info()
+        if self._before.get("type") == "directory":  # s3fs would open it as an empty file
+            raise IsADirectoryError("it is a folder; pass the files in it, as in FOLDER/*")
+        if stamp and self._before and stamp != stamp_of_info(self._before):
+            raise OSError(CHANGED)
+        self._has_stamp = bool(stamp)
+        self.size: int = self._before.get("size") or 0
+        self._is_encoded = is_encoded(self._before)
+        if self._is_encoded and self.size > ENCODED_BYTES_MAX:
+            raise OSError(
+                f"it has a Content-Encoding and more than {ENCODED_BYTES_MAX >> 20} MiB, so it "
+                "cannot be read in ranges; remove that from its metadata: gzip is recognised anyway"
+            )
+        # The open files of fsspec end at the listed size, whatever the content has.
+        is_small = self._before.get("size") is not None and self.size < STREAMED_BYTES_MIN
+        self.is_read_at_once = self._is_encoded or (is_small and self._system.async_impl)
+
+    def open(self) -> bool:
+        """Prepare for `fetch`; False if the file system cannot seek."""
+        self._file = self._opened.enter_context(open_exact(self._system, self._path))
+        with suppress(AttributeError, OSError, ValueError):
+            if self._file.seekable():
+                return True
+        self.close()
+        return False
+
+    def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
+        del goes_on
+        if self._file.tell() != offset:
+            self._file.seek(offset)
+        parts: list[bytes] = []
+        end = offset
+        while end < offset + size and (part := self._file.read(offset + size - end)):
+            parts.append(part)
+            end += len(part)
+        if self._has_changed(now := self._info()):
+            if (now.get("size") or 0) <= self.size:
+                raise FileChanged("it", "changed")
+            return None  # whether it has only grown is seen in a copy
+        if end < min(offset + size, self.size):
+            raise OSError(f"it ended after {end} of {self.size} bytes")
+        if end > offset + size or (end >= self.size and self._goes_on()):
+            raise OSError(f"it has more than the {self.size} bytes that its store lists")
+        return b"".join(parts)
+
+    def copy(self) -> BinaryIO:
+        if self.is_read_at_once:
+            file = io.BytesIO(self._system.cat_file(self._path))
+        else:
+            file = self._system.open(self._path, "rb")
+        size = _copy(file, self._files, self._copy)
+        after = self._info()
+        if self._has_changed(after):
+            has_grown = self.size < (after.get("size") or 0) >= size
+            if self._has_stamp or not (has_grown and self._begins()):
+                raise FileChanged("it", "changed")
+        elif size == self.size and not self.is_read_at_once and self._goes_on():
+            raise OSError(f"it has more than the {self.size} bytes that its store lists")
+        if size < self.size and not self._is_encoded:
+            raise OSError(f"it ended after {size} of {self.size} bytes")
+        return self._files.open_read(self._copy)
+
+    def close(self) -> None:
+        self._opened.close()
+
+    def _info(self) -> Mapping[str, Any]:
+        self._note(info := current_info(self._system, self._path))
+        return info
+
+    def _has_changed(self, now: Mapping[str, Any]) -> bool:
+        differs = any(self._before.get(key) != now.get(key) for key in VERSION_KEYS)
+        return bool(self._before and now and differs)
+
+    def _goes_on(self) -> bool:
+        """Whether a server has a byte after the listed end, although the file has not grown."""
+        if self._system.async_impl:
+            with suppress(Exception):  # the usual answer
+                more = self._system.cat_file(self._path, start=self.size, end=self.size + 1)
+                return len(more) == 1 and not self._has_changed(self._info())
+        return False
+
+    def _begins(self) -> bool:
+        """Whether the copy is the beginning of the remote file."""
+        with (
+            self._files.open_read(self._copy) as ours,
+            closing(self._system.open(self._path, "rb")) as theirs,
+        ):
+            while block := theirs.read(READ_BYTES):
+                known = ours.read(len(block))
+                if not block.startswith(known):
+                    return False
+                if len(known) < len(block):
+                    break
+            return not ours.read(1)
+
+
+def open_exact(system: Any, path: str) -> closing[Any]:
+    """A file of fsspec that does not read ahead. Not all systems take `cache_type` in `open`."""
+    from fsspec.caching import BaseCache
+
+    file = system.open(path, "rb")
+    if isinstance(cache := getattr(file, "cache", None), BaseCache) and cache.name == "readahead":
+        file.cache = BaseCache(cache.blocksize, cache.fetcher, cache.size)
+    return closing(file)
+
+
+def current_info(system: Any, path: str) -> Mapping[str, Any]:
+    """The current metadata of a file; empty if there is none. Opening the file says why."""
+    system.invalidate_cache()
+    with suppress(Exception):  # the errors of fsspec's file systems have no common base
+        return dict(system.info(path))
+    return {}
+
+
+def _copy(source: BinaryIO, files: Files, copy: str) -> int:
+    size = 0
+    with closing(source), files.open_write(copy) as target:
+        while block := source.read(READ_BYTES):
+            target.write(block)
+            size += len(block)
+    return size

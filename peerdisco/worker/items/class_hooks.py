@@ -1,0 +1,158 @@
+"""Runs the program's `__init_subclass__` and metaclasses for the classes that a node rebuilds.
+
+What these hooks did to the program's variables was pickled, so here it is undone. What they did to
+libraries, such as `Sequence.register(cls)`, was not, so they must run. A class is rebuilt without
+its attributes at first; a hook that fails on it, or is not loaded yet, runs when all is loaded.
+"""
+
+from __future__ import annotations
+
+import gc
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum
+from types import FunctionType, MemberDescriptorType, ModuleType
+from typing import Any, get_origin
+
+from peerdisco.program.modules import import_statements, variables
+from peerdisco.worker.items.snapshot import restored
+
+SUBCLASS, NEW, INIT = "__init_subclass__", "__new__", "__init__"
+
+_Hooks = dict[tuple[type, str], Any]
+"""By their class and name."""
+
+
+class ClassHooks:
+    """The hooks for the classes of one pickle.
+
+    Attributes:
+        shared: The ids of the objects that it names, which belong to libraries.
+    """
+
+    def __init__(self, own: frozenset[str]) -> None:
+        self._own = own
+        self._made: dict[int, tuple[type, _Hooks]] = {}
+        self.shared: set[int] = set()
+
+    def make(self, make: Callable[..., type], arguments: tuple[Any, ...]) -> type:
+        """Make a class from arguments among which are its metaclass and its bases."""
+        metaclasses = [one for one in arguments if isinstance(one, type)]
+        listed: Iterator[Any] = (
+            get_origin(x) or x for some in arguments if isinstance(some, tuple) for x in some
+        )
+        bases: list[type] = [one for one in listed if isinstance(one, type)]
+        hooks = self._of_program(_hooks(bases, metaclasses or map(type, bases)))
+        kind = self._with_hooks(lambda: make(*arguments), bases, hooks) if hooks else None
+        if kind is None:
+            with _replaced(hooks, None):
+                kind, hooks = make(*arguments), {}
+        self._made[id(kind)] = kind, hooks
+        return kind
+
+    def fill(self, fill: Callable[..., type], kind: type, state: Any) -> type:
+        """Give a class its pickled attributes, and none that a hook gave it for lack of these."""
+        _, hooks = self._made.get(id(kind), (kind, {}))
+        if hooks and not issubclass(kind, Enum):
+            for name, value in list(vars(kind).items()):
+                is_pythons = name.startswith(("__", "_abc_")) or type(value) is MemberDescriptorType
+                if not is_pythons and name not in state[0]:
+                    type.__delattr__(kind, name)
+        return fill(kind, state)
+
+    def finish(self) -> None:
+        """Run the hooks that have not run when their classes were made."""
+        for kind, done in self._made.values():
+            every = _hooks(kind.__bases__, [type(kind)])
+            missed = {key: one for key, one in self._of_program(every).items() if key not in done}
+            if not missed:
+                continue
+            names = {name for _, name in missed}
+            others = {key: one for key, one in every.items() if key not in missed and key[1] != NEW}
+            reason = "a metaclass's __new__ cannot run for a finished class" if NEW in names else ""
+            try:
+                with _replaced(others, _nothing), restored([kind], self._own, self.shared):
+                    if SUBCLASS in names:
+                        super(kind, kind).__init_subclass__()  # type: ignore[arg-type]  # any class
+                    if INIT in names:
+                        metaclass: Any = type(kind)
+                        metaclass.__init__(kind, kind.__name__, kind.__bases__, dict(vars(kind)))
+            except Exception as error:
+                reason = f"{type(error).__name__}: {error}"
+            if reason and any(map(self._uses_library, missed.values())):
+                message = (
+                    f"the __init_subclass__ or metaclass of {kind.__qualname__} cannot run again "
+                    f"on the nodes ({reason}). If it registers the class with a library, do that "
+                    "in the job's functions, too"
+                )
+                warnings.warn_explicit(message, UserWarning, kind.__module__, 0)
+
+    def _with_hooks(
+        self, make: Callable[[], type], bases: list[type], hooks: _Hooks
+    ) -> type | None:
+        """The class; None if a hook fails."""
+        parent = bases[0] if bases else object
+        before: list[type] = type.__subclasses__(parent)
+        roots = [*bases, *(owner for owner, _ in hooks)]
+        with suppress(Exception), restored(roots, self._own, self.shared):
+            return make()
+        known = set(map(id, before))
+        # The failed class must not stay among the subclasses.
+        after: list[type] = type.__subclasses__(parent)
+        if not all(_disown(one) for one in after if id(one) not in known):
+            gc.collect()
+        return None
+
+    def _of_program(self, hooks: _Hooks) -> _Hooks:
+        return {key: hook for key, hook in hooks.items() if key[0].__module__ in self._own}
+
+    def _uses_library(self, hook: Any) -> bool:
+        function = getattr(hook, "__func__", hook)
+        if not isinstance(function, FunctionType):
+            return False
+        homes = (
+            one.__name__ if isinstance(one, ModuleType) else getattr(one, "__module__", "")
+            for _, one in variables(function)
+            if isinstance(one, ModuleType) or callable(one)
+        )
+        return any(import_statements(function)) or not self._own.issuperset(homes)
+
+
+def _hooks(bases: Iterable[type], metaclasses: Iterable[type]) -> _Hooks:
+    """The Python code that runs when a class is made with these."""
+    return {
+        (owner, name): hook
+        for kinds, names in ((bases, [SUBCLASS]), (metaclasses, [NEW, INIT]))
+        for kind in kinds
+        for owner in kind.__mro__
+        for name in names
+        if isinstance(hook := vars(owner).get(name), FunctionType | classmethod | staticmethod)
+    }
+
+
+def _nothing(*_: object, **__: object) -> None:
+    """Stands in for a hook that has run."""
+
+
+@contextmanager
+def _replaced(hooks: _Hooks, substitute: Callable[..., None] | None) -> Iterator[None]:
+    """Within this context the hooks are replaced, or removed."""
+    for owner, name in hooks:
+        if substitute is None:
+            type.__delattr__(owner, name)
+        else:
+            type.__setattr__(owner, name, substitute)
+    try:
+        yield
+    finally:
+        for (owner, name), hook in hooks.items():
+            type.__setattr__(owner, name, hook)
+
+
+def _disown(kind: type) -> bool:
+    """Give a class another base, if its layout allows that."""
+    with suppress(TypeError):
+        type.__setattr__(kind, "__bases__", (type("Discarded", (), {}),))
+        return True
+    return False

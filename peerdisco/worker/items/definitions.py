@@ -1,0 +1,238 @@
+"""Loads a job's own functions and classes into modules, where the rest of Python finds them.
+
+cloudpickle sends a program's definitions by value, and rebuilds them in anonymous namespaces. Here
+these become real modules again, above all `__main__`. So `pickle`, `multiprocessing` and
+`typing.get_type_hints` work in a task as they do in the program, and functions of one module share
+its globals. Anything that a later cloudpickle writes differently is loaded in the default way.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import pickle
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import spec_from_file_location
+from pathlib import Path
+from types import FunctionType, ModuleType
+from typing import Any
+
+import cloudpickle
+
+from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.files import Package
+from peerdisco.program.pickling import LABEL
+from peerdisco.worker.items.class_hooks import ClassHooks
+from peerdisco.worker.loading import CLASSES
+
+MAIN = "__main__"
+PROGRAM = "peerdisco.worker.process.main_shim"
+"""The module that `multiprocessing` imports in place of the program's main module."""
+
+
+class Definitions:
+    """Loads the definitions of a job's program into new modules of this process."""
+
+    def __init__(self) -> None:
+        self._modules: dict[str, ModuleType] = {}
+        self._defined: list[tuple[str, Any]] = []
+        self._folders: dict[str, Path] = {}
+        self._last: bytes | None = None
+        self.unpack: Callable[[Package], Path] | None = None
+        """Returns the folder of a package on this node."""
+        self.functions: list[FunctionType] = []
+        """Those of the last `load`; a lasting process loads without end."""
+
+    def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
+        """Unpickle; `modules` names the program's own ones beside `__main__`."""
+        if data is self._last:  # `params` for a lasting process, whose variables must stay
+            return ProgramUnpickler(io.BytesIO(data), self, modules, admits=_is_unset).load()
+        self._last = data
+        return ProgramUnpickler(io.BytesIO(data), self, modules).load()
+
+    @property
+    def modules(self) -> list[ModuleType]:
+        """The program's modules so far."""
+        return list(self._modules.values())
+
+    def add_packages(self, packages: Iterable[Package]) -> None:
+        """Let the modules of these packages find their files."""
+        if self.unpack is not None and packages:
+            self._folders |= {one.name: self.unpack(one) for one in packages}
+            self._locate()
+
+    def finish(self) -> None:
+        """After a pickle is loaded, put what it has defined into the modules."""
+        for name, one in self._defined:
+            if "<" not in one.__qualname__:
+                vars(self.module(name)).setdefault(one.__name__, one)
+        self._defined.clear()
+        self._locate()
+
+    def _locate(self) -> None:
+        folders = self._folders
+        for label, module in self._modules.items():
+            top, *inner = label.partition("#")[0].split(".")
+            if top in folders:
+                _locate(module, folders[top].joinpath(*inner))
+
+    def get(self, label: str) -> ModuleType | None:
+        """The module with that label, if there is one."""
+        return self._modules.get(label)
+
+    def labelled(self, name: str, label: str | None) -> ModuleType:
+        """The module of that name; with a label, a namesake that `sys.modules` does not hold."""
+        return self._modules.setdefault(label, ModuleType(name)) if label else self.module(name)
+
+    def module(self, name: str) -> ModuleType:
+        """The program's module of that name, which `sys.modules` holds from now on."""
+        if (module := self._modules.get(name)) is None:
+            module = self._modules[name] = sys.modules[name] = ModuleType(name)
+            if name == MAIN:
+                module.__spec__ = ModuleSpec(PROGRAM, None)
+                return module
+            parent, _, child = name.rpartition(".")
+            if parent:
+                setattr(self._package(parent), child, module)
+            # Records are read by processes that do not have this module.
+            cloudpickle.register_pickle_by_value(module)
+        return module
+
+    def _package(self, name: str) -> ModuleType:
+        package = sys.modules.get(name) or self.module(name)
+        if not hasattr(package, "__path__"):
+            package.__path__ = []
+        return package
+
+    def defined(self, module: str, one: Any) -> None:
+        """Remember a function or class for its module."""
+        self._defined.append((module, one))
+
+
+def _is_unset(holder: Any, name: str, _value: Any) -> bool:
+    return name not in vars(holder)
+
+
+def _locate(module: ModuleType, path: Path) -> None:
+    """Make a module look as if it was imported from that path, which has no suffix."""
+    is_package = path.is_dir() and not path.with_suffix(".py").exists()
+    file = str(path / "__init__.py" if is_package else path.with_suffix(".py"))
+    module.__loader__ = loader = _DataLoader(module.__name__, file)
+    module.__spec__ = spec_from_file_location(module.__name__, file, loader=loader)
+    if is_package:
+        module.__path__ = [str(path)]
+    # On a shared file system a program may reach beyond its package, or write beside its files.
+    if not os.path.exists(getattr(module, "__file__", None) or ""):
+        module.__file__ = file
+
+
+class _DataLoader(SourceFileLoader):
+    """Reads what `pkgutil.get_data` looks for beside a module's `__file__` from the sent files."""
+
+    def get_data(self, path: str) -> bytes:
+        folder = os.path.dirname(sys.modules[self.name].__file__ or self.path)
+        sent = os.path.join(os.path.dirname(self.path), os.path.relpath(path, folder))
+        return super().get_data(os.path.normpath(sent))
+
+
+class ProgramUnpickler(pickle.Unpickler):
+    """Puts what cloudpickle rebuilds into the modules of its program.
+
+    Args:
+        admits: Whether a variable of a module or a class is to get the value in the pickle.
+    """
+
+    def __init__(
+        self,
+        file: Any,
+        definitions: Definitions,
+        modules: Sequence[str],
+        buffers: Iterable[memoryview] | None = None,
+        admits: Callable[[Any, str, Any], bool] = lambda *_: True,
+    ) -> None:
+        super().__init__(file, buffers=buffers)
+        self._definitions = definitions
+        self._own = frozenset((MAIN, *modules))
+        self._admits = admits
+        self._hooks = ClassHooks(self._own)
+
+    def load(self) -> Any:
+        """The value in the pickle."""
+        self._definitions.functions = []
+        loaded = super().load()
+        self._hooks.finish()
+        self._definitions.finish()
+        return loaded
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        """What the pickle names; in place of cloudpickle's helpers, those of this class."""
+        found = super().find_class(module, name)
+        if module != internals.MODULE:
+            self._hooks.shared.add(id(found))
+            return found
+        wrappers: dict[str, Callable[..., Any]] = {
+            internals.MAKE_FUNCTION: self._function,
+            internals.MAKE_CLASS: self._class,
+            internals.MAKE_ENUM: self._enum,
+            internals.FILL_FUNCTION: self._fill_function,
+            internals.FILL_CLASS: self._fill_class,
+            internals.MAKE_MODULE: self._module,
+        }
+        if (wrapper := wrappers.get(name)) is None:
+            return found
+        return lambda *arguments: wrapper(found, *arguments)
+
+    def _function(
+        self, make: Callable[..., FunctionType], code: Any, names: dict[str, Any], *rest: Any
+    ) -> FunctionType:
+        module = names.get("__name__")
+        if module not in self._own:
+            return make(code, names, *rest)
+        space = vars(self._definitions.labelled(module, names.get(LABEL)))
+        space.update(names)
+        function = make(code, space, *rest)
+        self._definitions.functions.append(function)
+        self._definitions.defined(module, function)
+        return function
+
+    def _fill_function(self, fill: Callable[..., Any], function: FunctionType, state: Any) -> Any:
+        slots, name = state[1], function.__globals__.get("__name__")
+        if name in self._own and "__globals__" in slots:
+            module = self._definitions.labelled(name, function.__globals__.get(LABEL))
+            slots["__globals__"] = self._admitted(module, slots["__globals__"])
+        return fill(function, state)
+
+    def _fill_class(self, fill: Callable[..., type], kind: type, state: Any) -> type:
+        attributes = self._admitted(kind, state[0])
+        if "_abc_impl" in state[0]:  # its registry of virtual subclasses, which only grows
+            attributes["_abc_impl"] = state[0]["_abc_impl"]
+        return self._hooks.fill(fill, kind, (attributes, *state[1:]))
+
+    def _admitted(self, holder: object, values: dict[str, Any]) -> dict[str, Any]:
+        return {
+            name: value
+            for name, value in values.items()
+            if name != "_abc_impl" and self._admits(holder, name, value)
+        }
+
+    def _class(self, make: Callable[..., type], *arguments: Any) -> type:
+        # cloudpickle would make a second class and drop it, which `__subclasses__()` still lists.
+        known = (CLASSES.get(one) for one in arguments[-2:-1] if isinstance(one, str))
+        if (kind := next(known, None)) is None:
+            kind = self._hooks.make(make, arguments)
+        if kind.__module__ in self._own:
+            self._definitions.defined(kind.__module__, kind)
+        return kind
+
+    _enum = _class
+
+    def _module(
+        self, make: Callable[..., ModuleType], name: str, names: dict[str, Any]
+    ) -> ModuleType:
+        if name not in self._own:
+            return make(name, names)
+        module = self._definitions.labelled(name, names.get(LABEL))
+        vars(module).update(self._admitted(module, names))
+        return module

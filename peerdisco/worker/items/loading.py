@@ -1,0 +1,370 @@
+"""Unpickles the items of one job in one process, with the parcels that they refer to.
+
+Functions and classes are loaded once, and `variables.py` decides what becomes of the program's
+variables in them. Each call gets its own copy of all else; arrays are mapped from their files,
+copy-on-write. Next: `items.py`, the task.
+"""
+
+from __future__ import annotations
+
+import errno
+import io
+import mmap
+import pickle
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from zstandard import ZstdError
+
+from peerdisco.dataflow.files import Files
+from peerdisco.items.blocks import Content, Entry, Setup
+from peerdisco.items.parcels import (
+    VALUE,
+    Loaded,
+    Reference,
+    Role,
+    Table,
+    Trailer,
+    key_of,
+    trailer_of,
+)
+from peerdisco.items.shared import Mapped
+from peerdisco.messages import Batch
+from peerdisco.program.class_ids import id_of
+from peerdisco.program.per_process import built
+from peerdisco.program.pickling import LABEL
+from peerdisco.spec.library_notes import UNLOADABLE
+from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.definitions import Definitions, ProgramUnpickler
+from peerdisco.worker.items.taking import OldResults, Taken
+from peerdisco.worker.items.variables import MISSING, Assignment, Assignments, Variables, absences
+from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
+from peerdisco.worker.messages import RunTask
+from peerdisco_common.bounded import BoundedDict
+
+DEFINITIONS_MAX = 256
+"""Functions and classes that a process keeps: those that were used last."""
+
+VALUES_MAX = 16
+"""The same for large texts, and for functions that have copies of large values."""
+
+SHARED_MAX = 256
+"""The same for the values of `peerdisco.shared`."""
+
+CONSTANTS_MAX = 100_000
+"""The same for functions without state, of which a process has one object."""
+
+COPYING_S_MIN, COPYING_S_MAX = 0.002, 2.0
+"""The program is told when copies of at least the first time have together taken the second."""
+
+SLOW_COPYING = (
+    "seconds have gone into giving each call its own copy of a large {}. If the calls only read "
+    "it, use peerdisco.shared(value) in its place: that is loaded once in each process"
+)
+
+
+@dataclass(slots=True, eq=False)
+class _Loaded(Loaded):
+    """With the assignments of the parcels in it.
+
+    Attributes:
+        stamp: That of the `Variables` when all its assignments were last made.
+        since: When any of its variables had last changed, as it was loaded.
+        aliases: The object of each `Alias` in it, by the label, name and version of its variable.
+        constants: The functions without state that it is the first to have, by their versions.
+    """
+
+    assignments: Assignments = field(default_factory=dict)
+    stamp: object = None
+    since: int = 0
+    constants: dict[bytes, Function] = field(default_factory=dict)
+    aliases: dict[tuple[str, str, bytes], Any] = field(default_factory=dict)
+
+
+class ItemLoader:
+    """What a process has loaded of a job over items; it lasts as long as the job's `Functions`.
+
+    Attributes:
+        sources: Those of the recently used functions, for tracebacks, by the parcel's key.
+        loading_s: Seconds that the current task has spent on loading definitions.
+        warning: For the program, once.
+        has_left_files: Whether a task has warned of files in the working directory.
+    """
+
+    def __init__(self, functions: Functions, clock: Callable[[], float]) -> None:
+        self.setup = Setup(*functions.options.items)
+        loader = functions.loader
+        self._definitions = loader if isinstance(loader, Definitions) else None
+        self._clock = clock
+        self._variables = Variables(functions.objects.note_change)
+        self._leader: _Loaded | None = None
+        """Its variables count for the current call, before those of other parcels."""
+        self._classes: list[_Loaded] = []
+        self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
+        self._heavy: BoundedDict[Reference, _Loaded] = BoundedDict(VALUES_MAX)
+        self._texts: BoundedDict[bytes, _Loaded] = BoundedDict(VALUES_MAX)
+        self._shared: BoundedDict[bytes, _Loaded] = BoundedDict(SHARED_MAX)
+        self._checked: BoundedDict[bytes, bool] = BoundedDict(DEFINITIONS_MAX)
+        self._constants: BoundedDict[bytes, Function] = BoundedDict(CONSTANTS_MAX)
+        self._copying_s = 0.0
+        self.warning = ""
+        self._function: _Loaded | None = None
+        self._preparation: _Loaded | None = None
+        self._blocks: BoundedDict[bytes | str, Content] = BoundedDict(1)
+        self._table: Table = {}
+        self._open: Callable[[str], Any] = lambda _: None
+        self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
+        self.loading_s = 0.0
+        self.has_left_files = False
+
+    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry | Taken]:
+        """The items of a task. Raises InputError."""
+        self._open = partial(_content_of, files, request)
+        self.loading_s = 0.0
+        content = self._content(batch.block.data or batch.block.url)
+        if (plan := content.plan) is None:
+            return content.entries(batch.skip, batch.count)
+        self._blocks.maximum = 2  # with the plan's source
+        old = OldResults(plan, lambda url: files.open_read(request.blob_paths[url]))
+        return old.entries(
+            batch.skip,
+            batch.count,
+            lambda: self._content(plan.source).entries(plan.skip + batch.skip, batch.count),
+        )
+
+    def _content(self, place: bytes | str) -> Content:
+        """That of a block, whose parcels are used from now on."""
+        if (content := self._blocks.use(place)) is None:
+            try:
+                content = Content.of(
+                    place if isinstance(place, bytes) else bytes(self._open(place))
+                )
+            except ZstdError as error:
+                raise InputError(
+                    f"this node's copy of {place!s:.100} is damaged: {error}"
+                ) from None
+            self._blocks[place] = content
+        self._table = content.table
+        return content
+
+    def prepare(self) -> Function | None:
+        """Run the initializer if it has not; the function of a map.
+
+        Raises MissingHere, InputError, and what initializers and constructors raise.
+        """
+        setup = self.setup
+        if setup.preparation is not None and self._preparation is None:
+            preparation = self._for_all("initializer", setup.preparation)
+            initializer, arguments = preparation.named[VALUE]
+            if initializer is not None:
+                initializer(*arguments)
+                self._variables.keep_initial(self._definitions.modules if self._definitions else [])
+            self._preparation = preparation
+        if setup.function is not None and self._function is None:
+            self._function = self._for_all("function", setup.function)
+        self.restore()
+        return built(self._function.named[VALUE]) if self._function else None
+
+    def end(self) -> None:
+        """Drop the task's large texts."""
+        self._texts.clear()
+
+    def restore(self) -> None:
+        """After a call: give a map's function its variables, which an item may have replaced."""
+        self._leader = None
+        if self._function is not None:
+            self._assign(self._function)
+
+    def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
+        """The function, the arguments and the keywords of an item. Raises anything."""
+        self._classes = []
+        self._variables.now += 1
+        unpickler = _ItemUnpickler(io.BytesIO(data))
+        unpickler.outside = partial(Loaded().object_for, load=self._resolved)
+        call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
+        for loaded in self._classes:
+            bases = set(map(id, loaded.named[VALUE].__mro__))
+            own = {place: one for place, one in loaded.assignments.items() if place[0] in bases}
+            self._variables.assign(own)
+        return call
+
+    def _for_all(self, what: str, reference: Reference) -> _Loaded:
+        self._leader = None
+        try:
+            return self._load(reference)
+        except InputError:
+            raise
+        except Exception as error:
+            raise MissingHere(
+                f"cannot load the {what} on this node: {type(error).__name__}: {error}. "
+                f"{UNLOADABLE}"
+            ) from error
+
+    def _resolved(self, reference: Reference) -> _Loaded:
+        """A call gets its own copy, unless it is a definition, or cannot or must not be changed."""
+        key, role, _ = reference
+        if reference == self.setup.function and self._function is not None:
+            return self._function
+        if role == Role.SHARED:
+            if (loaded := self._shared.use(key)) is None:
+                loaded = self._shared[key] = _Loaded({VALUE: Mapped(memoryview(self._read(key)))})
+            return loaded
+        loaded = self._texts.use(key) or self._kept.use(reference) or self._heavy.use(reference)
+        if loaded is None or (loaded.aliases and self._has_lost_an_alias(loaded)):
+            loaded = self._new(reference)
+        self.sources.use(key)
+        self._assign(loaded)
+        if role & Role.ARGUMENT and isinstance(loaded.named[VALUE], type):
+            self._classes.append(loaded)
+        return loaded
+
+    def _new(self, reference: Reference) -> _Loaded:
+        key, role, _ = reference
+        is_copy, began = key in self._checked, self._clock()
+        loaded = self._load(reference)
+        value, seconds = loaded.named[VALUE], self._clock() - began
+        if role == Role.DEFINITION or isinstance(value, type):
+            (self._heavy if loaded.inner else self._kept)[reference] = loaded
+            self.loading_s += seconds
+        elif type(value) in (str, bytes):
+            self._texts[key] = loaded
+        elif is_copy and seconds >= COPYING_S_MIN:
+            before, self._copying_s = self._copying_s, self._copying_s + seconds
+            if before < COPYING_S_MAX <= self._copying_s:
+                self.warning = SLOW_COPYING.format(type(value).__name__)
+        return loaded
+
+    def _outside(self, outer: _Loaded, given: Any) -> Any:
+        if type(given) is not list:
+            return outer.object_for(given, partial(self._within, outer))
+        value, *variables = given  # an `Alias`
+        if type(variables[0]) is bytes:
+            return self._constants.use(variables[0]) or outer.constants.setdefault(
+                variables[0], value
+            )
+        held = self._leader.assignments if self._leader else ()
+        for label, name, version in variables:
+            since = 0 if (id(holder := self._holder(label)), name) in held else outer.since
+            if (own := self._variables.sent(holder, name, version, since)) is not MISSING:
+                value = own
+                break
+        outer.aliases.update(dict.fromkeys(variables, value))
+        return value
+
+    def _has_lost_an_alias(self, loaded: _Loaded) -> bool:
+        for (label, name, version), value in loaded.aliases.items():
+            own = self._variables.sent(self._holder(label), name, version)
+            if own is not MISSING and own is not value:
+                return True
+        return False
+
+    def _holder(self, label: str) -> Any:
+        return (self._definitions and self._definitions.get(label)) or CLASSES.get(label)
+
+    def _within(self, outer: _Loaded, reference: Reference) -> _Loaded:
+        inner = self._resolved(reference)
+        outer.assignments = inner.assignments | outer.assignments
+        return inner
+
+    def _assign(self, loaded: _Loaded) -> None:
+        if loaded.assignments:
+            leader = self._leader = self._leader or loaded
+            if loaded.stamp != (self._variables.stamp, id(leader)):
+                held = () if leader is loaded else leader.assignments
+                self._variables.assign(loaded.assignments, held)
+                loaded.stamp = self._variables.stamp, id(leader)
+
+    def _read(self, key: bytes) -> mmap.mmap | bytearray:
+        place = self.setup.table.get(key) or self._table[key]
+        content = self._open(place) if isinstance(place, str) else bytearray(place)
+        if not self._checked.use(key):
+            # The only check before its use: the node reads its copy only if the task fails.
+            if isinstance(place, str) and key_of([memoryview(content)]) != key:
+                raise InputError(f"this node's copy of {place} is damaged")
+            self._checked[key] = True
+        return content
+
+    def _load(self, reference: Reference) -> _Loaded:
+        content = self._read(reference[0])
+        view, trailer, loaded = memoryview(content), trailer_of(content), _Loaded()
+        is_mapped = isinstance(content, mmap.mmap)
+        file: Any = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
+        if trailer.sources:
+            self.sources.put(reference[0], trailer.sources)
+        unpickler: _ItemUnpickler | _ParcelUnpickler
+        if (definitions := self._definitions) is None or not trailer.modules:
+            unpickler = _ItemUnpickler(file, buffers=trailer.views(view))
+        else:
+            definitions.add_packages(trailer.packages)
+            loaded.since = self._variables.last_change(
+                (self._holder(label), name, version)
+                for label, versions in (trailer.versions or {}).items()
+                for name, version in versions.items()
+            )
+            admits = partial(self._admits, trailer, loaded)
+            buffers = trailer.views(view)
+            unpickler = _ParcelUnpickler(file, definitions, trailer.modules, buffers, admits)
+        unpickler.outside = partial(self._outside, loaded)
+        try:
+            loaded.named = unpickler.load()
+        finally:
+            vars(unpickler).clear()  # it would be in a cycle, and keep mappings for too long
+        for version, function in loaded.constants.items():  # only now are they whole
+            self._constants.put(version, function)
+        if reference[1] == Role.COMPOSITE:
+            loaded.memo = unpickler.memo
+        if definitions and trailer.versions:
+            absent = absences(trailer.versions, self._holder)
+            loaded.assignments = absent | loaded.assignments
+            self._variables.assign(absent, self._leader.assignments if self._leader else ())
+        return loaded
+
+    def _admits(
+        self, trailer: Trailer, loaded: _Loaded, holder: Any, name: str, value: Any
+    ) -> bool:
+        if isinstance(holder, type):
+            label = id_of(holder)
+        else:
+            label = vars(holder).get(LABEL) or holder.__name__
+        version = (trailer.versions or {}).get(label, {}).get(name)
+        place, is_tied = (id(holder), name), (label, name) in trailer.tied
+        one = loaded.assignments[place] = Assignment(
+            holder, name, value, version, is_tied, self._variables.now
+        )
+        is_held = self._leader is not None and place in self._leader.assignments
+        return not is_held and self._variables.admits(one)
+
+
+def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:
+    """A private, writable copy of a blob, which costs nothing until it is read if it is a file."""
+    try:
+        with files.open_read(request.blob_paths[url]) as file:
+            try:
+                descriptor = file.fileno()
+            except (AttributeError, io.UnsupportedOperation):
+                return bytearray(file.read())
+            return mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY)
+    except OSError as error:
+        if error.errno == errno.ENOMEM:
+            raise MemoryError("a large value does not fit into the job's `memory`") from None
+        if error.errno == errno.EMFILE:  # the function keeps the arrays of earlier items
+            raise
+        raise InputError(f"cannot read {url}: {error}") from error
+
+
+class _Resolving:
+    outside: Callable[[Any], Any]
+
+    def persistent_load(self, given: Any, /) -> Any:
+        """The object for a `Reference`, a `Member` or an `Alias`."""
+        return self.outside(given)
+
+
+class _ItemUnpickler(_Resolving, pickle.Unpickler):
+    pass
+
+
+class _ParcelUnpickler(_Resolving, ProgramUnpickler):
+    pass

@@ -1,0 +1,215 @@
+"""Writes the results of a batch, each as it is when the function has returned or raised it.
+
+The format is described in `peerdisco/dataflow/values/item_results.py`, which reads it.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import pickle
+import zlib
+from contextlib import suppress
+from types import FunctionType, SimpleNamespace
+from typing import Any, BinaryIO
+
+import cloudpickle
+import zstandard
+
+from peerdisco.dataflow.record_stream import (
+    BATCH_BYTES_MAX,
+    BATCH_BYTES_TARGET,
+    ITEMS,
+    ITEMS_MAGIC,
+    RecordWriter,
+    framed,
+)
+from peerdisco.dataflow.values.exceptions import builtin_base, rebuilt
+from peerdisco.dataflow.values.item_results import Raised
+from peerdisco.dataflow.values.program_values import find_loaded
+from peerdisco.items.splitting import SCALARS
+from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.pickling import Call
+from peerdisco.worker.failure import LimitedBuffer, as_data, last_line
+
+RESULT_BYTES_MAX = BATCH_BYTES_MAX - (16 << 20)
+"""Of one pickled result, which shares its frame with a few others."""
+
+CLASS_BYTES_MAX = 64 << 10
+"""A larger class, with the globals of its methods, is not sent to programs that lack it."""
+
+PLAIN_TEXT_MAX = 64 << 10
+"""A longer text is pickled by itself, like any object."""
+
+PLAIN_TUPLE_MAX = 16
+
+RENEWED_AFTER_BYTES = 4 << 10
+"""After a larger result, a new pickler is faster than clearing the memo for each further one."""
+
+
+class ResultWriter:
+    """The results of consecutive items, from `first` on.
+
+    Attributes:
+        values: Those of the current frame. Append numbers and None to it, and `add` all else.
+        size: Bytes so far, before compression.
+        failures: Items that have no value.
+    """
+
+    def __init__(self, file: BinaryIO, first: int) -> None:
+        self._writer = RecordWriter(file, ITEMS_MAGIC)
+        self._compressor = zstandard.ZstdCompressor(level=1)
+        self._first = first
+        self._pickles: dict[int, bytes] = {}
+        self._raised: dict[int, Raised] = {}
+        self._classes: dict[str, bytes] = {}
+        self._reductions: dict[int, tuple[type, Any]] = {}
+        self._parts: list[bytes] = []
+        self._pickler: _ResultPickler | None = None
+        self._flushed_size = 0
+        self._failed = bytearray()
+        self.values: list[Any] = []
+        self.size = self.failures = 0
+
+    @property
+    def count(self) -> int:
+        """Items so far."""
+        return self._writer.records + len(self.values)
+
+    def add(self, value: Any) -> bool:
+        """Add a value; whether the frame is full. Raises what pickling raises, and adds nothing."""
+        kind = type(value)
+        if ((kind is str or kind is bytes) and len(value) < PLAIN_TEXT_MAX) or (
+            kind is tuple and len(value) < PLAIN_TUPLE_MAX and SCALARS.issuperset(map(type, value))
+        ):
+            self.values.append(value)
+        else:
+            value = self._pickles[len(self.values)] = self._dumps(value)
+            self.values.append(None)
+        self.size += len(value)
+        return self.size - self._flushed_size >= BATCH_BYTES_TARGET
+
+    def add_pickled(self, data: bytes, classes: dict[str, bytes]) -> bool:
+        """Add a value from another frame, with the classes of that; returns like `add`."""
+        self._pickles[len(self.values)] = data
+        self.values.append(None)
+        self._classes |= classes
+        self.size += len(data)
+        return self.size - self._flushed_size >= BATCH_BYTES_TARGET
+
+    def mark_failed(self) -> None:
+        """A map that resumes this one is to run the last item again."""
+        self._failed += bytes(self.count - 1 - len(self._failed)) + b"\1"
+
+    def failed(self) -> bytes:
+        """Those items, as a `DoneBatch` has them."""
+        return zlib.compress(self._failed.ljust(self.count, b"\0")) if self._failed else b""
+
+    def add_failure(self, error: BaseException, trace: str) -> bool:
+        """Add an exception, with as much of its content as can be pickled; returns like `add`."""
+        line, pickled = last_line(error), b""
+        arguments, _ = _content(error)
+        for form in (
+            error,
+            Call(rebuilt, (type(error), arguments, {})),
+            Call(rebuilt, (type(error), (line.partition(": ")[2],), {})),
+        ):
+            with suppress(BaseException):
+                pickled = self._dumps(form)
+                break
+        raised = self._raised[len(self.values)] = line, trace, pickled, as_data(error)
+        self.values.append(None)
+        self.failures += 1
+        self.mark_failed()
+        self.size += sum(map(len, raised))
+        return self.size - self._flushed_size >= BATCH_BYTES_TARGET
+
+    def flush(self) -> None:
+        """Write the current frame. Raises OSError."""
+        if not self.values:
+            return
+        first = self._first + self._writer.records
+        data = pickle.dumps((first, self.values, self._pickles, self._raised, self._classes), 5)
+        count = len(self.values)
+        for held in (self.values, self._pickles, self._raised, self._classes, self._reductions):
+            held.clear()
+        self._writer.write_framed(*framed(ITEMS, self._compressor.compress(data), count))
+        # Numbers were not counted, and may be long.
+        self._flushed_size = self.size = max(self.size, self._flushed_size + len(data))
+
+    def finish(self) -> int:
+        """Write the rest; the size of the file."""
+        self.flush()
+        self._writer.finish()
+        return self._writer.size
+
+    def _dumps(self, value: object) -> bytes:
+        parts = self._parts
+        pickler = self._pickler or _ResultPickler(parts, self._classes, self._reductions)
+        self._pickler = None
+        try:
+            pickle.Pickler.dump(pickler, value)
+            data = b"".join(parts)
+        finally:
+            parts.clear()
+            pickler.clear_memo()
+        if len(data) < RENEWED_AFTER_BYTES:
+            self._pickler = pickler
+        elif len(data) > RESULT_BYTES_MAX:
+            raise ValueError(
+                f"it takes {len(data) >> 20} MiB, and the limit is {RESULT_BYTES_MAX >> 20} MiB: "
+                "write it to a file or a tag, and return the name"
+            )
+        return data
+
+
+class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
+    """Writes skeletons of the program's classes, and puts the whole ones into `classes`."""
+
+    def __init__(
+        self, parts: list[bytes], classes: dict[str, bytes], reductions: dict[int, tuple[type, Any]]
+    ) -> None:
+        super().__init__(SimpleNamespace(write=parts.append), 5)
+        self._classes = classes
+        self._reductions = reductions
+
+    def reducer_override(self, value: Any) -> Any:
+        kind = type(value)
+        if issubclass(kind, type):
+            if id(value) not in self._reductions:
+                self._reductions[id(value)] = value, self._reduce_class(value)
+            return self._reductions[id(value)][1]
+        if issubclass(kind, BaseException) and _has_only_own_constructor(kind):
+            return rebuilt, (kind, *_content(value))
+        return super().reducer_override(value) if kind is FunctionType else NotImplemented
+
+    def _reduce_class(self, kind: type) -> Any:
+        reduced = super().reducer_override(kind)
+        if not isinstance(reduced, tuple) or reduced[0].__name__ not in internals.MAKE_TYPES:
+            return reduced
+        key, name = reduced[1][-2], kind.__qualname__
+        if find_loaded(kind.__module__, name) is not kind:
+            name = f"<locals>.{kind.__name__}"  # a reader's class of that name is another one
+        self._classes[key] = b""
+        with suppress(Exception):  # the program that has submitted the job does not need it
+            cloudpickle.dump(kind, whole := LimitedBuffer(CLASS_BYTES_MAX), 5)
+            self._classes[key] = whole.getvalue()
+        make = internals.function(internals.MAKE_CLASS)
+        return make, (None, name, (), {"__module__": kind.__module__}, key, None)
+
+
+def _has_only_own_constructor(kind: type[BaseException]) -> bool:
+    """Whether pickle would call a constructor that may not be meant for the exception's `args`."""
+    base = builtin_base(kind)
+    methods = ("__reduce__", "__reduce_ex__", "__setstate__")
+    return (
+        isinstance(kind.__init__, FunctionType)
+        and all(getattr(kind, name) is getattr(base, name) for name in methods)
+        and kind not in copyreg.dispatch_table
+        and not any(vars(one).get("__slots__") for one in kind.__mro__)
+    )
+
+
+def _content(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Its arguments and its attributes."""
+    _, arguments, *rest = builtin_base(type(error)).__reduce__(error)
+    return arguments, next(iter(rest), None) or {}

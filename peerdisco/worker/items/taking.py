@@ -1,0 +1,87 @@
+"""Reads the values that the items of a resumed map take over, without unpickling any.
+
+`peerdisco/client/items/resumption.py` has decided which. Next: `items.py`, which copies them.
+"""
+
+from __future__ import annotations
+
+import pickle
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from itertools import repeat
+from typing import Any, BinaryIO
+
+from peerdisco.dataflow.errors import CorruptRecords
+from peerdisco.dataflow.record_stream import frame_at, frame_places
+from peerdisco.dataflow.values.item_results import Results
+from peerdisco.items.blocks import RUN, Entry, Plan, located
+from peerdisco.worker.inputs.ranged_file import InputError
+
+HELD_BYTES_MAX = 32 << 20
+"""Of the frames that were read last, since the items may have been shuffled."""
+
+
+@dataclass(slots=True)
+class Taken:
+    """Stands for an item that has a value: a plain one, or a pickle with the classes it needs."""
+
+    value: Any
+    pickled: bytes | None
+    classes: dict[str, bytes]
+
+
+class OldResults:
+    """The results of an earlier map, for one task."""
+
+    def __init__(self, plan: Plan, open_blob: Callable[[str], AbstractContextManager[BinaryIO]]):
+        self._plan = plan
+        self._open = open_blob
+        self._places: dict[int, tuple[list[int], list[int]]] = {}
+        self._frames: OrderedDict[tuple[int, int], tuple[int, Results]] = OrderedDict()
+        self._bytes = 0
+
+    def entries(
+        self, skip: int, count: int, source: Callable[[], Iterator[Entry]]
+    ) -> Iterator[Entry | Taken]:
+        """Items of the plan; `source` is called only if any of them runs. Raises InputError."""
+        places = self._plan.places[skip : skip + count]
+        entries: Iterator[Entry] = source() if RUN in places else repeat(())
+        start = end = 0
+        for place, entry in zip(places, entries, strict=False):
+            if place == RUN:
+                yield entry
+                continue
+            if not start <= place < end:
+                blob, position = located(place)
+                first, (_, values, pickles, raised, classes) = self._frame(blob, position)
+                start = place - position + first
+                end = start + len(values)
+            if place >= end or place - start in raised:
+                raise InputError("the map that is resumed lacks a value that it has reported")
+            yield Taken(values[place - start], pickles.get(place - start), classes)
+
+    def _frame(self, blob: int, position: int) -> tuple[int, Results]:
+        """The frame that has a position, and its first one."""
+        if blob not in self._places:
+            self._places[blob] = self._read(blob, frame_places)
+        firsts, offsets = self._places[blob]
+        number = bisect_right(firsts, position) - 1
+        if (key := (blob, number)) not in self._frames:
+            while self._bytes > HELD_BYTES_MAX:
+                self._bytes -= self._frames.popitem(last=False)[1][0]
+            data = self._read(blob, lambda file: frame_at(file, offsets[number]))
+            self._frames[key] = len(data), pickle.loads(data)  # noqa: S301 - a worker wrote it
+            self._bytes += len(data)
+        self._frames.move_to_end(key)
+        return firsts[number], self._frames[key][1]
+
+    def _read(self, blob: int, read: Callable[[BinaryIO], Any]) -> Any:
+        url, _ = self._plan.results[blob]
+        try:
+            with self._open(url) as file:
+                return read(file)
+        except (OSError, CorruptRecords) as error:
+            raise InputError(f"cannot read the earlier results {url}: {error}") from error

@@ -1,0 +1,238 @@
+"""The task for a batch of items: it calls the function for each, until its time is used up.
+
+Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
+fails only if the node does, the initializer, or loading or building (`per_process`) the function of
+a map. Next: `item_loading.py`, `item_results.py`.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import chain, islice
+from typing import Any, NamedTuple
+
+from peerdisco.dataflow.files import Files
+from peerdisco.dataflow.segments import Segment
+from peerdisco.items.blocks import Entry
+from peerdisco.items.splitting import SCALARS
+from peerdisco.program import memmaps
+from peerdisco.program.per_process import built
+from peerdisco.spec.error_groups import (
+    BATCH_GROUPS_MAX,
+    FAILED_COMMAND,
+    Example,
+    Failing,
+    single,
+    with_group,
+)
+from peerdisco.worker.failure import (
+    add_note,
+    is_transient,
+    last_line,
+    note_missing_module,
+    traceback_of,
+)
+from peerdisco.worker.inputs.ranged_file import InputError
+from peerdisco.worker.items.files import Listing, left_warning, missing_note
+from peerdisco.worker.items.loading import ItemLoader
+from peerdisco.worker.items.results import ResultWriter
+from peerdisco.worker.items.taking import Taken
+from peerdisco.worker.loading import Function, Functions
+from peerdisco.worker.messages import RunTask, escape_surrogates
+from peerdisco.worker.tasks import Task
+
+STEP_ITEMS_MAX = 1 << 15
+STEP_S = 0.25
+"""After this the task pauses, so that its progress can be reported."""
+
+RESULTS_BYTES_MAX = 16 << 20
+"""With more, a task begins no further item: clients read the results of a batch at once."""
+
+RETRIES = 5
+"""Of an item, if the job has `retry_on` but no `retries`."""
+
+RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
+"""Before the retries of an item; the last one repeats."""
+
+
+class Clock(NamedTuple):
+    """The time of a task: monotonic seconds, and a way to wait."""
+
+    now: Callable[[], float]
+    sleep: Callable[[float], object]
+
+
+class ItemsTask(Task):
+    """One attempt of a batch."""
+
+    def __init__(
+        self, request: RunTask, functions: Functions, files: Files, clock: Clock, listing: Listing
+    ) -> None:
+        super().__init__(request, functions, files)
+        assert request.assignment.batch is not None
+        self._job_functions = functions
+        self._batch = request.assignment.batch
+        self._clock = clock
+        self._listing = listing
+        if ItemLoader not in functions.kept:
+            functions.kept[ItemLoader] = ItemLoader(functions, clock.now)
+        self._loader: ItemLoader = functions.kept[ItemLoader]
+        retries = self._loader.setup.retries
+        self._retries = (RETRIES if self._options.retry_on else 0) if retries is None else retries
+        self._function: Any = None
+        self._has_failed: Callable[[Any], bool] | None = None
+        self._done = 0
+
+    @property
+    def records_in(self) -> int:
+        """Items that are done."""
+        return self._done
+
+    @property
+    def sources(self) -> Iterable[bytes]:
+        """The lines of the functions that were used last."""
+        return self._loader.sources.values()
+
+    def run(self) -> Generator[None, None, list[Segment]]:
+        """Call the function for the first items of the batch, at least for one."""
+        batch, loader, now = self._batch, self._loader, self._clock.now
+        path = f"{self._request.output_directory}/0"
+        try:
+            entries = loader.begin(self._request, batch, self._files)
+            try:
+                if batch.block.taken < batch.block.count:  # else a model would be loaded in vain
+                    self._function = loader.prepare()
+            except FileNotFoundError as error:
+                add_note(error, missing_note(self._request.node))
+                raise
+            self._has_failed = getattr(type(self._function), "is_failed_outcome", None)
+            before = self._files_here()
+            with self._files.open_write(path) as file:
+                results = ResultWriter(file, batch.first)
+                # What any batch costs must not count, or one quick item would seem slow.
+                entries = chain([next(entries)], entries)
+                loader.loading_s, began = 0.0, now()
+                while True:
+                    until = min(began + batch.slice_s, now() + STEP_S)
+                    self._call_some(islice(entries, STEP_ITEMS_MAX), results, until)
+                    self.work_s = max(0.0, now() - began - loader.loading_s)
+                    results.flush()
+                    self._done, self.records_out = results.count, results.count - results.failures
+                    is_over = now() >= began + batch.slice_s or results.size >= RESULTS_BYTES_MAX
+                    if is_over or self._done == batch.count:
+                        break
+                    yield
+                if left := self._files_here() - before:
+                    loader.has_left_files = True
+                    self.entries.warnings[left_warning(min(left))] = None
+                if loader.warning:
+                    self.entries.warnings[loader.warning], loader.warning = None, ""
+                self.failed_items = results.failed()
+                return [Segment(0, path, results.finish(), self._done)]
+        finally:
+            self._function = None
+            loader.end()
+
+    def _files_here(self) -> set[str]:
+        """Those in the working directory; none if new ones would be worth no further warning."""
+        if self._loader.has_left_files or hasattr(type(self._function), "expects_scratch"):
+            return set()
+        return self._listing(self._request.work_directory)
+
+    def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
+        """Go on until that time, or until a frame of results is full."""
+        function: Function = self._function
+        append, now = results.values.append, self._clock.now
+        for entry in entries:
+            try:
+                value = function(*entry) if type(entry) is tuple else self._call(entry)
+            except BaseException as error:
+                value = _Raised(error)
+            if type(value) in SCALARS:
+                append(value)
+            elif self._add(entry, value, results):
+                return
+            value = None  # the next item may need its memory
+            if now() >= until:
+                return
+
+    def _call(self, entry: Entry | Taken) -> Any:
+        if isinstance(entry, tuple):
+            return self._function(*entry)
+        if isinstance(entry, bytearray):
+            return self._function(*pickle.loads(entry))  # noqa: S301 - it runs the job's code anyway
+        if isinstance(entry, Taken):
+            return entry.value if entry.pickled is None else entry
+        try:
+            function, arguments, keywords = self._loader.call_in(entry)
+        except InputError as error:
+            return _Raised(error, fails_task=True)
+        except BaseException as error:
+            self._loader.restore()
+            add_note(error, "The item cannot be unpickled on the node.")
+            raise
+        began = self._clock.now()
+        function = built(function)
+        self._loader.loading_s += self._clock.now() - began
+        try:
+            return function(*arguments, **keywords) if keywords else function(*arguments)
+        finally:
+            self._loader.restore()
+
+    def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
+        """Add any outcome of a call to the results; whether their frame is full."""
+        if type(value) is _Raised:
+            value = self._retried(entry, value)
+        if type(value) is _Raised:
+            if isinstance(value.error, FileNotFoundError):
+                add_note(value.error, missing_note(self._request.node))
+            if memmaps.is_refused_write(value.error):
+                add_note(value.error, memmaps.NOTE)
+            note_missing_module(value.error, self._job_functions, self._request)
+            if value.fails_task:
+                raise value.error
+            return self._add_failure(value.error, results)
+        if type(value) is Taken and value.pickled is not None:
+            return results.add_pickled(value.pickled, value.classes)
+        try:
+            is_full = results.add(value)
+        except BaseException as error:
+            add_note(error, f"The result, a {type(value).__qualname__}, cannot be pickled.")
+            return self._add_failure(error, results)
+        if self._has_failed is not None and self._has_failed(value):
+            results.mark_failed()
+            self._note_error(self._batch.first + results.count - 1, FAILED_COMMAND)
+        return is_full
+
+    def _retried(self, entry: Entry, value: Any) -> Any:
+        for retry in range(self._retries):
+            is_own = type(value) is _Raised and not value.fails_task  # else the task is retried
+            if not is_own or not is_transient(value.error, self._options.retry_on):
+                break
+            self._clock.sleep(RETRY_PAUSES_S[min(retry, len(RETRY_PAUSES_S) - 1)])
+            try:
+                value = self._call(entry)
+            except BaseException as error:
+                value = _Raised(error)
+        return value
+
+    def _add_failure(self, error: BaseException, results: ResultWriter) -> bool:
+        trace = traceback_of(error, self.sources) or escape_surrogates(f"{last_line(error)}\n")
+        where = f"item {self._batch.first + results.count} of job {self._assignment.job}"
+        self._note_error(self._batch.first + results.count, last_line(error), trace)
+        is_full = results.add_failure(error, f"{trace}  ({where}, on node {self._request.node})\n")
+        BaseException.with_traceback(error, None)  # its frames hold the item, in a cycle
+        return is_full
+
+    def _note_error(self, item: int, message: str, trace: str = "") -> None:
+        new = single(Failing.ITEM, Example(item, escape_surrogates(message)), trace)
+        self.item_errors = with_group(self.item_errors, new, BATCH_GROUPS_MAX)
+
+
+class _Raised:
+    """Stands for the value of a call that has raised."""
+
+    def __init__(self, error: BaseException, *, fails_task: bool = False) -> None:
+        self.error = error
+        self.fails_task = fails_task
