@@ -8,7 +8,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from peerdisco.api.cluster.cluster import ClusterApi
 
-MANUAL = Path(__file__).parents[3] / "docs" / "monitoring.md"
+MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "metrics.md"
 
 
 async def scrape(web):

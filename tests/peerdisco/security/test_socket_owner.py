@@ -103,7 +103,8 @@ def test_a_connection_that_is_over_is_nobodys(connect, listener):
 def test_users_without_a_number_are_strangers():
     """In a user namespace all of them share one, perhaps with the node."""
     program = (
-        "import os; from peerdisco.security.socket_owner import SocketOwners, kernel_reports_users; "
+        "import os; "
+        "from peerdisco.security.socket_owner import SocketOwners, kernel_reports_users; "
         "print(os.geteuid(), kernel_reports_users(SocketOwners().from_own_user))"
     )
     command = ["unshare", "--user", sys.executable, "-c", program]

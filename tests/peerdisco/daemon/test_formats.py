@@ -9,7 +9,7 @@ from peerdisco.daemon.formats import FORMAT, OLDEST, STEPS
 from peerdisco.daemon.startup import claimed
 from peerdisco.errors import ConfigurationError
 
-RECORDED = Path(__file__).parents[1] / "released"
+RECORDED = Path(__file__).parents[2] / "released"
 
 
 def test_every_format_has_a_migration_and_a_recorded_directory():
