@@ -23,7 +23,7 @@ OLDER_NODE = (
 
 
 class Tokens:
-    """A token with a name, a `ttl_s` or `read_only` is strict: see docs/security.md."""
+    """A token with a name, a `ttl_s` or `read_only` is strict: see docs/reference/access.md."""
 
     def __init__(self, session: Session) -> None:
         self._session = session

@@ -1,4 +1,4 @@
-"""Limits of a job's shape, which `docs/scale.md` lists. Pure.
+"""Limits of a job's shape, which `docs/reference/limits.md` lists. Pure.
 
 Stages and outputs are written to the job's log, where an entry has a limited size, and a label
 names a file. The limits are far above real use. A job that would hang or exhaust a node's memory

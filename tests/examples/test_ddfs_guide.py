@@ -1,4 +1,4 @@
-"""The examples of `docs/ddfs.md` print what the guide says."""
+"""The examples of `docs/ddfs.md` and `docs/reference/storage.md` print what these pages say."""
 
 import os
 import subprocess
@@ -12,6 +12,8 @@ from tests.examples.test_guide import blocks
 
 GUIDE = Path(__file__).parents[2] / "docs/ddfs.md"
 BEGINNING, *SECTIONS = GUIDE.read_text(encoding="utf-8").split("\n## ")
+RARER = (GUIDE.parent / "reference/storage.md").read_text(encoding="utf-8").split("\n## ")
+SECTIONS += [section for section in RARER if "```" in section]
 EXAMPLES = {section.partition("\n")[0]: section for section in SECTIONS}
 
 

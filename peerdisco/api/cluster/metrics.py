@@ -1,7 +1,7 @@
 """REST for monitoring: `/metrics` for Prometheus, and the verdict as a status code.
 
 Both use only what this node knows already, so they work during an outage and send no message. Each
-label has a fixed set of values. `docs/monitoring.md` lists the metrics.
+label has a fixed set of values. `docs/reference/metrics.md` lists the metrics.
 """
 
 from __future__ import annotations
