@@ -8,13 +8,14 @@ reader, whichever release made the pack.
 from __future__ import annotations
 
 import csv
-import dis
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
 from typing import Any, TypeVar
+
+from peerdisco.program.bytecode import may_use_argument
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -94,14 +95,7 @@ def needs_size(reader: object) -> bool:
     place = 1
     if not isinstance(function, FunctionType):
         function, place = type(function).__call__, 2
-    if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
-        return True
-    name = function.__code__.co_varnames[place]
-    return any(
-        name in (step.argval if isinstance(step.argval, tuple) else (step.argval,))
-        for step in dis.get_instructions(function)
-        if step.opname not in ("DELETE_FAST", "LOAD_CONST")
-    )
+    return may_use_argument(function, place)
 
 
 def splits_of(reader: object) -> tuple[bool, Dialect | None]:

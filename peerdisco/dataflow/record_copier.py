@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
 from operator import is_
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from peerdisco.dataflow.snapshot_records import (
@@ -23,6 +23,7 @@ from peerdisco.dataflow.snapshot_records import (
     is_immutable,
     is_ordinary,
 )
+from peerdisco.program.bytecode import code_names
 
 REUSED_OBJECTS_MIN = 50
 """A copy of this many objects is worth keeping for the next record."""
@@ -185,7 +186,7 @@ def _named_objects(functions: Iterable[Any]) -> Iterator[Any]:
 
 
 def _named_by(function: FunctionType) -> Iterator[Any]:
-    names = list(_names(function.__code__))
+    names = code_names(function)
     named = [function.__globals__.get(name) for name in names]
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # it is empty
@@ -194,10 +195,3 @@ def _named_by(function: FunctionType) -> Iterator[Any]:
         yield one
         if isinstance(one, type | ModuleType):  # as in `Marker.MISSING`
             yield from map(vars(one).get, names)
-
-
-def _names(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _names(inner)

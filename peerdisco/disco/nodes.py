@@ -7,7 +7,6 @@ module that a function referred to. Here they are added to the builtins of the j
 from __future__ import annotations
 
 import builtins
-import dis
 import functools
 import os
 import sys
@@ -24,7 +23,7 @@ from peerdisco.disco.imports import install
 from peerdisco.disco.task import Task, put, this_master
 from peerdisco.disco.util import data_err, err, msg
 from peerdisco.disco.worker.classic import func
-from peerdisco.program.modules import codes
+from peerdisco.program.bytecode import global_uses
 
 MODULES = ("functools", "itertools", "os", "random", "re", "string", "sys", "time")
 """Modules that are always injected, because most programs used them."""
@@ -105,7 +104,5 @@ def unknown_names(function: Any) -> Iterator[str]:
     if (function := plain_function(function)) is None:
         return
     known = {*function.__globals__, *vars(builtins), *NAMES, *MODULES}
-    for code in codes(function.__code__):
-        for step in dis.get_instructions(code):
-            if step.opname == "LOAD_GLOBAL" and step.argval not in known:
-                yield str(step.argval)
+    uses = global_uses(function.__code__, only_reads=True)
+    yield from (name for name, *_ in uses if name not in known)

@@ -10,7 +10,6 @@ record keeps the methods that it was written with.
 
 from __future__ import annotations
 
-import dis
 import hashlib
 import io
 import pickle
@@ -24,6 +23,7 @@ from types import FunctionType
 from typing import Any
 
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.bytecode import attributes_assigned
 
 MARK = "n"
 """Begins such an id, but none of cloudpickle's, as of a class that a task has defined."""
@@ -144,8 +144,7 @@ def _assigned(kind: type) -> list[str]:
     """The fields of a plain class: the attributes that its constructors set."""
     constructors = (vars(base).get("__init__") for base in kind.__mro__)
     codes = [one.__code__ for one in constructors if type(one) is FunctionType]
-    steps = (step for code in codes for step in dis.get_instructions(code))
-    return sorted({step.argval for step in steps if step.opname == "STORE_ATTR"})
+    return sorted({name for code in codes for name in attributes_assigned(code)})
 
 
 def _made_with(kind: type) -> Iterator[object]:

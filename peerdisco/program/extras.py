@@ -18,7 +18,8 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program.modules import code_names, imported_modules, own_names
+from peerdisco.program.bytecode import code_names
+from peerdisco.program.modules import imported_modules, own_names
 from peerdisco.program.pickling import Call, Contents, dumps, is_dispatcher, is_picklable, pickled
 
 T = TypeVar("T")

@@ -14,7 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import FunctionType, ModuleType
 
-from peerdisco.program.modules import code_names, codes, own_names, own_package_folder, variables
+from peerdisco.program.bytecode import code_names, code_texts, codes, variables
+from peerdisco.program.modules import own_names, own_package_folder
 from peerdisco_common.codec import Message, decode, encode
 
 SOURCE_CHARACTERS_MAX = 256 << 10
@@ -108,7 +109,9 @@ def needed_packages(
     if any(map(_reads_resources, functions)):
         names = [name for one in functions for name in (*_modules(one), *texts_of(one))]
     else:
-        names = [name for one in functions if LOCATIONS & code_names(one) for name in _modules(one)]
+        names = [
+            name for one in functions if LOCATIONS & {*code_names(one)} for name in _modules(one)
+        ]
     tops = dict.fromkeys(name.partition(".")[0] for name in names)
     for name in tops:
         if name not in known and (folder := own_package_folder(name)):
@@ -153,9 +156,8 @@ def _modules(function: FunctionType) -> Iterator[str]:
 
 def texts_of(function: FunctionType) -> Iterator[str]:
     """The strings in a function and in its variables, which may be names of packages."""
-    constants = [one for code in codes(function.__code__) for one in code.co_consts]
-    values = (*constants, *(function.__defaults__ or ()), *(one for _, one in variables(function)))
-    return (one for one in values if type(one) is str)
+    values = (*(function.__defaults__ or ()), *(one for _, one in variables(function)))
+    return (one for one in (*code_texts(function), *values) if type(one) is str)
 
 
 def package_files(folder: Path) -> dict[str, bytes] | None:

@@ -28,19 +28,18 @@ from weakref import WeakSet
 
 from blake3 import blake3
 
-from peerdisco.program.extras import hinted_classes, own_subclasses
-from peerdisco.program.files import LOCATIONS, texts_of
-from peerdisco.program.fingerprint_code import INCIDENTAL, code_parts, global_uses
-from peerdisco.program.fingerprint_models import SCHEMA, has_schema, without_addresses
-from peerdisco.program.modules import (
+from peerdisco.program.bytecode import (
+    INCIDENTAL,
     code_names,
+    code_parts,
+    global_uses,
     import_statements,
-    imported_modules,
-    inner_imports,
-    installed_among,
-    own_names,
     variables,
 )
+from peerdisco.program.extras import hinted_classes, own_subclasses
+from peerdisco.program.files import LOCATIONS, texts_of
+from peerdisco.program.fingerprint_models import SCHEMA, has_schema, without_addresses
+from peerdisco.program.modules import imported_modules, inner_imports, installed_among, own_names
 from peerdisco.program.pickling import Contents, is_dispatcher, is_picklable, new_pickler
 from peerdisco.program.value_hash import Parts, ValueHash
 
@@ -246,7 +245,7 @@ class Fingerprint(ValueHash):
             if name in space:
                 yield name
                 yield from self._reached(space[name], attributes, name)
-        if code_names(function) & _IMPORTERS:
+        if _IMPORTERS.intersection(code_names(function)):
             self.modules.update(one for one in texts_of(function) if _DOTTED.fullmatch(one))
         self.is_open |= any(name in _FINDS_GLOBALS for name, *_ in uses)
         self.is_open |= bool(self._names & _FINDS_CODE) or {"sys", "modules"} <= self._names

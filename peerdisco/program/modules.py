@@ -5,7 +5,6 @@ Installed modules must be installed on the nodes, too. All others are sent with 
 
 from __future__ import annotations
 
-import dis
 import functools
 import os
 import sys
@@ -18,17 +17,14 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec, resolve_name
 from itertools import chain
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
+
+from peerdisco.program.bytecode import import_statements
 
 OURS = {
     f"peerdisco{part}" for part in ("", "_common", "_dht", "_election", "_gossip", "_sim", "_webui")
 }
 """Packages that every node has."""
-
-LOAD_OPCODES = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT")
-"""These load the operands of IMPORT_NAME: its level, and then the names after `import`."""
-
-_IMPORT = dis.opmap["IMPORT_NAME"]
 
 MODULES_REMEMBERED_MAX = 10_000
 FOLDERS_REMEMBERED_MAX = 1000
@@ -151,46 +147,6 @@ def inner_imports(function: FunctionType) -> Iterator[str]:
             continue
         yield module
         yield from (f"{module}.{name}" for name in names if name != "*")
-
-
-def import_statements(function: FunctionType) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """The imports in a function's byte code, as (module, names after `from module import`).
-
-    The module of a relative import has its leading dots.
-    """
-    for code in codes(function.__code__):
-        if _IMPORT not in code.co_code[::2]:  # decoding takes long
-            continue
-        loaded: list[object] = []
-        for step in dis.get_instructions(code):
-            if step.opname in LOAD_OPCODES:
-                loaded = [*loaded[-1:], step.argval]
-            elif step.opname == "IMPORT_NAME" and len(loaded) == 2:
-                level, names = loaded
-                if isinstance(level, int):  # else an unknown opcode has loaded it
-                    yield "." * level + step.argval, names if isinstance(names, tuple) else ()
-
-
-def codes(code: CodeType) -> Iterator[CodeType]:
-    """The code of a function and of those within it."""
-    yield code
-    for part in code.co_consts:
-        if isinstance(part, CodeType):
-            yield from codes(part)
-
-
-def code_names(function: FunctionType) -> set[str]:
-    """The global names, attributes and imported modules in a function's code."""
-    return {name for code in codes(function.__code__) for name in code.co_names}
-
-
-def variables(function: FunctionType) -> Iterator[tuple[str, object]]:
-    """The closure variables and globals that a function refers to, as (description, value)."""
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError):  # not assigned yet
-            yield f"closure variable {name!r}", cell.cell_contents
-    for name in sorted(code_names(function) & function.__globals__.keys()):
-        yield f"global {name!r}", function.__globals__[name]
 
 
 def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:

@@ -8,18 +8,16 @@ from __future__ import annotations
 
 import _thread
 import copyreg
-import dis
 import hashlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import pairwise
 from types import FunctionType
 from typing import Any, ClassVar, NoReturn, ParamSpec
 
+from peerdisco.program.bytecode import passes_self_on
 from peerdisco.program.class_ids import id_of
-from peerdisco.program.modules import codes
 from peerdisco_common.bounded import BoundedDict
 
 P = ParamSpec("P")
@@ -163,7 +161,7 @@ class PerProcess:
             if isinstance(one, FunctionType)
         }
         spare = [name for name in methods if not name.startswith("__")]
-        if not any(map(_calls_self, methods.values())):
+        if not any(map(passes_self_on, methods.values())):
             spare.append("__call__")
         parts = kind, self._arguments, self._keywords
         try:
@@ -181,19 +179,6 @@ class PerProcess:
                 "a class with a method __call__"
             )
         return made
-
-
-def _calls_self(method: FunctionType) -> bool:
-    """Whether it has `self(...)`, or passes `self` on: any use but for an attribute."""
-    name = method.__code__.co_varnames[:1]
-    for code in codes(method.__code__):
-        for step, following in pairwise(dis.get_instructions(code)):
-            if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
-                names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
-                is_for_attribute = following.opname.endswith(("_ATTR", "_METHOD"))
-                if not set(names[: -1 if is_for_attribute else None]).isdisjoint(name):
-                    return True
-    return False
 
 
 class Objects:

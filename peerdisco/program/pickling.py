@@ -20,9 +20,10 @@ from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program.bytecode import variables
 from peerdisco.program.class_ids import give_id
 from peerdisco.program.memmaps import ARRAY_CLASS, reduced_memmap
-from peerdisco.program.modules import own_names, variables
+from peerdisco.program.modules import own_names
 from peerdisco_common.bounded import BoundedDict
 
 THREAD_CLASS = "threading.Thread"

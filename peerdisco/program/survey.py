@@ -19,9 +19,8 @@ from typing import Any, TypeVar
 
 from blake3 import blake3
 
+from peerdisco.program.bytecode import codes, global_uses
 from peerdisco.program.class_ids import id_of
-from peerdisco.program.fingerprint_code import global_uses
-from peerdisco.program.modules import codes
 from peerdisco.program.per_process import PerProcess
 from peerdisco.program.pickling import (
     CachedFunction,

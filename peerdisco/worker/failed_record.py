@@ -7,17 +7,17 @@ others are shown, since they may hold secrets.
 
 from __future__ import annotations
 
-import dis
 import inspect
 import re
 import reprlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import product, takewhile
+from itertools import product
 from types import TracebackType
 from typing import Any
 
+from peerdisco.program.bytecode import loop_variables
 from peerdisco.program.per_process import PerProcess
 
 VALUE_CHARACTERS_MAX = 300
@@ -41,7 +41,7 @@ def describe_record(
         values = calls[0].tb_frame.f_locals
         return ", ".join(
             f"{name} = {_shortened(values[name])}"
-            for name in dict.fromkeys(_loop_variables(calls[0]))
+            for name in dict.fromkeys(loop_variables(calls[0]))
             if name in values and not isinstance(values[name], Iterator)
         )
     return ""
@@ -54,24 +54,6 @@ def _code_of(function: Any) -> object:
         function = function.method or function
     function = inspect.unwrap(function)
     return getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
-
-
-def _loop_variables(call: TracebackType) -> Iterator[str]:
-    """The targets of the `for` statements around the failed instruction, the outermost first."""
-    steps = list(dis.get_instructions(call.tb_frame.f_code))
-    for number, step in enumerate(steps):
-        if step.opname == "FOR_ITER" and step.offset < call.tb_lasti < step.argval:
-            for store in takewhile(_assigns, steps[number + 1 :]):
-                if store.offset >= call.tb_lasti:  # it still has the value of the round before
-                    return
-                if store.opname.startswith("STORE_"):
-                    # Python 3.13 joins two instructions into one with two names.
-                    names = store.argval if isinstance(store.argval, tuple) else (store.argval,)
-                    yield from names[: store.opname.count("STORE_")]
-
-
-def _assigns(step: dis.Instruction) -> bool:
-    return step.opname.startswith(("STORE_FAST", "STORE_DEREF", "UNPACK_", "EXTENDED_ARG"))
 
 
 def _shortened(value: object) -> str:

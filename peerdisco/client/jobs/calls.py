@@ -6,17 +6,16 @@ would lose records or columns without an error, so such a job must not run on th
 
 from __future__ import annotations
 
-import dis
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import chain, pairwise
-from types import CodeType
-from typing import Any, Literal
+from itertools import chain
+from typing import Any
 
 from peerdisco.client.warnings import warn
 from peerdisco.functions.params import Params
+from peerdisco.program.bytecode import compares_with_none
 from peerdisco.spec.job_options import is_total
 from peerdisco.spec.table_folders import PARQUET, is_marker, partition_values
 from peerdisco.util import argument_count, fourth_option, optional_params, takes_out
@@ -76,7 +75,7 @@ def _expects_none(name: str, function: Any) -> bool:
         function = function.func
     called = function if inspect.isroutine(function) else type(function).__call__
     code = getattr(inspect.unwrap(called), "__code__", None)
-    return argument is not None and code is not None and _compares_with_none(code, argument)
+    return argument is not None and code is not None and compares_with_none(code, argument)
 
 
 def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
@@ -92,32 +91,6 @@ def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
     else:
         place = _PARAMS_PLACES.get(name)
     return names[place] if place is not None and place < len(names) else None
-
-
-def _compares_with_none(code: CodeType, variable: str) -> bool:
-    """Not if its truth is tested next, as in `if params is not None and params`."""
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-    uses = [
-        _use(second, third)
-        for load, second, third in zip(steps, steps[1:], [*steps[2:], steps[-1]], strict=False)
-        if ("LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF")
-        and load.argrepr.rpartition(" ")[2] == variable  # one step may have two variables
-    ]
-    inner = (one for one in code.co_consts if isinstance(one, CodeType))
-    return any(
-        use == "none" and following != "truth" for use, following in pairwise([*uses, "other"])
-    ) or any(variable in one.co_freevars and _compares_with_none(one, variable) for one in inner)
-
-
-def _use(step: dis.Instruction, following: dis.Instruction) -> Literal["none", "truth", "other"]:
-    """What the two steps after the loading of a variable ask of it."""
-    if step.opname.endswith("_NONE"):  # a jump
-        return "none"
-    if step.argrepr == "None" and following.opname in ("IS_OP", "COMPARE_OP"):
-        return "none"
-    asked = following.opname if step.opname == "COPY" else step.opname
-    is_truth = asked in ("TO_BOOL", "UNARY_NOT") or "_IF_TRUE" in asked or "_IF_FALSE" in asked
-    return "truth" if is_truth else "other"
 
 
 def wire_of_calls(functions: Mapping[str, Any]) -> int:

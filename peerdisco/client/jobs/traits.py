@@ -7,14 +7,14 @@ partitioned or stored. Every job notes its traits in its spec, since any may fai
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from functools import partial
-from itertools import pairwise
-from types import CodeType, FunctionType, MethodType
+from types import FunctionType, MethodType
 from typing import Any
 
 from peerdisco.client.jobs.planning import Plan
 from peerdisco.messages import JobSpec
+from peerdisco.program.bytecode import attributes_read, code_names, codes, may_use_argument
 from peerdisco.program.extras import STAGES
 from peerdisco.program.modules import own_modules_by_value
 from peerdisco.spec.job_options import BYTES, is_total
@@ -126,7 +126,7 @@ def _with_attributes(method: MethodType) -> dict[str, object]:
     waiting = [*found.values()]
     for value in waiting:  # it grows meanwhile
         if isinstance(value, FunctionType) and value.__code__.co_argcount:
-            for name in _attributes(value.__code__, value.__code__.co_varnames[0]):
+            for name in attributes_read(value.__code__, value.__code__.co_varnames[0]):
                 if name not in found:
                     one = getattr_static(method.__self__, name, None)
                     found[name] = getattr(one, "__func__", None) or getattr(one, "fget", one)
@@ -134,32 +134,10 @@ def _with_attributes(method: MethodType) -> dict[str, object]:
     return found
 
 
-def _attributes(code: CodeType, variable: str) -> Iterator[str]:
-    """The names that follow `variable.` in some code."""
-    from dis import get_instructions
-
-    steps = (one for one in get_instructions(code) if one.opname != "EXTENDED_ARG")
-    for load, then in pairwise(steps):
-        loaded = load.argval[-1:] if isinstance(load.argval, tuple) else (load.argval,)
-        if then.opname in ("LOAD_ATTR", "LOAD_METHOD") and loaded == (variable,):
-            yield then.argval
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _attributes(constant, variable)
-
-
 def _reads_params(partition: Any) -> bool:
     """Whether a partition function may use its last argument."""
-    from dis import get_instructions
-
     function = getattr(partition, "__func__", partition)
-    place = 2 if function is partition else 3
-    if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
-        return True
-    name = function.__code__.co_varnames[place]
-    # From Python 3.13 on, one instruction may load two variables.
-    used = (one.argval for one in get_instructions(function))
-    return any(name in one if isinstance(one, tuple) else one == name for one in used)
+    return may_use_argument(function, 2 if function is partition else 3)
 
 
 def _names_columns(mapper: Any) -> bool:
@@ -168,7 +146,8 @@ def _names_columns(mapper: Any) -> bool:
     mapper = mapper.__func__ if isinstance(mapper, MethodType) else mapper
     functions = [mapper] if isinstance(mapper, FunctionType) else []
     for function in functions:  # it grows meanwhile
-        for name in _global_names(function.__code__):
+        free = (name for code in codes(function.__code__) for name in code.co_freevars)
+        for name in (*code_names(function), *free):
             if name == "Columns":
                 return True
             helper = function.__globals__.get(name)
@@ -177,10 +156,3 @@ def _names_columns(mapper: Any) -> bool:
             if helper not in functions and len(functions) < HELPERS_MAX:
                 functions.append(helper)
     return False
-
-
-def _global_names(code: CodeType) -> Iterator[str]:
-    yield from (*code.co_names, *code.co_freevars)
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _global_names(constant)

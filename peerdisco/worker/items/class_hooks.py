@@ -15,7 +15,7 @@ from enum import Enum
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, get_origin
 
-from peerdisco.program.modules import import_statements, variables
+from peerdisco.program.bytecode import import_statements, variables
 from peerdisco.worker.items.snapshot import restored
 
 SUBCLASS, NEW, INIT = "__init_subclass__", "__new__", "__init__"

@@ -14,7 +14,7 @@ from operator import is_
 from types import CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
-from peerdisco.program.modules import code_names, codes
+from peerdisco.program.bytecode import code_names, code_texts
 
 _UNSET = object()
 _ATOMS = frozenset({str, bytes, int, float, bool, type(None)})
@@ -70,8 +70,7 @@ class _Snapshot:
         return () if issubclass(kind, logging.Logger) else self._object(one)
 
     def _function(self, function: FunctionType) -> Iterator[object]:
-        texts = (one for code in codes(function.__code__) for one in code.co_consts)
-        names = code_names(function) | {one for one in texts if isinstance(one, str)}
+        names = {*code_names(function), *code_texts(function)}
         self._names |= names
         for name in sorted(names):
             yield from self._unnamed.pop(name, ())

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import NoReturn
 
-from peerdisco.program.modules import codes, import_statements
+from peerdisco.program.bytecode import codes, import_statements
 from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.process.children import Children

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import dis
 import sysconfig
 from collections.abc import Callable, Iterable, Iterator
 from importlib.util import find_spec
-from itertools import pairwise
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from peerdisco.disco.error import DiscoError
 from peerdisco.disco.nodes import MODULES, named_modules, plain_function, unknown_names
-from peerdisco.program.modules import codes
+from peerdisco.program.bytecode import global_uses
 
 ModuleSpec = str | tuple[str, str]
 """For `required_modules`: a name, or that of a local module and its file."""
@@ -53,14 +51,11 @@ def parse_function(function: Callable[..., Any]) -> list[str]:
     if plain is None:
         return []
     unbound, found = {*unknown_names(plain), *MODULES}, []
-    for code in codes(plain.__code__):
-        for load, use in pairwise(dis.get_instructions(code)):
-            if load.opname == "LOAD_GLOBAL" and use.opname in ("LOAD_ATTR", "LOAD_METHOD"):
-                bound = plain.__globals__.get(load.argval)
-                if isinstance(bound, ModuleType):
-                    found.append(bound.__name__)
-                elif load.argval in unbound and load.argval not in plain.__globals__:
-                    found.append(load.argval)
+    for name, *attributes in global_uses(plain.__code__, only_reads=True):
+        if attributes and isinstance(bound := plain.__globals__.get(name), ModuleType):
+            found.append(bound.__name__)
+        elif attributes and name in unbound and name not in plain.__globals__:
+            found.append(name)
     return [name for name in dict.fromkeys(found) if name.partition(".")[0] != "peerdisco"]
 
 
