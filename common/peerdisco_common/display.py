@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Sequence
 
-from peerdisco_common.rest.jobs import JobState, JobSummary, JobView
+from peerdisco_common.rest.jobs import JobState, JobSummary, JobView, Outcome
 from peerdisco_common.rest.messages import ClusterFacts, MemberView
 
 UNKNOWN = "\N{EN DASH}"
@@ -101,8 +101,23 @@ def failed_items(job: JobSummary) -> int:
     return job.items_failed + job.commands_failed
 
 
+def outcome(job: JobSummary) -> str:
+    """The word that people see for a job's state: `running`, `done`, `failed` or `killed`."""
+    if job.state is JobState.DEAD:
+        return "killed" if job.outcome is Outcome.KILLED else "failed"
+    return "done" if job.state is JobState.READY else "running"
+
+
+def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
+    """A job's state in the words of the pages; for a pipe, in those that scripts rely on."""
+    if not is_terminal:
+        return job.state.value
+    is_unclear = job.state is JobState.DEAD and job.outcome is None  # from an earlier release
+    return "failed or killed" if is_unclear else outcome(job)
+
+
 def with_failures(state: str, job: JobSummary) -> str:
-    """The word for a job's state; `ready, 3 failed` if it alone would pass for a success."""
+    """Add the failed items to the state of a job that is done: `done, 3 failed`."""
     if job.state is not JobState.READY or not (failed := failed_items(job)):
         return state
     return f"{state}, {'all' if failed == job.items > 1 else many(failed)} failed"

@@ -189,13 +189,13 @@ def show(name: str, cluster: Cluster, output: Output) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
-    from peerdisco_common.display import item_tally, moment, resume_hint, with_failures
+    from peerdisco_common.display import item_tally, job_state, moment, resume_hint, with_failures
 
     view = cluster.job(resolve_job(cluster, name))
     if output.json:
         output.value(view)
         return
-    state = with_failures(view.state.value, view) if output.fancy else view.state.value
+    state = with_failures(job_state(view), view) if sys.stdout.isatty() else view.state.value
     click.echo(f"{view.name}\n{state}, submitted {moment(view.submitted_at)} UTC")
     if view.function and output.fancy:
         click.echo(f"function: {escape_line(view.function)}")
@@ -468,8 +468,8 @@ def purge(
     """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept.
 
     A PATTERN has wildcards as in a shell: 'test-*'. Patterns, --older-than, --state and --owner
-    select many jobs. They spare those that other jobs or tags need, and active ones unless you give
-    --state active.
+    select many jobs. They spare those that other jobs or tags need, and running ones unless you
+    give --state running.
     """
 
     def existing(name: str) -> str:

@@ -22,14 +22,17 @@ WAIT_S = 3.0
 """How long a node may read jobs and their sizes for one page."""
 PAGE_MAX = 1000
 REASON_CHARACTERS_MAX = 60
-"""On a terminal, without `--long`."""
+"""The longest reason that a terminal shows without `--long`."""
+_API_STATES = {"running": "active", "done": "ready"}
 
 state_option = click.option(
     "--state",
     "states",
-    type=click.Choice(["active", "ready", "failed", "killed", "dead"]),
+    type=click.Choice(["running", "done", "failed", "killed", "active", "ready", "dead"]),
     multiple=True,
-    help="Only jobs in this state; repeatable. A dead job has failed or was killed.",
+    callback=lambda _context, _option, states: tuple(_API_STATES.get(one, one) for one in states),
+    help="Only jobs in this state; repeatable. Pipes and JSON say active for running, ready for "
+    "done, and dead for failed or killed.",
 )
 owner_option = click.option(
     "--owner", default="", metavar="USER[@HOST]", help="Only jobs of this owner."
@@ -68,7 +71,7 @@ def list_jobs(
     The size is what an ended job holds in DDFS, without copies: its results, uploaded inputs and
     functions.
     """
-    from peerdisco_common.display import listed_name, moment, size, with_failures
+    from peerdisco_common.display import job_state, listed_name, moment, size, with_failures
 
     page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
     headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]
@@ -85,7 +88,7 @@ def list_jobs(
     if sys.stdout.isatty():
         for row, job in zip(rows, page.jobs, strict=True):
             row[0] = listed_name(job)
-            row[1] = with_failures(row[1], job)
+            row[1] = with_failures(job_state(job), job)
         if not long and shutil.get_terminal_size().columns < WIDE_COLUMNS:
             place = headers.index("Coordinator")
             for row in (headers, *rows):

@@ -98,7 +98,8 @@ def _selected(selection: Selection, cluster: Cluster, *, with_sizes: bool) -> li
     jobs = [job for job in page.jobs if selection.has(job, now)]
     chosen = [job for job in jobs if job.state.is_final or "active" in selection.states]
     if active := len(jobs) - len(chosen):
-        click.echo(f"Keeping {plural(active, 'active job')}; see --state active.", err=True)
+        word = "running" if sys.stderr.isatty() else "active"
+        click.echo(f"Keeping {plural(active, f'{word} job')}; see --state {word}.", err=True)
     return chosen
 
 
@@ -121,10 +122,12 @@ def _without_needed(jobs: list[JobSummary], cluster: Cluster) -> list[JobSummary
 
 
 def _confirm(jobs: Sequence[JobSummary]) -> None:
-    from peerdisco_common.display import listed_name, with_failures
+    from peerdisco_common.display import job_state, listed_name, with_failures
 
     for job in jobs[:SHOWN_MAX]:
-        state = with_failures(job.outcome or job.state, job)
+        state = with_failures(
+            job_state(job) if sys.stderr.isatty() else job.outcome or job.state, job
+        )
         click.echo(escape_line(f"  {listed_name(job)}  {state}  {job.owner}"), err=True)
     if len(jobs) > SHOWN_MAX:
         click.echo(f"  and {len(jobs) - SHOWN_MAX:,} older ones; --dry-run lists all", err=True)

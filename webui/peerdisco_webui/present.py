@@ -16,6 +16,7 @@ from peerdisco_common.display import (
     item_tally,
     many,
     moment,
+    outcome,
     pause,
     release,
     size,
@@ -23,7 +24,7 @@ from peerdisco_common.display import (
     with_failures,
 )
 from peerdisco_common.plural import plural
-from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, Outcome, StageView
+from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
 from peerdisco_common.rest.messages import MemberState
 from peerdisco_common.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
 
@@ -68,13 +69,6 @@ def clock(at: float, now: float) -> str:
 def symbol(state: MemberState | JobState | TaskState | AttemptState) -> str:
     """A symbol for a state, so that colour is never the only cue."""
     return _SYMBOLS[state]
-
-
-def outcome(job: JobSummary) -> str:
-    """The state of a job for people: `running`, `done`, `failed` or `killed`."""
-    if job.state is JobState.DEAD:
-        return "killed" if job.outcome is Outcome.KILLED else "failed"
-    return "done" if job.state is JobState.READY else "running"
 
 
 def current_stage(stages: Sequence[StageView]) -> StageView | None:

@@ -220,13 +220,14 @@ class Notebook(Display):
     def update(self, job: JobView) -> None:
         from html import escape
 
-        from peerdisco_common.display import with_failures
+        from peerdisco_common.display import job_state, with_failures
 
         text = f"{job.name}: {with_failures(job.state.value, job)}"
+        title = escape(f"{job.name}: {with_failures(job_state(job), job)}")
         rows = "".join(map(_row, _bars_of(job, self._pace)))
         content = {
             "text/plain": text,
-            "text/html": f"<div>{escape(text)}<br>{escape(_hint(job))}<table>{rows}</table></div>",
+            "text/html": f"<div>{title}<br>{escape(_hint(job))}<table>{rows}</table></div>",
         }
         if self._shown is None:
             self._shown = self._display(content, raw=True, display_id=True)
@@ -303,11 +304,17 @@ def _nonzero(**counts: int) -> list[str]:
 def _items_status(job: JobView) -> str:
     from peerdisco_common.display import item_tally
 
-    return f"{job.state.value}, {item_tally(job)}" if job.state.is_final else item_tally(job)
+    return f"{_state(job)}, {item_tally(job)}" if job.state.is_final else item_tally(job)
+
+
+def _state(job: JobView) -> str:
+    from peerdisco_common.display import job_state
+
+    return job_state(job, is_terminal=sys.stderr.isatty())
 
 
 def _tasks_status(job: JobView) -> str:
-    status = job.state.value
+    status = _state(job)
     stages = () if job.state.is_final else job.sampling or job.stages
     for number, stage in enumerate(stages):
         if stage.total and (stage.running or stage.done or stage.failed):

@@ -96,7 +96,7 @@ def plain(result):
 
 
 @pytest.mark.usefixtures("mixed")
-def test_jobs_are_found_by_state_owner_and_name_with_sizes_and_reasons(run):
+def test_jobs_are_found_by_state_owner_and_name_with_sizes_and_reasons(run, monkeypatch):
     assert ["etl-bad"] == plain(run("job", "list", "--state", "failed"))
     assert ["stopped"] == plain(run("job", "list", "--state", "killed"))
     assert ["etl-bad", "stopped"] == plain(run("job", "list", "--state", "dead"))
@@ -115,6 +115,15 @@ def test_jobs_are_found_by_state_owner_and_name_with_sizes_and_reasons(run):
     held = [json.loads(run("ddfs", "du", tag, "--json").stdout)["bytes"] for tag in tags]
     assert min(held) > 50_000
     assert sum(held) == good["bytes"]
+
+    assert ["etl-busy", "etl-good"] == plain(run("job", "list", "--state=running", "--state=done"))
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    monkeypatch.setenv("NO_COLOR", "1")
+    rows = [line.split("\t") for line in run("job", "list").stdout.splitlines()]
+    words = {"etl-busy": "running", "etl-good": "done", "etl-bad": "failed", "stopped": "killed"}
+    assert words == {row[0].partition("@")[0]: row[1] for row in rows}
+    assert "\nkilled, submitted" in run("job", "show", "@?stopped").stdout
+    assert "Keeping 1 running job" in run("job", "purge", "etl-*", "--dry-run").stderr
 
 
 @pytest.mark.usefixtures("mixed")

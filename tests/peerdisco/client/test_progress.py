@@ -8,7 +8,7 @@ import pytest
 
 from peerdisco.client.jobs import progress
 from peerdisco.client.jobs.progress import display
-from peerdisco_common.rest.jobs import AttemptView, JobState, JobView, StageView
+from peerdisco_common.rest.jobs import AttemptView, JobState, JobView, Outcome, StageView
 from peerdisco_common.terminal import EscapingStream
 
 
@@ -36,6 +36,7 @@ def test_a_notebook_shows_bars_that_grow(notebook):
             stage = StageView(name="<map>", done=done, running=3 - done)
             bars.update(JobView(name="job", owner="", state=JobState.ACTIVE, stages=(stage,)))
     first, second = (content["text/html"] for content in notebook)
+    assert "job: running" in first
     assert "&lt;map&gt;" in first
     assert "value=1 max=3></progress></td><td>1/3, 2 running" in first
     assert "value=3 max=3></progress></td><td>3/3<" in second
@@ -50,6 +51,16 @@ def test_lines_show_sampling_and_a_stage_that_runs_again(capsys):
     _, first, second = capsys.readouterr().err.splitlines()
     assert first.startswith("Status: [sample] 0 pending, 0 waiting, 4 running")
     assert "; waits for [map] 0 pending, 0 waiting, 2 running" in second
+
+
+@pytest.mark.parametrize(
+    ("outcome", "word"), [(Outcome.KILLED, "killed"), (None, "failed or killed")]
+)
+def test_lines_on_a_terminal_name_the_state_as_the_pages_do(outcome, word, monkeypatch, capsys):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    with display("nocolor") as lines:
+        lines.update(JobView(name="job", owner="", state=JobState.DEAD, outcome=outcome))
+    assert f"job\nStatus: {word}\n" == capsys.readouterr().err
 
 
 def test_bars_are_drawn_on_the_guarded_terminal_of_a_command(monkeypatch):
