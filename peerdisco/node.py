@@ -24,7 +24,7 @@ from peerdisco.coordination import Coordination, CoordinationConfig, Policy, Por
 from peerdisco.coordination.catalog.job_records import owner_of
 from peerdisco.coordination.retention import Retention, RetentionConfig
 from peerdisco.errors import PeerdiscoError, StoreFailed
-from peerdisco.execution import ExecutionConfig, Runner
+from peerdisco.execution import ExecutionConfig, JobServices, Runner
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import Clock, differing
@@ -205,7 +205,6 @@ class Node:
         ports = self._coordination_ports()
         self.coordination = Coordination(ports, coordination)
         self.retention = self._make_retention(ports)
-        self._connect_runner()
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
@@ -233,18 +232,6 @@ class Node:
         self.peers.serve(EXCHANGE, self.membership.serve_exchange)
         self.membership.subscribe(self._on_member)
         self.membership.subscribe(MemberLog(self.identity.node_id, self._machine.log).on_change)
-
-    def _connect_runner(self) -> None:
-        """Give the runner what its attempts ask of their jobs' coordinators."""
-        self.runner.side_result = self.coordination.outputs.side_result
-        self.runner.outputs.find_bundle = self.coordination.outputs.bundle
-        self.runner.more_inputs = self.coordination.agent.more_inputs
-        self.runner.reuser.add_entries = self.entries.add
-        self.runner.reuser.wall_time = self._machine.wall_time
-        self.runner.reuser.build = self._machine.build
-        self.runner.logged_pack = self.coordination.jobs.logged_pack
-        if is_loopback(self.config.http_host):
-            self.runner.client = format_address(self.http_address)
 
     def _coordination_config(self) -> CoordinationConfig:
         defaults = CoordinationConfig(policy=Policy(self.config.policy))
@@ -305,20 +292,27 @@ class Node:
             memory_bytes_max=config.task_memory_bytes,
             memory_bytes_shared=config.record_memory_bytes,
         )
-        runner = Runner(
+        # Coordination is made after the runner, which it needs; so these look it up when called.
+        services = JobServices(
+            side_result=lambda *args: self.coordination.outputs.side_result(*args),
+            more_inputs=lambda *args: self.coordination.agent.more_inputs(*args),
+            logged_pack=lambda *args: self.coordination.jobs.logged_pack(*args),
+            find_bundle=lambda *args: self.coordination.outputs.bundle(*args),
+            add_entries=self.entries.add,
+        )
+        return Runner(
             self.identity.node_id,
             config.name,
-            self._machine.disk,
-            self._machine.processes,
+            self._machine,
             self.storage.blobs,
             self.peers,
+            services,
             self._with_overrides("execution", execution),
+            memory_bytes=config.memory_bytes,
+            gpus=config.gpus,
+            labels=config.labels,
+            client=format_address(self.http_address) if is_loopback(config.http_host) else "",
         )
-        runner.environments = self._machine.environments
-        runner.installation = self._machine.installation
-        runner.installer = self._machine.installer
-        runner.offer(config.memory_bytes, config.gpus, config.labels)
-        return runner
 
     def _make_sweeper(self) -> Sweeper:
         config = self._with_overrides("reuse", ReuseConfig())

@@ -94,7 +94,14 @@ class JobGroups:
     `on_over` is called when a job is over, and `on_archived` only on the node of its coordinator.
     """
 
-    def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
+    def __init__(
+        self,
+        ports: Ports,
+        config: CoordinationConfig,
+        on_over: Callable[[str, bool], None],
+        on_archived: Callable[[JobSpec | None, JobPhase], None],
+    ) -> None:
+        self._on_over, self._on_archived = on_over, on_archived
         self._ports = ports
         self._config = config
         self.job_records = JobRecords(ports.registers, config.wire)
@@ -106,8 +113,6 @@ class JobGroups:
         self._forming: dict[str, asyncio.Lock] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
-        self.on_over: Callable[[str, bool], None] = lambda _job, _may_keep: None
-        self.on_archived: Callable[[JobSpec | None, JobPhase], None] = lambda _spec, _phase: None
         self.ended: Counter[str] = Counter()
         """How many jobs have ended while this node coordinated them, by their phase."""
 
@@ -170,7 +175,7 @@ class JobGroups:
         ):
             await self._leave(job)
         if job not in self._hosted:
-            replica = JobReplica()
+            replica = JobReplica(on_change=lambda: self._state_changed(job))
             group = await self._ports.groups.create(
                 PREFIX + job,
                 request.voters,
@@ -189,14 +194,13 @@ class JobGroups:
         hosted = self._hosted[job] = _Hosted(job, group, replica, wire, doubtful_at)
         hosted.has_ended = replica.state.phase is not JobPhase.ACTIVE
         group.subscribe(lambda _change: self._leader_changed(hosted))
-        replica.on_change = lambda: self._state_changed(hosted)
         hosted.task = self._spawn(self._lead(hosted))
 
     async def over(self, job: str, *, may_keep: bool = False) -> None:
         """Delete a job's group here, and through `on_over` its attempts and files; see `Over`."""
         self._over[job] = None
         await self._leave(job)
-        self.on_over(job, may_keep)
+        self._on_over(job, may_keep)
 
     async def _leave(self, job: str) -> None:
         """Delete a group, but not the job: other nodes may continue it."""
@@ -235,7 +239,7 @@ class JobGroups:
         if job in self._hosted or name not in self._ports.groups.names():
             return True  # it was formed again meanwhile, and may be over already
         if record is not None and self._role(record) is _Role.VOTER:
-            replica = JobReplica()
+            replica = JobReplica(on_change=lambda: self._state_changed(job))
             try:
                 group = self._ports.groups.open(name, replica)
             except RAFT_ERRORS as error:
@@ -346,7 +350,7 @@ class JobGroups:
                 await asyncio.sleep(pause)
         concerned = filter(coordinator.may_concern, self._ports.members.alive())
         await self._announce_over(hosted, [*concerned, *hosted.group.voters])
-        self.on_archived(hosted.replica.state.spec, hosted.replica.state.phase)
+        self._on_archived(hosted.replica.state.spec, hosted.replica.state.phase)
 
     async def _end_failed(self, hosted: _Hosted, error: Exception) -> None:
         """End a job whose coordinators crash; the next coordinator archives it."""
@@ -379,7 +383,9 @@ class JobGroups:
             hosted.coordinator.depose()
         hosted.moved.ring()
 
-    def _state_changed(self, hosted: _Hosted) -> None:
+    def _state_changed(self, job: str) -> None:
+        if (hosted := self._hosted.get(job)) is None:
+            return
         phase = hosted.replica.state.phase
         if phase is not JobPhase.ACTIVE and not hosted.has_ended:
             hosted.has_ended = True

@@ -71,15 +71,14 @@ class JobReplica:
 
     Attributes:
         state: The committed state. Read it; only `apply` and `restore` change it.
-        on_change: Called after every change.
     """
 
-    def __init__(self, wire: int = WIRE) -> None:
+    def __init__(self, wire: int = WIRE, on_change: Callable[[], None] = lambda: None) -> None:
         self._wire = wire
         self._restarted_on = 0
         """The wire version with which the job was restarted, if it was."""
         self.state = JobState()
-        self.on_change: Callable[[], None] | None = None
+        self._on_change = on_change
 
     def entries(self, events: Sequence[LogEvent]) -> list[bytes]:
         """The log entries of events that follow this state."""
@@ -98,7 +97,7 @@ class JobReplica:
             batch, self._restarted_on = decode(entry.newer, EventBatch), entry.wire
         for event in batch.events:
             apply(self.state, event)
-        self._changed()
+        self._on_change()
 
     def snapshot(self) -> bytes:
         """All state so far."""
@@ -116,11 +115,7 @@ class JobReplica:
         if image.newer and image.wire <= self._wire:
             image, self._restarted_on = decode(image.newer, Snapshot), image.wire
         self.state = JobState.of(image)
-        self._changed()
-
-    def _changed(self) -> None:
-        if self.on_change is not None:
-            self.on_change()
+        self._on_change()
 
 
 def _died(at: float) -> JobEnded:

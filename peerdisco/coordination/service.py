@@ -28,14 +28,14 @@ class Coordination:
 
     def __init__(self, ports: Ports, config: CoordinationConfig | None = None) -> None:
         config = config or CoordinationConfig()
-        self.groups = JobGroups(ports, config)
         self.outputs = OutputReader(ports, config)
         self.agent = Agent(ports, config, self.outputs)
+        self.groups = JobGroups(
+            ports, config, self.agent.over, lambda *ended: self.jobs.folders.ended(*ended)
+        )
         self.jobs = Jobs(ports, self.groups, config)
         self.details = DetailReader(ports, config, self.jobs)
         self.items = ItemJobs(ports, config, self.jobs)
-        self.groups.on_over = self.agent.over
-        self.groups.on_archived = self.jobs.folders.ended
 
     async def run(self) -> None:
         """Take part until cancelled. The rpc, groups and storage must be running."""

@@ -4,6 +4,6 @@
 """
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.runner import Runner, Running
+from peerdisco.execution.runner import JobServices, Runner, Running
 
-__all__ = ["Runner", "Running", "ExecutionConfig"]
+__all__ = ["Runner", "Running", "ExecutionConfig", "JobServices"]

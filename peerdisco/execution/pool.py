@@ -69,11 +69,12 @@ class Pool:
     """The task processes of this node.
 
     Attributes:
-        memory_bytes: What the node has for the tasks that reserve memory; 0 if that is unknown.
         environments: What starts the processes of a job that has an environment, by its name.
     """
 
-    def __init__(self, processes: Processes, config: ExecutionConfig) -> None:
+    def __init__(
+        self, processes: Processes, config: ExecutionConfig, memory_bytes: int = 0
+    ) -> None:
         self._processes = processes
         self._config = config
         self._slots = asyncio.Semaphore(config.slots)
@@ -87,7 +88,8 @@ class Pool:
         """The file of a job's pack, for each of its stages that has used up a process here."""
         self._holds: list[Hold] = []
         """Those of the tasks that have a process, or are starting one."""
-        self.memory_bytes = 0
+        self._memory_bytes = memory_bytes
+        """What the node has for the tasks that reserve memory; 0 if that is unknown."""
         self.environments: dict[str, Processes] = {}
         self._starters: dict[str, Processes] = {}
         """What has started the processes of a job, by its pack."""
@@ -253,7 +255,7 @@ class Pool:
         """End the idle lasting processes whose place the last of `_holds` needs."""
         idle = self._idle_lasting()
         holds = [worker.hold for worker in idle]
-        for place in in_the_way(hold, self._holds[:-1], holds, self.memory_bytes):
+        for place in in_the_way(hold, self._holds[:-1], holds, self._memory_bytes):
             self._discard(idle[place])
         if hold.is_exclusive:  # memory and GPUs are free only when a process is gone
             for worker in [one for one in self._ended if one.hold.is_exclusive]:

@@ -30,7 +30,7 @@ from peerdisco.execution.stamps import (
     hash_of,
     hash_of_versions,
 )
-from peerdisco.machine import Disk
+from peerdisco.machine import Machine
 from peerdisco.messages import (
     NOT_CACHED,
     NOT_REUSED,
@@ -61,6 +61,8 @@ LOST = "these are lost or damaged, or cannot be reached"
 Installed = tuple[tuple[str, str], ...]
 Versions = Callable[[str, Sequence[Library]], Awaitable[Mapping[str, str]]]
 """The versions of Python and of some libraries, as the workers of a job have them here."""
+AddEntries = Callable[[str, Sequence[Stored]], Awaitable[object]]
+"""Adds entries to a tag of the cache."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,32 +85,26 @@ class _Miss(Exception):
     """Outputs are not restored, or not stored; the message completes a warning."""
 
 
-async def _no_cache(_tag: str, _entries: Sequence[Stored]) -> None:
-    raise OSError("this node has no cache")
-
-
 class Reuser:
-    """Restores, stamps and caches the outputs of this node's attempts.
-
-    Attributes:
-        add_entries: Adds entries to a tag of the cache; set by `node.py`, as are the next.
-        wall_time: Seconds since the epoch.
-        build: That of this node. What another one has cached may have a fault that it has not.
-    """
+    """Restores, stamps and caches the outputs of this node's attempts."""
 
     def __init__(
-        self, name: str, disk: Disk, restorer: Restorer, versions: Versions, config: ExecutionConfig
+        self,
+        name: str,
+        machine: Machine,
+        restorer: Restorer,
+        versions: Versions,
+        add_entries: AddEntries,
+        config: ExecutionConfig,
     ) -> None:
         self._name = name
-        self._disk = disk
+        self._machine = machine
+        self._add_entries = add_entries
         self._restorer = restorer
         self._versions = versions
         self._config = config
         self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
         """By job: its processes keep the libraries that they have loaded."""
-        self.add_entries: Callable[[str, Sequence[Stored]], Awaitable[object]] = _no_cache
-        self.wall_time: Callable[[], float] = float
-        self.build = ""
 
     async def run(self, attempt: Attempt) -> Outcome:
         """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
@@ -123,7 +119,8 @@ class Reuser:
             except Exception as error:  # any error of a source
                 logger.debug("event=stored_output_missed job=%s error=%r", assignment.job, error)
                 warnings.append(NOT_REUSED + (str(error) if isinstance(error, _Miss) else LOST))
-                await self._disk.remove_tree(attempt.target)  # writing to a link changes both
+                # Writing to a restored link would change both files.
+                await self._machine.disk.remove_tree(attempt.target)
         outcome = await attempt.run(assignment, notes, None)
         if not isinstance(outcome, Finished):
             return outcome
@@ -180,7 +177,8 @@ class Reuser:
             raise _Miss("their programs are told the number of the task, which is another now")
         if not installed:
             raise _Miss(NO_LIBRARIES)
-        if dict(stamp.installed).get(BUILD, "") != self.build:  # before 0.4.0 stamps have none
+        # Another build may have a bug that this one has not. Stamps before 0.4.0 name no build.
+        if dict(stamp.installed).get(BUILD, "") != self._machine.build:
             raise _Miss("these were made by another build of peerdisco")
         now = dict(installed)
         for name, before in stamp.installed:
@@ -242,15 +240,15 @@ class Reuser:
             stamp=replace(stamp, installed=installed).encoded(),
             made_by=assignment.job,
         )
-        stored = Stored(place.key, entry, self.wall_time(), blob, self._restorer.me)
-        await self.add_entries(place.tag, [stored])
+        stored = Stored(place.key, entry, self._machine.wall_time(), blob, self._restorer.me)
+        await self._add_entries(place.tag, [stored])
 
     async def _installed(self, assignment: Assignment) -> Installed:
         """Nothing if the task is not cached, or if that is unknown."""
         if (place := assignment.cache) is not None:
             with suppress(OSError):
                 versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
-                versions |= {BUILD: self.build} if self.build else {}
+                versions |= {BUILD: self._machine.build} if self._machine.build else {}
                 installed = tuple(sorted(versions.items()))
                 if assignment.job not in self._first_installed:
                     self._first_installed.put(assignment.job, installed)

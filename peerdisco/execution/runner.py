@@ -43,21 +43,13 @@ from peerdisco.execution.paths import (
 from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
 from peerdisco.execution.publishing import Publisher, PublishFailed
 from peerdisco.execution.restoring import Restorer
-from peerdisco.execution.reusing import Attempt, Reuser
+from peerdisco.execution.reusing import AddEntries, Attempt, Reuser
+from peerdisco.execution.shuffle.server import FindBundle
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
 from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
 from peerdisco.execution.totals import Totals
-from peerdisco.machine import (
-    Disk,
-    Environments,
-    Installation,
-    NoEnvironments,
-    OnProgress,
-    Prepared,
-    Processes,
-    SameInstallation,
-)
+from peerdisco.machine import Machine, OnProgress, Prepared
 from peerdisco.messages import (
     YIELDED,
     Assignment,
@@ -206,26 +198,22 @@ RECORDS_SHARE = 4
 """A task's memory limit, divided by this, is for records: the rest is for Python,
 libraries and the user's functions."""
 
-SideResult = Callable[[Assignment, str], Awaitable[bytes | None]]
-"""Reads the side results that an attempt may see and that have a key, as they are stored."""
 
+@dataclass(frozen=True, slots=True)
+class JobServices:
+    """What running attempts ask of their jobs' coordinators and of the cache.
 
-LoggedPack = Callable[[str, str], Awaitable[bytes | None]]
-"""Reads the pack of a job, by its id, if it is in the job's log; None if it is a blob."""
-MoreInputsOf = Callable[[Assignment], Awaitable[MoreInputs]]
-"""Waits for inputs that an attempt still lacks."""
+    Attributes:
+        side_result: Reads the stored side results with a key that an attempt may see.
+        more_inputs: Waits for inputs that an attempt still lacks.
+        logged_pack: Reads a job's pack, by its id, from the job's log; None if it is a blob.
+    """
 
-
-async def _no_side_result(_assignment: Assignment, _key: str) -> None:
-    return None
-
-
-async def _no_more_inputs(_assignment: Assignment) -> MoreInputs:
-    return MoreInputs((), must_yield=True)
-
-
-async def _no_logged_pack(_job: str, _pack_id: str) -> None:
-    return None
+    side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
+    more_inputs: Callable[[Assignment], Awaitable[MoreInputs]]
+    logged_pack: Callable[[str, str], Awaitable[bytes | None]]
+    find_bundle: FindBundle
+    add_entries: AddEntries
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
@@ -242,47 +230,51 @@ class Runner:
     """Runs attempts on this node.
 
     Attributes:
-        side_result: Finds what tasks of a job have `put`; set by `node.py`.
-        more_inputs: Finds inputs that are made while the attempt runs; set by `node.py`.
-        logged_pack: Finds the pack of a job that has it in its log; set by `node.py`.
-        environments, installation, installer: Those of the machine; set by `node.py`.
         shuffle: Reads the outputs of all nodes.
         outputs: Serves those of this node.
-        reuser: Restores and caches outputs.
-        client: Where clients in tasks reach the cluster, if they need no client string.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
         totals: What they have read and written.
 
     Arguments:
         me: This node.
-        name: Its name in error messages.
+        name: The node's name in error messages.
+        memory_bytes, gpus, labels: What the node offers beside slots; see `NodeConfig`.
+        client: Where clients in tasks reach the cluster, if they need no client string.
     """
 
     def __init__(
         self,
         me: str,
         name: str,
-        disk: Disk,
-        processes: Processes,
+        machine: Machine,
         blobs: Blobs,
         rpc: Peers,
+        services: JobServices,
         config: ExecutionConfig,
+        *,
+        memory_bytes: int = 0,
+        gpus: tuple[str, ...] = (),
+        labels: tuple[str, ...] = (),
+        client: str = "",
     ) -> None:
         self._name = name
-        self._disk = disk
+        self._machine = machine
+        self._disk = disk = machine.disk
         self._blobs = blobs
+        self._services = services
         self._config = config
         self._slots = config.slots
-        self._offered = Capacity()
-        self._gpus: tuple[str, ...] = ()
-        self._pool = Pool(processes, config)
-        self._stager = Stager(me, disk, rpc, blobs, config)
+        self._offered = Capacity(0, memory_bytes, len(gpus), labels)
+        self._gpus = gpus
+        self._client = client
+        self._pool = Pool(machine.processes, config, memory_bytes)
+        self._stager = Stager(me, disk, rpc, blobs, services.find_bundle, config)
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
         self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
-        self._discarder = Discarder(disk, processes, blobs, config)
+        self._discarder = Discarder(disk, machine.processes, blobs, config)
         restorer = Restorer(me, disk, blobs, self.shuffle, config)
-        self.reuser = Reuser(name, disk, restorer, self._versions, config)
+        self._reuser = Reuser(name, machine, restorer, self._versions, services.add_entries, config)
         self._prepared: dict[str, Prepared] = {}
         self._running: dict[int, Running] = {}
         self._packs: dict[tuple[str, str], _Pack] = {}
@@ -295,13 +287,7 @@ class Runner:
         self._removing = asyncio.Lock()
         self._ready = asyncio.Event()
         self._runs = 0
-        self.side_result: SideResult = _no_side_result
-        self.more_inputs: MoreInputsOf = _no_more_inputs
-        self.logged_pack: LoggedPack = _no_logged_pack
-        self.environments: Environments = NoEnvironments()
-        self.installation: Installation = SameInstallation()
-        self.installer = ""
-        self.client = ""
+        self.installation, self.installer = machine.installation, machine.installer
         self.ended = (0, 0, 0)
         self.totals = Totals()
         self._busy_s = 0.0
@@ -315,12 +301,6 @@ class Runner:
     def capacity(self) -> Capacity:
         """What this node has for all its attempts together."""
         return msgspec.structs.replace(self._offered, slots=self._slots)
-
-    def offer(self, memory_bytes: int, gpus: tuple[str, ...], labels: tuple[str, ...]) -> None:
-        """Set what the node has beside slots, before it runs; see `NodeConfig`."""
-        self._offered = Capacity(0, memory_bytes, len(gpus), labels)
-        self._gpus = gpus
-        self._pool.memory_bytes = memory_bytes
 
     def resize(self, slots: int) -> None:
         """Change the number of slots."""
@@ -336,7 +316,7 @@ class Runner:
             group.create_task(self._pool.supervise())
             group.create_task(self._collect_garbage())
             group.create_task(self.outputs.run())
-            group.create_task(self.environments.run())
+            group.create_task(self._machine.environments.run())
 
     @asynccontextmanager
     async def prepare(
@@ -346,7 +326,8 @@ class Runner:
 
         Raises NoEnvironment on entering; see `Environments.prepare`.
         """
-        async with self.environments.prepare(environment, self._blobs.get, on_progress) as ready:
+        environments = self._machine.environments
+        async with environments.prepare(environment, self._blobs.get, on_progress) as ready:
             self._pool.environments[job], self._prepared[job] = ready.processes, ready
             try:
                 yield ready
@@ -494,7 +475,7 @@ class Runner:
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
         """See `Discarder.discard`."""
-        await self._discarder.discard(spec, pack, jobs, self.environments)
+        await self._discarder.discard(spec, pack, jobs, self._machine.environments)
 
     async def _restore_or_run(
         self, running: Running, downloads: Downloads, target: str, work: str
@@ -510,8 +491,9 @@ class Runner:
                 await self._ready.wait()
         except TimeoutError:
             return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
+        attempt = Attempt(running.assignment, target, run, self._services.side_result)
         try:
-            return await self.reuser.run(Attempt(running.assignment, target, run, self.side_result))
+            return await self._reuser.run(attempt)
         except OSError as error:
             return self._failed(ErrorKind.NODE, f"the node could not run the task: {error}")
 
@@ -566,20 +548,21 @@ class Runner:
         target: str,
         work: str,
     ) -> Outcome:
-        assignment, name = running.assignment, self._name
+        assignment = running.assignment
         memory = self._config.memory_bytes_max
         if self._slots > self._config.slots:
             memory = min(memory, self._config.memory_bytes_shared // self._slots)
         if assignment.memory_bytes:
             memory = min(memory, assignment.memory_bytes // RECORDS_SHARE)
-        request = RunTask(assignment, pack, tuple(inputs), target, memory, work, name, self.client)
+        request = RunTask(assignment, pack, tuple(inputs), target, memory, work, self._name)
         request = msgspec.structs.replace(
             request,
+            client=self._client,
             ranges_path=running.ranges,
             blob_paths=running.blob_paths,
             streams=staging.take_streams(),
             check=running.check,
-            began_at=self.reuser.wall_time(),
+            began_at=self._machine.wall_time(),
             installer=self.installer,
             variables=task_variables(
                 assignment.resources, [self._gpus[n] for n in running.devices]
@@ -622,7 +605,8 @@ class Runner:
         if isinstance(response, ExtentWanted):
             return encode(await self._extent(running, staging, response))
         try:
-            found = SideResultFound(await self.side_result(running.assignment, response.key))
+            records = await self._services.side_result(running.assignment, response.key)
+            found = SideResultFound(records)
         except Exception as error:  # of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
         if len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
@@ -641,7 +625,7 @@ class Runner:
     async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
         """Inputs that were made since the attempt began. Raises _InputsUnavailable."""
         before = running.assignment
-        more = await self.more_inputs(before)
+        more = await self._services.more_inputs(before)
         if more.must_yield:
             raise _InputsUnavailable(YIELDED)
         known, labels = before.inputs, tuple(one.label for one in more.inputs)
@@ -712,7 +696,8 @@ class Runner:
                 directory = job_directory(SPOOL, assignment.job)
                 spool = Spool(self._disk, directory, self._config.spool_bytes_max)
                 name = pack_name(assignment.pack)
-                if (logged := await self.logged_pack(assignment.job, assignment.pack)) is not None:
+                logged = await self._services.logged_pack(assignment.job, assignment.pack)
+                if logged is not None:
                     pack.path = await spool.save(name, logged)
                 else:
                     pack.path = await self._stager.blob(assignment.pack, spool, name)

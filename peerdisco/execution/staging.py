@@ -36,7 +36,7 @@ from peerdisco.execution.segments import (
 )
 from peerdisco.execution.shuffle.client import BundleUnknown, OutputsMissing, ShuffleClient
 from peerdisco.execution.shuffle.messages import Selection
-from peerdisco.execution.shuffle.server import ShuffleServer
+from peerdisco.execution.shuffle.server import FindBundle, ShuffleServer
 from peerdisco.execution.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.execution.stamps import FIXED, Notes, can_change
 from peerdisco.machine import Disk
@@ -121,7 +121,13 @@ class Stager:
     """
 
     def __init__(
-        self, me: str, disk: Disk, rpc: Peers, blobs: Blobs, config: ExecutionConfig
+        self,
+        me: str,
+        disk: Disk,
+        rpc: Peers,
+        blobs: Blobs,
+        find_bundle: FindBundle,
+        config: ExecutionConfig,
     ) -> None:
         self._me = me
         self._blobs = blobs
@@ -129,7 +135,7 @@ class Stager:
         self._segments = SegmentFetcher(rpc, config)
         self._local = LocalSegments(disk)
         self._local.serve(rpc)
-        self.server = ShuffleServer(disk, self._local, rpc, config)
+        self.server = ShuffleServer(disk, self._local, rpc, find_bundle, config)
         self.shuffle = ShuffleClient(me, rpc, self.server, config)
 
     async def blob(self, blob: str, spool: Spool, name: str) -> str:

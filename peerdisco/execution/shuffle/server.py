@@ -55,7 +55,7 @@ BUNDLES_MAX = 1000
 """Bundles that a node remembers; it asks for others again."""
 
 FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
-"""Takes a job, the stage that reads a bundle, and its id; None if it cannot be found."""
+"""Asks a job's coordinator for a bundle, by the reading stage and its id; None if it is unknown."""
 
 
 @dataclass(slots=True)
@@ -106,19 +106,16 @@ class _Bundle:
             self.groups = [(members, None) for members, _ in self.groups]
 
 
-async def _no_bundle(_job: str, _stage: int, _bundle: str) -> None:
-    return None
-
-
 class ShuffleServer:
-    """This node's side of all shuffles.
-
-    Attributes:
-        find_bundle: Asks a job's coordinator; set by `node.py`.
-    """
+    """This node's side of all shuffles."""
 
     def __init__(
-        self, disk: Disk, segments: LocalSegments, rpc: Peers, config: ExecutionConfig
+        self,
+        disk: Disk,
+        segments: LocalSegments,
+        rpc: Peers,
+        find_bundle: FindBundle,
+        config: ExecutionConfig,
     ) -> None:
         self._disk = disk
         self._segments = segments
@@ -127,7 +124,7 @@ class ShuffleServer:
         self._merging = asyncio.Lock()
         self._merges = 0
         self._spawn: Spawn | None = None
-        self.find_bundle: FindBundle = _no_bundle
+        self._find_bundle = find_bundle
         rpc.serve_fetch(READ_METHOD, self._serve_read)
         rpc.serve_fetch(SUM_METHOD, self._serve_sum)
         rpc.serve(INDEX_METHOD, self._serve_index)
@@ -328,7 +325,7 @@ class ShuffleServer:
         return bundle
 
     async def _prepare(self, selection: Selection, bundle: _Bundle) -> None:
-        contents = await self.find_bundle(selection.job, selection.stage, selection.bundle)
+        contents = await self._find_bundle(selection.job, selection.stage, selection.bundle)
         if contents is None:
             return
         groups: list[tuple[Sequence[Member], MergedFile | None]] = [(contents.members, None)]

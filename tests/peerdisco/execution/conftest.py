@@ -15,8 +15,9 @@ import pytest
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.execution import ExecutionConfig, Runner
+from peerdisco.execution import ExecutionConfig, JobServices, Runner
 from peerdisco.host.storage.disk import HostDisk
+from peerdisco.machine import NoEnvironments, SameInstallation
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import waits_for_node
@@ -240,7 +241,10 @@ class LocalProcesses:
 
 
 class Node:
-    """A runner and what it stands on."""
+    """A runner, with the machine and the services that it uses; tests may replace those."""
+
+    environments, installation, installer, build = NoEnvironments(), SameInstallation(), "", ""
+    wall_time = float
 
     def __init__(self, name, root, world, config):
         root.mkdir()
@@ -249,9 +253,23 @@ class Node:
         self.disk = HostDisk(root)
         self.processes = LocalProcesses(root)
         self.rpc = world.network.of(name)
-        self.runner = Runner(
-            name, f"host-{name}", self.disk, self.processes, world.blobs, self.rpc, config
+        self._blobs = world.blobs
+        self.runner = self.new_runner(config)
+
+    def new_runner(self, config):
+        services = JobServices(
+            side_result=lambda *args: self.side_result(*args),
+            more_inputs=lambda *args: self.more_inputs(*args),
+            logged_pack=self.nothing,
+            find_bundle=lambda *args: self.find_bundle(*args),
+            add_entries=lambda *args: self.add_entries(*args),
         )
+        return Runner(self.id, f"host-{self.id}", self, self._blobs, self.rpc, services, config)
+
+    async def nothing(self, *_):
+        return None
+
+    side_result = find_bundle = nothing
 
     def files(self):
         """All files below its data directory, which may be changing."""

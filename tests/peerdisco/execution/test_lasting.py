@@ -102,8 +102,7 @@ async def test_only_those_make_way_whose_share_of_a_device_is_needed(node, run):
 
 
 async def test_they_make_way_for_reserved_memory(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=4))
-    pool.memory_bytes = 10 << 30
+    pool = Pool(node.processes, ExecutionConfig(slots=4), memory_bytes=10 << 30)
     await run(pool, "unknown")
     for job in ("first", "second", "third"):
         await run(pool, job, memory_bytes=4 << 30)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from peerdisco.execution import ExecutionConfig, Runner
+from peerdisco.execution import ExecutionConfig
 from peerdisco.host.processes.task_processes import HostProcesses
 from peerdisco.messages import ErrorKind, Failed, Finished, Input
 
@@ -53,15 +53,8 @@ def runner_root(world):
 @pytest.fixture
 async def runner(world):
     node = await world.start("one", workers_warm=0)
-    runner = Runner(
-        "one",
-        "host-one",
-        node.disk,
-        HostProcesses(node.root),
-        world.blobs,
-        node.rpc,
-        ExecutionConfig(slots=2),
-    )
+    node.processes = HostProcesses(node.root)
+    runner = node.new_runner(ExecutionConfig(slots=2))
     async with AsyncExitStack() as stack:
         service = asyncio.ensure_future(runner.serve())
         stack.callback(service.cancel)

@@ -59,9 +59,8 @@ class Jobs:
             self.entries += entries
 
         node = await self.world.start(name, workers_warm=0, **settings)
-        reuser = node.runner.reuser
-        reuser.add_entries, node.runner.installation = add, self
-        reuser.wall_time = lambda: time.time() + 10  # so that no file has changed just now
+        node.add_entries, node.runner.installation = add, self
+        node.wall_time = lambda: time.time() + 10  # so that no file has changed just now
         return node
 
     async def run(self, node, inputs=(TEXT,), *, final=False, cached=True, **fields):
@@ -251,9 +250,9 @@ async def test_another_version_of_a_library_misses_the_cache_but_not_a_resume(jo
 
 @pytest.mark.parametrize("earlier", ["0123abcd", ""], ids=["another build", "before 0.4.0"])
 async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(jobs, one, earlier):
-    one.runner.reuser.build = earlier
+    one.build = earlier
     first = await jobs.run(one)
-    one.runner.reuser.build = "4567cdef"
+    one.build = "4567cdef"
     assert "another build of peerdisco" in why(await jobs.run(one))
     assert (await jobs.run(one)).made_by
     assert (await jobs.run(one, cached=False, stored=left_by(first))).made_by
@@ -275,7 +274,7 @@ async def test_a_side_result_that_a_task_has_got_must_be_the_same(jobs, one):
     async def side_result(assignment, key):
         return found
 
-    one.runner.side_result = side_result
+    one.side_result = side_result
     one.runner._pool.execute = getting(one.runner._pool.execute)
     await jobs.run(one)
     assert (await jobs.run(one)).made_by
@@ -341,7 +340,7 @@ async def test_files_whose_version_is_in_doubt_are_not_cached(jobs, one, world, 
     ):
         jobs.pack = world.pack(options)
         assert "no validator" in why(await jobs.run(one, [Input((url,))]), NOT_CACHED)
-    one.runner.reuser.wall_time = lambda: path.stat().st_ctime
+    one.wall_time = lambda: path.stat().st_ctime
     assert "just now" in why(await jobs.run(one, [Input((path.as_uri(),))]), NOT_CACHED)
     assert [] == jobs.entries
 

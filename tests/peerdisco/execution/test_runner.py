@@ -8,7 +8,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from peerdisco.execution import ExecutionConfig, Runner
+from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.pool import Pool
 from peerdisco.functions import plain_output_stream
 from peerdisco.messages import (
@@ -118,7 +118,7 @@ async def reduced(world, node, more_inputs, **options):
         asked.append(assignment.missing)
         return await more_inputs(mapped, assignment.missing)
 
-    node.runner.more_inputs = answer
+    node.more_inputs = answer
     assignment = world.assignment(pack, "reduce", mapped[0], final=True)
     options = {"missing": (1, 2)} | options
     return await node.runner.run(msgspec.structs.replace(assignment, **options)), asked
@@ -407,15 +407,7 @@ async def test_running_attempts_show_their_progress(world):
 
 async def test_a_node_that_never_gets_ready_refuses_in_time(world):
     node = await world.start("one", workers_warm=0)
-    idle = Runner(
-        "one",
-        "host-one",
-        node.disk,
-        node.processes,
-        world.blobs,
-        node.rpc,
-        ExecutionConfig(start_timeout_s=0.01),
-    )
+    idle = node.new_runner(ExecutionConfig(start_timeout_s=0.01))
     outcome = await idle.run(world.assignment(world.pack(SEED), "map", []))
     assert isinstance(outcome, Failed)
     assert outcome.error.message == "the node is not ready to run tasks"

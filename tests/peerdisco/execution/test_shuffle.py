@@ -48,7 +48,7 @@ class Shuffle:
         self.records = [record for number in range(MAPS) for record in spread(number, size)]
         self.made, self.asked = [], 0
         for node in nodes:
-            node.runner.outputs.find_bundle = self.find
+            node.find_bundle = self.find
 
     async def map(self):
         for number in range(MAPS):
@@ -200,7 +200,7 @@ async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(w
         return None
 
     job = await shuffle()
-    job.nodes[1].runner.outputs.find_bundle = silent
+    job.nodes[1].find_bundle = silent
     await job.nodes[0].runner.shuffle.diagnose("b", Selection((), "job@1", 1, "b", (0, 1)), None)
-    job.nodes[1].runner.outputs.find_bundle = job.find
+    job.nodes[1].find_bundle = job.find
     assert job.expected(0) == world.results(await job.reduce(0))

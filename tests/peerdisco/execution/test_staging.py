@@ -21,7 +21,7 @@ class Staging:
         self.world = world
         self.node = node
         config = ExecutionConfig(fetch_pause_s=0.001, fetch_timeout_s=0.2)
-        self._stager = Stager(node.id, node.disk, node.rpc, world.blobs, config)
+        self._stager = Stager(node.id, node.disk, node.rpc, world.blobs, node.find_bundle, config)
 
     async def stage(self, *inputs, limit=1 << 20):
         task = self.world.assignment("b3-pack", "map", list(inputs))
