@@ -1,4 +1,4 @@
-"""Sizes, times, nodes and jobs as text, in the same words in the terminal and on the pages."""
+"""Times, nodes and jobs as text, in the same words in the terminal and on the pages."""
 
 from __future__ import annotations
 
@@ -7,28 +7,13 @@ from collections.abc import Sequence
 
 from peerdisco_common.rest.jobs import JobState, JobSummary, JobView, Outcome
 from peerdisco_common.rest.messages import ClusterFacts, MemberView
-
-UNKNOWN = "\N{EN DASH}"
-_SIZE_UNITS = ("kB", "MB", "GB", "TB", "PB")
+from peerdisco_common.units import UNKNOWN
 
 
 def few(names: Sequence[str]) -> str:
     """The first three, and how many more there are."""
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     return ", ".join(names[:3]) + more
-
-
-def size(count: int) -> str:
-    """Bytes with a decimal unit: `1.4 MB`; negative is unknown."""
-    if count < 0:
-        return UNKNOWN
-    if count < 1000:
-        return f"{count} B"
-    value, unit = count / 1000, 0
-    while value >= 999.5 and unit < len(_SIZE_UNITS) - 1:
-        value, unit = value / 1000, unit + 1
-    digits = 0 if value >= 99.95 else 1
-    return f"{value:.{digits}f} {_SIZE_UNITS[unit]}"
 
 
 def memory(member: MemberView) -> str:
@@ -55,22 +40,6 @@ def release(node: MemberView | ClusterFacts) -> str:
 def pause(member: MemberView) -> str:
     """Why a node gets no tasks: `paused by an operator`, or `paused: new fan`."""
     return member.paused if member.paused.startswith("paused ") else f"paused: {member.paused}"
-
-
-def span(seconds: float) -> str:
-    """A duration: `0.4 s`, `12 s`, `3 min 20 s`, `5 h 2 min`, `3 d 4 h`."""
-    seconds = max(seconds, 0.0)
-    if seconds < 9.95:
-        return f"{seconds:.1f} s"
-    whole = round(seconds)
-    for large, small, unit_large, unit_small in (
-        (86400, 3600, "d", "h"),
-        (3600, 60, "h", "min"),
-        (60, 1, "min", "s"),
-    ):
-        if whole >= large:
-            return f"{whole // large} {unit_large} {whole % large // small} {unit_small}"
-    return f"{whole} s"
 
 
 def moment(at: float) -> str:

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from peerdisco.cli.durations import duration
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import Output, client_command, progress_line, warnings_printed
 from peerdisco.cli.signals import exit_on_signals
 from peerdisco_common.plural import plural
+from peerdisco_common.units import duration, size
 
 if TYPE_CHECKING:
     from peerdisco.client.backup.backups import Backups
@@ -160,8 +160,6 @@ def restore(backups: Backups, cluster: Cluster, output: Output, **options: Any) 
 @_without_cluster
 def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
     """List the backups, or the tags in one of them."""
-    from peerdisco_common.display import size
-
     if chosen is not None:
         tags: list[dict[str, Any]] = [
             {
@@ -231,8 +229,6 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Output, **options: Any
     newest backup, its newest complete one, and one that is much larger than all later ones. While
     a backup is running, the blobs stay until the next prune.
     """
-    from peerdisco_common.display import size
-
     pruned = backups.prune(ids, cluster=options.pop("whose"), **options)
     verb = "would remove" if options["dry_run"] else "removed"
     blobs = (
@@ -253,7 +249,6 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Output, **options: Any
 def _reporting(output: Output, verb: str) -> Iterator[Progress]:
     """Shows progress and warnings, and what was done if that is not all."""
     from peerdisco.client.errors import Incomplete
-    from peerdisco_common.display import size
 
     try:
         with warnings_printed(), progress_line() as show:
@@ -264,7 +259,6 @@ def _reporting(output: Output, verb: str) -> Iterator[Progress]:
 
 
 def _summary(report: Report, verb: str) -> str:
-    from peerdisco_common.display import size
 
     unchanged = f" ({report.unchanged} unchanged)" if report.unchanged else ""
     return (

@@ -11,6 +11,7 @@ import click
 from peerdisco.cli.job import resolve_job
 from peerdisco.cli.output import client_command
 from peerdisco_common.plural import plural
+from peerdisco_common.units import size, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -36,7 +37,7 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: O
     the one that its jobs have used last. Outside a terminal, times are dates in UTC.
     """
     from peerdisco.client.errors import Unavailable
-    from peerdisco_common.display import moment, size, span
+    from peerdisco_common.display import moment
 
     now = time.time_ns() / 1e9
     when = (lambda at: span(abs(at - now)) if at else "?") if output.fancy else moment
@@ -104,7 +105,7 @@ def drop(
     since all jobs of that name share it. The results of jobs stay.
     """
     from peerdisco.client.errors import NotFound
-    from peerdisco_common.display import many, size
+    from peerdisco_common.display import many
 
     is_part = task is not None or text is not None
     if bool(name) == everything or (is_part and everything):

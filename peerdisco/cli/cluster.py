@@ -9,6 +9,7 @@ import click
 
 import peerdisco
 from peerdisco.cli.output import client_command
+from peerdisco_common.units import size
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -48,7 +49,7 @@ def certificate(cluster: Cluster, output: Output) -> None:
 @client_command
 def list_nodes(cluster: Cluster, output: Output) -> None:
     """List the nodes of the cluster."""
-    from peerdisco_common.display import gpus, memory, size
+    from peerdisco_common.display import gpus, memory
 
     members = cluster.members()
     rows = [

@@ -26,6 +26,7 @@ from peerdisco.cli.tagging import (
     version_option,
 )
 from peerdisco_common.plural import plural
+from peerdisco_common.units import size
 from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, REUSE_TAG, blob_id
 
 if TYPE_CHECKING:
@@ -269,8 +270,6 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 @tag_command
 def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> None:
     """Show version, entries, owner, tokens and stored size of tags."""
-    from peerdisco_common.display import size
-
     for name in expanded(files, tags, prefix=prefix):
         found = files.get(name)
         blobs = [entry[0] for entry in files.blobs_of(found) if entry[0].startswith(BLOB)]

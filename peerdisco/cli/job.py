@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from peerdisco.cli.durations import duration
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
 from peerdisco.cli.job_purge import Selection, is_pattern, purge_selected, retention
 from peerdisco.cli.lazy import Group
@@ -22,6 +21,7 @@ from peerdisco.spec.job_options import FUNCTION_OPTIONS, OPTIONS
 from peerdisco.spec.option_checks import SCRIPT
 from peerdisco.spec.sampling import STAGE_NAMES
 from peerdisco_common.terminal import escape_line
+from peerdisco_common.units import duration, size, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -165,7 +165,6 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
     from peerdisco.client.errors import BadJob
     from peerdisco.client.names import default_owner
     from peerdisco.reuse.names import plain_name
-    from peerdisco_common.display import span
 
     if (found := resolve_job(cluster, given)) == given:
         return found
@@ -250,7 +249,7 @@ def tasks(
     output: Output,
 ) -> None:
     """Show the tasks of a STAGE of a job; default: its first."""
-    from peerdisco_common.display import many, size, span
+    from peerdisco_common.display import many
 
     view = cluster.job(resolve_job(cluster, name))
     names = [one.name for one in view.stages]

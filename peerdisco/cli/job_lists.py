@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from peerdisco.cli.output import client_command, progress_line
+from peerdisco_common.units import size
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -71,7 +72,7 @@ def list_jobs(
     The size is what an ended job holds in DDFS, without copies: its results, uploaded inputs and
     functions.
     """
-    from peerdisco_common.display import job_state, listed_name, moment, size, with_failures
+    from peerdisco_common.display import job_state, listed_name, moment, with_failures
 
     page = find_jobs(cluster, prefix, states=states, owner=owner, name=name, limit=limit)
     headers = ["Job", "State", "Submitted (UTC)", "Owner", "Coordinator", "Done"]

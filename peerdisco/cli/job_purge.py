@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from peerdisco.cli.durations import duration
 from peerdisco.cli.job_lists import find_jobs
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, progress_line
 from peerdisco_common.plural import plural
 from peerdisco_common.terminal import escape_line
+from peerdisco_common.units import duration, size, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -135,7 +135,6 @@ def _confirm(jobs: Sequence[JobSummary]) -> None:
 
 
 def _amount(jobs: Sequence[JobSummary]) -> str:
-    from peerdisco_common.display import size
 
     known = [job.bytes for job in jobs if job.bytes >= 0]
     at_least = "" if len(known) == len(jobs) else "at least "
@@ -192,7 +191,6 @@ def off(cluster: Cluster, output: Output) -> None:
 
 
 def _policy(view: RetentionView) -> str:
-    from peerdisco_common.display import span
 
     age = re.sub(r" 0 \w+$", "", span(view.max_age_s or 0))  # not `30 d 0 h`
     limits = [f"{age} after their end"] if view.max_age_s else []

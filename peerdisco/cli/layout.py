@@ -8,6 +8,7 @@ import click
 
 from peerdisco.cli.output import client_command
 from peerdisco_common.plural import plural
+from peerdisco_common.units import size
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -26,8 +27,6 @@ def layout() -> None:
 @client_command
 def show(cluster: Cluster, output: Output) -> None:
     """List the nodes of the layout and what they store."""
-    from peerdisco_common.display import size
-
     view = cluster.layout()
     rows = [
         (
@@ -173,7 +172,6 @@ def _change(change: LayoutRequest, dry_run: bool, cluster: Cluster, output: Outp
 
 
 def _show_plan(plan: LayoutPlan, output: Output) -> None:
-    from peerdisco_common.display import size
 
     rows = [
         (n.name, n.partitions_before, n.partitions_after, n.blobs_in, size(n.bytes_in), n.id)

@@ -32,8 +32,8 @@ from peerdisco.dataflow.values.display import as_json
 from peerdisco.jobpack import is_named
 from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.shell import SIGNALLED, Outcome, Shell
-from peerdisco_common.sizes import parse_size
 from peerdisco_common.terminal import escape_line
+from peerdisco_common.units import parse_size
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output

@@ -9,7 +9,7 @@ import click
 
 from peerdisco import __version__
 from peerdisco.cli.configuration import ConfiguredGroup, chosen_overrides
-from peerdisco.cli.durations import duration
+from peerdisco_common.units import duration
 
 COMMANDS = {
     "status": (

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from peerdisco.cli.durations import duration
 from peerdisco.cli.output import client_command
+from peerdisco_common.units import duration
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output

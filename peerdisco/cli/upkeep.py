@@ -11,6 +11,7 @@ import click
 
 from peerdisco.cli.output import client_command
 from peerdisco_common.plural import plural
+from peerdisco_common.units import size, span
 
 if TYPE_CHECKING:
     from peerdisco.cli.output import Output
@@ -36,8 +37,6 @@ _KIND = click.argument("kind", type=click.Choice(["owner", "prefix"]))
 @client_command
 def df(cluster: Cluster, output: Output) -> None:
     """Show the data on each node and what repair still has to send."""
-    from peerdisco_common.display import size
-
     view = cluster.storage()
     rows = [
         (
@@ -67,8 +66,6 @@ def _state(node: NodeStorage) -> str:
 
 def _repair(repair: RepairView) -> str:
     """The bytes that repair has left to send, and the estimated time."""
-    from peerdisco_common.display import size, span
-
     if not repair.blobs_left:
         return "looking" if repair.walking else ""
     left = f"{size(repair.bytes_left)} to send"
@@ -98,7 +95,6 @@ def scrub(now: bool, cluster: Cluster, output: Output) -> None:
 
 
 def _pass(scrubbed: PassView | None) -> str:
-    from peerdisco_common.display import size
 
     if scrubbed is None:
         return ""
@@ -132,8 +128,6 @@ def du(
     output: Output,
 ) -> None:
     """Show the total size of the tags that begin with PREFIX. Each blob counts once."""
-    from peerdisco_common.display import size
-
     if by_prefix or sort or limit:
         if owner:
             raise click.UsageError("--by-prefix counts the tags of all owners: leave out --owner")
@@ -153,7 +147,6 @@ def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: 
 
     from peerdisco.cli.output import progress_line
     from peerdisco.client.errors import Unavailable
-    from peerdisco_common.display import size
 
     ask = partial(cluster.tag_tree, prefix, sort=sort, limit=limit)
     with progress_line() as show:
@@ -186,8 +179,6 @@ def quota() -> None:
 @client_command
 def show_quotas(cluster: Cluster, output: Output) -> None:
     """List all quotas and their current use."""
-    from peerdisco_common.display import size
-
     quotas = cluster.quotas()
     rows = [
         (
@@ -295,7 +286,6 @@ def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> N
 
 
 def _print_collection(view: CollectionView, output: Output) -> None:
-    from peerdisco_common.display import size
 
     blobs = plural(view.references, "blob")
     lines = [

@@ -22,7 +22,8 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobSummary
 from peerdisco_common.codec import BadMessage, Message, decode, encode
-from peerdisco_common.display import moment, span
+from peerdisco_common.display import moment
+from peerdisco_common.units import span
 from peerdisco_dht import Unavailable
 
 logger = logging.getLogger(__name__)

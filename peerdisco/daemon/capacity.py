@@ -15,7 +15,7 @@ from peerdisco.host.hardware.gpus import allowed_gpus
 from peerdisco.spec.amounts import MEMORY_BYTES_MIN
 from peerdisco.spec.resources import GPU_VARIABLE, GPUS_MAX, checked_labels
 from peerdisco_common.addresses import format_address
-from peerdisco_common.sizes import parse_size
+from peerdisco_common.units import parse_size
 
 logger = logging.getLogger(__name__)
 

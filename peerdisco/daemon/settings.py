@@ -21,7 +21,7 @@ from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
 from peerdisco.machine import Setting, SettingLookup, with_overrides
 from peerdisco.reuse.sweeper import ReuseConfig
-from peerdisco_common.sizes import UNITS, parse_size
+from peerdisco_common.units import SIZE_UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
 from peerdisco_gossip import GossipConfig
@@ -131,7 +131,7 @@ def number(name: str, text: str, kind: type) -> Number:
     # Only for sizes: a duration of `5m` must not be read as five million seconds.
     if "bytes" in name and (size := parse_size(text)) is not None:
         return size if kind is int else float(size)
-    digits, unit = (text[:-1], UNITS[text[-1]]) if text[-1:] in UNITS else (text, 1)
+    digits, unit = (text[:-1], SIZE_UNITS[text[-1]]) if text[-1:] in SIZE_UNITS else (text, 1)
     try:
         value: Number = int(digits) * unit if kind is int else float(digits) * unit
     except ValueError:

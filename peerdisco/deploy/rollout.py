@@ -21,9 +21,10 @@ from peerdisco.deploy.target import Builds, Setup, Target, is_storing
 from peerdisco.errors import NoCluster, PeerdiscoError
 from peerdisco.security.tokens import ADDRESSES_MAX, CLIENT_PREFIX, JOIN_PREFIX, Token, parse_token
 from peerdisco_common.addresses import is_loopback
-from peerdisco_common.display import few, size
+from peerdisco_common.display import few
 from peerdisco_common.rest.messages import Level, MemberState
 from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
+from peerdisco_common.units import size
 
 PARALLEL_HOSTS_MAX = 8
 POLL_S = 0.5

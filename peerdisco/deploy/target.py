@@ -19,8 +19,9 @@ from peerdisco.errors import PeerdiscoError
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
 from peerdisco_common.addresses import is_loopback
-from peerdisco_common.display import few, size
+from peerdisco_common.display import few
 from peerdisco_common.rest.deployments import DeployState, DeployStep
+from peerdisco_common.units import size
 
 ALL_INTERFACES = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - with TLS and tokens
 """With the address at which the host itself reaches such a port."""

@@ -16,7 +16,8 @@ from peerdisco.joining.joining import CLOCKS_DIFFER_S
 from peerdisco.peers import Peers
 from peerdisco.status.facts import CLOCK_KEY, NodeClock, clock_of, name_of
 from peerdisco_common.codec import BadMessage, Message, decode, encode
-from peerdisco_common.display import few, span
+from peerdisco_common.display import few
+from peerdisco_common.units import span
 from peerdisco_gossip import Member, Membership
 
 METHOD = "clock"

@@ -8,7 +8,7 @@ from typing import Any
 
 from peerdisco.messages import GPU
 from peerdisco.spec.resources import CPUS_MAX, GPUS_MAX, checked_labels
-from peerdisco_common.sizes import parse_size
+from peerdisco_common.units import parse_size
 
 PRIORITY_MAX = 1000
 MEMORY_BYTES_MIN = 64 << 20

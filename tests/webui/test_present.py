@@ -4,8 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco_common.display import UNKNOWN, moment, size, span
+from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
+from peerdisco_common.units import UNKNOWN, size, span
 from peerdisco_webui.present import BAR_WIDTH, bar, clock, lasted, percent, place, tally, time_left
 
 

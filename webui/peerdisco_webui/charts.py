@@ -6,8 +6,8 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from peerdisco_common.display import size
 from peerdisco_common.rest.activity import History, Point
+from peerdisco_common.units import size
 
 HEIGHT = 100
 """Of the picture; its width is the number of steps."""

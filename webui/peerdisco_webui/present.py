@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from peerdisco_common.display import (
-    UNKNOWN,
     failed_items,
     few,
     gpus,
@@ -19,14 +18,13 @@ from peerdisco_common.display import (
     outcome,
     pause,
     release,
-    size,
-    span,
     with_failures,
 )
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.jobs import ErrorView, JobState, JobSummary, StageView
 from peerdisco_common.rest.messages import MemberState
 from peerdisco_common.rest.tasks import AttemptState, SlowTaskView, TaskState, TaskView
+from peerdisco_common.units import UNKNOWN, size, span
 
 BAR_WIDTH = 1000
 PIECE_MIN = 8

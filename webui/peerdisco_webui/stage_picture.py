@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from peerdisco_common.display import many, size
+from peerdisco_common.display import many
 from peerdisco_common.rest.jobs import JobState, JobView, StageView
+from peerdisco_common.units import size
 
 
 @dataclass(frozen=True, slots=True)

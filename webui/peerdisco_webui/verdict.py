@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from peerdisco_common.display import few, span
+from peerdisco_common.display import few
 from peerdisco_common.plural import plural
 from peerdisco_common.rest.messages import (
     ClusterFacts,
@@ -22,6 +22,7 @@ from peerdisco_common.rest.messages import (
     MemberView,
     Verdict,
 )
+from peerdisco_common.units import span
 
 NODES_FOR_SAFETY = 3
 TAGS_SHOWN_MAX = 3

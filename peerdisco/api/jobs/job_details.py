@@ -13,7 +13,6 @@ from peerdisco.coordination.details.messages import DescriptionRequest
 from peerdisco.coordination.details.reader import DetailReader
 from peerdisco.messages import GPU, JobSpec, RunOptions, Stage
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
-from peerdisco_common.display import size, span
 from peerdisco_common.rest.job_details import (
     ErrorExample,
     ErrorGroups,
@@ -24,6 +23,7 @@ from peerdisco_common.rest.job_details import (
     OptionView,
 )
 from peerdisco_common.rest.jobs import JobView
+from peerdisco_common.units import size, span
 from peerdisco_common.urls import BLOB
 from peerdisco_webui.http.routes import Route
 from peerdisco_webui.http.security import Access

@@ -23,6 +23,7 @@ from peerdisco.client.backup.manifests import (
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.parallel import Pool
 from peerdisco_common.plural import plural
+from peerdisco_common.units import size
 
 SHRINKAGE_MAX = 2
 """A backup does not replace one with more than this many times its tags or bytes."""
@@ -113,8 +114,6 @@ def dwarfs(earlier: Backup, later: Backup) -> bool:
 
 def contents(backup: Backup) -> str:
     """Its id and size, for messages."""
-    from peerdisco_common.display import size
-
     return f"{backup.id} ({plural(backup.tags, 'tag')}, {size(backup.bytes)})"
 
 

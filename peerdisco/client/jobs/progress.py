@@ -23,6 +23,7 @@ from peerdisco.spec.library_notes import PREPARING, differences_in
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.plural import plural
 from peerdisco_common.terminal import escape_line, escape_text, for_stream
+from peerdisco_common.units import span
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
@@ -249,7 +250,6 @@ class _Pace:
         """In words; none while it is unknown, and for a job that is not over items."""
         if not job.items:
             return []
-        from peerdisco_common.display import span
 
         if job.state.is_final:
             took_s = job.finished_at - job.submitted_at

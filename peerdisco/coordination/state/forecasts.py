@@ -14,7 +14,7 @@ from peerdisco.coordination.state.history import FORECAST, forecasts_in
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import Finished, Grouping
 from peerdisco.spec.written_output import COMMIT
-from peerdisco_common.sizes import format_size
+from peerdisco_common.units import format_size
 
 TASKS_MIN = 3
 """With fewer done tasks, only what they have written counts: inputs may differ much in size."""

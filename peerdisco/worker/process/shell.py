@@ -25,7 +25,7 @@ from peerdisco.worker.process.subprocesses import (
     make_runnable,
     start_shell,
 )
-from peerdisco_common.sizes import format_size
+from peerdisco_common.units import format_size
 
 SIGNALLED = 128
 """Shells add this to the number of the signal that has ended a command."""

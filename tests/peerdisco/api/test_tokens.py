@@ -20,8 +20,8 @@ from peerdisco.errors import JoinRefused
 from peerdisco.host.own_client import CLIENT_PATH
 from peerdisco.joining.joining import redeem_token
 from peerdisco.security.tokens import JOIN_PREFIX, check_grant, grant_in, parse_token
-from peerdisco_common.durations import parse_duration
 from peerdisco_common.rest.messages import ClientString
+from peerdisco_common.units import parse_duration
 from peerdisco_common.urls import JOB_TAG, blob_id
 from peerdisco_webui import Access
 from peerdisco_webui.app import ROUTES
