@@ -11,6 +11,7 @@ import inspect
 import re
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,23 @@ RETURNED = (Records, peerdisco.Cluster)
 """Classes whose objects a program gets, but does not construct."""
 COMMON_MIN = 15
 """An option that at least this many commands share is described once."""
+MAIN_OPTIONS = (
+    "input", "map", "reduce", "map_reader", "partitions", "sort", "params", "output", "packages",
+    "memory", "cache", "resume",
+)  # fmt: skip
+DISCO_OPTIONS = (
+    "map_init", "reduce_init", "map_input_stream", "map_output_stream", "reduce_input_stream",
+    "reduce_output_stream", "save_results", "status_interval",
+)  # fmt: skip
+MAIN_SETTINGS = (
+    "coordination.job.retries", "coordination.job.timeout_s", "coordination.job.memory_bytes",
+    "coordination.job.max_failed_inputs", "layout.join_after_s", "layout.dead_after_s",
+    "storage.repair_bytes_per_s", "storage.repair_busy_bytes_per_s", "storage.scrub_period_s",
+    "storage.scrub_bytes_per_s", "storage.low_share", "storage.low_bytes", "storage.quarantine_s",
+    "storage.collection_interval_s", "execution.memory_bytes_max", "execution.fetch_buffer_bytes",
+    "execution.shared_bytes_max", "environments.size_bytes_max", "environments.builds_max",
+    "environments.build_timeout_s",
+)  # fmt: skip
 SECTION = re.compile(r"^(Args|Attributes|Raises):\n((?: {4}.*\n?)+)", re.MULTILINE)
 ENTRY = re.compile(r"^ {4}(\S.*?): (.*(?:\n {8}.*)*)", re.MULTILINE)
 
@@ -60,8 +78,8 @@ def commands() -> Blocks:
     groups = [path for path, _ in found if path.count(" ") == 1]
     yield ", ".join(f"[{path.split()[1]}](#{path.replace(' ', '-')})" for path in groups)
     yield (
-        "Every command takes `-h` or `--help`. Defaults that are not a plain value are in "
-        "brackets. See also the [exit codes](../operations.md#exit-codes)."
+        "Every command takes `-h` or `--help`. Text in [brackets] after an option's meaning is its "
+        "default. See also the [exit codes](../operations.md#exit-codes)."
     )
     yield "## Common options"
     yield _table(("option", "default", "meaning"), common)
@@ -220,18 +238,25 @@ def job_options() -> Blocks:
     """The arguments of `Job.run`."""
     yield "# Job options"
     yield "The keyword arguments of `Job.run`; the [guide to jobs](../jobs.md) has examples."
-    yield _markdown(_doc(peerdisco.Job.run).partition("Args:\n")[0])
     yield (
         "The column *also from* says where else an option can be set: by an attribute of the job "
         "(*class*), by a global of a file that has no Job class (*module*), or by a flag of "
         "[`peerdisco job submit`](commands.md#peerdisco-job-submit)."
     )
-    yield _table(
+    others = [name for name in OPTIONS if name not in MAIN_OPTIONS + DISCO_OPTIONS]
+    yield from ("## Main options", _option_table(MAIN_OPTIONS))
+    yield from ("## More options", _option_table(others))
+    yield "## Disco's options"
+    yield "[Programs written for Disco](../from-disco.md) use these; new ones rarely need them."
+    yield _option_table(DISCO_OPTIONS)
+    yield from ("## Submitting", _markdown(_doc(peerdisco.Job.run).partition("Args:\n")[0]))
+
+
+def _option_table(names: Iterable[str]) -> str:
+    options = (OPTIONS[name] for name in names)
+    return _table(
         ("option", "default", "also from", "meaning"),
-        (
-            (f"`{one.name}`", f"`{one.default!r}`", _sources(one), one.help)
-            for one in OPTIONS.values()
-        ),
+        ((f"`{one.name}`", f"`{one.default!r}`", _sources(one), one.help) for one in options),
     )
 
 
@@ -253,15 +278,24 @@ def settings() -> Blocks:
         "defaults are those of a cluster on a network: on loopback, `layout.join_after_s` and "
         "some times of `gossip` are shorter."
     )
-    first = ("storage", "layout", "coordination", "execution", "reuse", "environments")
-    sections: dict[str, list[tuple[str, str, str]]] = {name: [] for name in first}
+    rows = {}
     for setting in describe_settings():
         name = setting.name.removeprefix("set.")
         assert isinstance(setting.default, int | float)
-        row = f"`{name}`", _number(name, setting.default), _described(name, setting.meaning)
-        sections.setdefault(name.partition(".")[0], []).append(row)
-    for component, rows in sections.items():
-        yield from (f"## {component}", _table(("setting", "default", "meaning"), rows))
+        rows[name] = f"`{name}`", _number(name, setting.default), _described(name, setting.meaning)
+    heads = ("setting", "default", "meaning")
+    yield from ("## Main settings", _table(heads, [rows.pop(name) for name in MAIN_SETTINGS]))
+    yield "## Tuning"
+    yield (
+        "The other settings tune the inner workings of a node. Change one only for a problem that "
+        "you have measured. Leave `coordination.wire` alone: it is for tests of upgrades."
+    )
+    for component, names in groupby(sorted(rows, key=_component), _component):
+        yield from (f"### {component}", _table(heads, [rows[name] for name in names]))
+
+
+def _component(setting: str) -> str:
+    return setting.partition(".")[0]
 
 
 def _number(name: str, value: float) -> str:

@@ -82,7 +82,7 @@ class Option(NamedTuple):
 
     Attributes:
         help: Markdown, for the reference and for `help(Job.run)`.
-        field: Its name at the destination, if that differs.
+        field: The option's name at its destination, if that differs.
         wire: The lowest wire version whose nodes obey it; older ones would ignore it.
         stage: The stage of a classic job that it belongs to. A pipeline cannot have it.
         internal: Whether only peerdisco itself sets it, so that `run` has no such parameter.
@@ -158,36 +158,38 @@ _stream_option = partial(
 _TABLE = (
     Option(
         "input",
-        "Files of this machine, tags, URLs, or lists of URLs of replicas.",
+        "What the job reads: files of this machine, tags, URLs, or lists of URLs of replicas.",
         Destination.CLIENT,
         default=(),
         sources=Source.BOTH,
     ),
     Option(
         "inputs",
-        'In place of `input`, inputs by name: `{"orders": "orders.csv", "users": [...]}`. Then '
+        'Named inputs, in place of `input`: `{"orders": "orders.csv", "users": [...]}`. Then '
         "`map`, `map_reader`, `reduce_reader` and the `input_chain` of a first stage may be "
-        "mappings by the same names.",
+        "dictionaries with the same names.",
         Destination.CLIENT,
         checks.named_inputs,
         wire=3,
     ),
     _function_option(
         "map",
-        "`map(entry, params)` yields (key, value) pairs.",
+        "`map(entry, params)` is called for each entry of the input, by default a line, and yields "
+        "(key, value) pairs.",
         stage="map",
         flag=Flag("The map function.", metavar="MODULE:FUNCTION", short="-m"),
     ),
     _function_option(
         "reduce",
-        "`reduce(iter, params)` yields pairs, or `reduce(iter, out, params)` adds them.",
+        "`reduce(iter, params)` gets the pairs of a partition and yields pairs. `reduce(iter, out, "
+        "params)` writes them with `out.add(key, value)` instead.",
         stage="reduce",
         flag=Flag("The reduce function.", metavar="MODULE:FUNCTION", short="-r"),
     ),
     Option(
         "partitions",
-        "Number of partitions of the map output, and so of reduce tasks. With `auto` they are "
-        "sized by what the maps write.",
+        "Number of partitions of the map output, and so of reduce tasks. `'auto'` chooses it by "
+        "how much the maps write.",
         Destination.SPEC,
         checks.partitions,
         default=1,
@@ -202,29 +204,32 @@ _TABLE = (
     ),
     _function_option(
         "partition",
-        "`partition(key, partitions, params)` returns the number of a partition.",
+        "`partition(key, partitions, params)` returns the number of a key's partition.",
         stage="map",
     ),
     _function_option(
         "map_init",
-        "`map_init(iter, params)` is called once, before the first entry of a task.",
+        "`map_init(iter, params)` is called once in each map task, before its first entry.",
         stage="map",
     ),
     _function_option(
         "map_reader",
-        "`map_reader(file, size, url, params)` yields entries; with your own, files are not split.",
+        "`map_reader(file, size, url, params)` yields the entries of an input, as `csv_reader` "
+        "does. With a reader of your own, files are not split.",
         stage="map",
     ),
     Option(
         "sort",
-        "Whether reduce sees its input sorted by key. With `total`, each partition is also a range "
-        "of keys, so the results are sorted as a whole, and the job needs no reduce.",
+        "Whether the reduce gets its input sorted by key. With `'total'`, each partition is also a "
+        "range of keys, so the results are sorted as a whole, and the job needs no reduce.",
         Destination.WORKER,
         default=False,
         sources=Source.BOTH,
         stage="reduce",
         flag=Flag(
-            "Sort each partition, or all results.", checks.sort_kind, metavar="true|false|total"
+            "Sort each partition (true), or all results (total).",
+            checks.sort_kind,
+            metavar="true|false|total",
         ),
     ),
     Option(
@@ -235,9 +240,16 @@ _TABLE = (
         wire=3,
         internal=True,
     ),
-    _function_option("reduce_init", "Like `map_init`, for reduce tasks.", stage="reduce"),
     _function_option(
-        "reduce_reader", "Like `map_reader`, for a job without a map.", stage="reduce"
+        "reduce_init",
+        "`reduce_init(iter, params)` is called once in each reduce task, before its first record.",
+        stage="reduce",
+    ),
+    _function_option(
+        "reduce_reader",
+        "`reduce_reader(file, size, url, params)` yields the records of an input, in a job without "
+        "a map.",
+        stage="reduce",
     ),
     Option(
         "pipeline",
@@ -249,7 +261,7 @@ _TABLE = (
     ),
     Option(
         "params",
-        "Passed to every function; each task has its own copy. Default: an empty `Params`.",
+        "A value that every function gets; each task has its own copy. Default: an empty `Params`.",
         Destination.WORKER,
         sources=Source.BOTH,
     ),
@@ -299,15 +311,21 @@ _TABLE = (
     ),
     _stream_option(
         "map_output_stream",
-        "Functions `(stream, label, url, params)` that turn an output file into an object with "
-        "`add(key, value)` and `close()`.",
+        "Functions `(stream, label, url, params)` that turn an output file of a map task into an "
+        "object with `add(key, value)` and `close()`.",
         stage="map",
     ),
     _stream_option(
-        "reduce_input_stream", "Like `map_input_stream`, for reduce tasks.", stage="reduce"
+        "reduce_input_stream",
+        "Functions `(stream, size, url, params)`, applied in order, that turn an input file of a "
+        "reduce task into records.",
+        stage="reduce",
     ),
     _stream_option(
-        "reduce_output_stream", "Like `map_output_stream`, for reduce tasks.", stage="reduce"
+        "reduce_output_stream",
+        "Functions `(stream, label, url, params)` that turn an output file of a reduce task into "
+        "an object with `add(key, value)` and `close()`.",
+        stage="reduce",
     ),
     Option(
         "required_files",
@@ -321,7 +339,8 @@ _TABLE = (
     ),
     Option(
         "required_modules",
-        "Your own modules that are imported by a computed name; all others are found and sent.",
+        "Modules of your own to send that the job imports by a computed name. All others are found "
+        "and sent automatically.",
         Destination.WORKER,
         checks.unless_empty(checks.required_modules),
         default=(),
@@ -331,13 +350,13 @@ _TABLE = (
     Option(
         "packages",
         "The libraries that the job brings, in place of those of the nodes: a list of "
-        "requirements, a requirements or lock file, `script` for the PEP 723 header of the "
-        "program, or `same` for this program's versions of what the job imports.",
+        "requirements, a requirements or lock file, `'script'` for the PEP 723 header of the "
+        "program, or `'same'` for this program's versions of what the job imports.",
         Destination.CLIENT,
         checks.packages,
         wire=3,
         flag=Flag(
-            "Libraries that the job brings: requirements, a file of them, script or same.",
+            "Libraries that the job brings: requirements, a file of them, `script` or `same`.",
             checks.packages_flag,
             metavar="REQUIREMENT,...|FILE",
         ),
@@ -345,8 +364,8 @@ _TABLE = (
     Option(
         "wheels",
         "For nodes without an index: with `True` this machine fetches the wheels of `packages` and "
-        "sends them, and with a folder it takes them from there. Default: only those that no "
-        "configured index has provided.",
+        "sends them, and with a folder it takes them from there. Default: it sends only wheels "
+        "that came from no configured index.",
         Destination.CLIENT,
         checks.wheels,
         wire=3,
@@ -366,15 +385,15 @@ _TABLE = (
     ),
     Option(
         "split_size",
-        "With `parquet_reader`, a larger file becomes a task for about so many bytes of it, such "
-        "as `'64M'`; 0 keeps each file one task. Default: 16M to 128M, to fill the slots.",
+        "With `parquet_reader`, how many bytes of a file each task reads, roughly, such as "
+        "`'64M'`; with 0, files are not split. Default: 16M to 128M, to fill the slots.",
         Destination.CLIENT,
         amounts.split_size,
         flag=Flag("Bytes of a Parquet file for each task, such as 64M.", metavar="SIZE"),
     ),
     Option(
         "save_results",
-        "Keep the results under the tag `disco:results:<job>`.",
+        "Disco's name for `save`.",
         Destination.SPEC,
         checks.switch,
         default=False,
@@ -382,7 +401,7 @@ _TABLE = (
     ),
     Option(
         "save",
-        "Another name for `save_results`.",
+        "Keep the results under the tag `disco:results:<job>`, which outlives the job.",
         Destination.SPEC,
         checks.switch,
         default=False,
@@ -392,8 +411,8 @@ _TABLE = (
     ),
     Option(
         "output",
-        "Where the tasks write the records, in parts: `tag://name`, or the URL of a folder that "
-        "fsspec can write on the nodes. It is replaced if the job succeeds.",
+        "Where the tasks write the results, in parts: `tag://name`, or the URL of a folder that "
+        "fsspec can write on the nodes. Its content is replaced if the job succeeds.",
         Destination.WORKER,
         checks.output_url,
         wire=3,
@@ -401,7 +420,7 @@ _TABLE = (
     ),
     Option(
         "output_format",
-        "`parquet`, `csv`, `jsonl` or `text`. Default: as the extension of `output` says.",
+        "The format of `output`: `parquet`, `csv`, `jsonl` or `text`. Default: by its extension.",
         Destination.WORKER,
         checks.output_format,
         wire=3,
@@ -409,7 +428,8 @@ _TABLE = (
     ),
     Option(
         "output_columns",
-        "The columns of the output, as in `Records.save`: a list, or names with commas between.",
+        "The columns of `output`, as a list or as names with commas between; `Records` explains "
+        "how pairs fill them.",
         Destination.WORKER,
         checks.columns,
         wire=3,
@@ -453,9 +473,9 @@ _TABLE = (
     ),
     Option(
         "runner",
-        "With `inline`, all tasks run in this process, one after the other, so that a debugger "
-        "sees their exceptions. There are at least two maps, if the input can be split, and two "
-        "reduces; `partitions=None` gives one reduce.",
+        "With `'inline'`, all tasks run in this process, one after the other, so that a debugger "
+        "sees their exceptions. The job then has at least two maps, if the input can be split, and "
+        "two reduces; `partitions=None` gives one reduce.",
         Destination.CLIENT,
         checks.runner,
     ),
@@ -469,7 +489,7 @@ _TABLE = (
     ),
     Option(
         "retry_on",
-        "Exceptions of the functions that count as transient, in addition to system errors.",
+        "Exception classes after which a task is retried, as it is after system errors.",
         Destination.WORKER,
         checks.unless_empty(checks.exception_classes),
         default=(),
@@ -487,7 +507,8 @@ _TABLE = (
     ),
     Option(
         "cpus",
-        "The slots that each task takes, and the threads of its numeric libraries. Default: one.",
+        "Number of slots that each task takes, and of threads of its numeric libraries. Default: "
+        "1.",
         Destination.RUN_OPTIONS,
         amounts.cpus,
         wire=3,
@@ -522,8 +543,8 @@ _TABLE = (
     ),
     Option(
         "max_failed_inputs",
-        "The share of the inputs that may fail permanently without ending the job. The results "
-        "lack them, and an event names each.",
+        "The share of the inputs, such as 0.01, that may fail permanently without ending the job. "
+        "The results lack them, and an event names each.",
         Destination.RUN_OPTIONS,
         amounts.share,
         wire=2,
@@ -556,15 +577,15 @@ _TABLE = (
     ),
     Option(
         "cache",
-        "Keep the outputs of tasks, and reuse those that the same code and options have made of "
-        "the same input. Files, clocks and environment that the functions read by themselves are "
-        "not compared. A word such as `'v3'` stands in for the code.",
+        "Keep the outputs of tasks, and reuse them when the code, the options and the input are "
+        "the same. Files, clocks and environment that the functions read by themselves are not "
+        "compared. A word such as `'v3'` is compared in place of the code.",
         Destination.CLIENT,
         checks.cache,
         default=False,
         wire=3,
         flag=Flag(
-            "Reuse and keep the outputs of tasks; a word stands in for the code.",
+            "Reuse and keep the outputs of tasks; WORD is compared in place of the code.",
             checks.cache_word,
             metavar="[WORD]",
             alone="true",
@@ -579,16 +600,16 @@ _TABLE = (
     ),
     Option(
         "resume",
-        "A job that has failed or was killed, or its name. Its finished tasks are taken over where "
-        "their inputs are the same, whatever has changed in the functions.",
+        "A job that has failed or was killed, or its name. Its finished tasks are reused where "
+        "their inputs are the same, even if the functions have changed.",
         Destination.CLIENT,
         checks.job_name,
         wire=3,
-        flag=Flag("Take over the finished tasks of a failed or killed job.", metavar="JOB"),
+        flag=Flag("Reuse the finished tasks of a failed or killed job.", metavar="JOB"),
     ),
     Option(
         "recompute_from",
-        "With `resume`, the name of the first stage of which no task is taken over.",
+        "With `resume`, the name of the first stage whose tasks all run again.",
         Destination.CLIENT,
         checks.string,
         wire=3,
@@ -596,8 +617,8 @@ _TABLE = (
     ),
     Option(
         "resumable_for",
-        "For how many seconds the finished tasks stay if the job fails or is killed; with 0 they "
-        "are deleted at once. Default: a day.",
+        "For how many seconds the finished tasks are kept for `resume` if the job fails or is "
+        "killed; with 0 they are deleted at once. Default: a day.",
         Destination.SPEC,
         amounts.retention,
         field="resumable_s",
@@ -610,6 +631,6 @@ OPTIONS = {option.name: option for option in _TABLE if not option.internal}
 """The parameters of `Job.run`, by name."""
 FUNCTION_OPTIONS = tuple(option.name for option in _TABLE if option.is_function)
 PASSED_ONLY = ("inputs", "output", "output_format", "output_columns", "split_size", "cpus", "gpus")
-"""Those without a source that users expect to have one, like `input`."""
+"""Options that must be passed to `run`, although users expect them to be found like `input`."""
 CLASSIC_OPTIONS = (*of_stage("map", "reduce"), "partitions")
-"""Those that a job with a pipeline cannot have."""
+"""Options that a job with a pipeline cannot have."""
