@@ -34,7 +34,7 @@ class DiscoClients(enum.StrEnum):
     """Which of Disco's clients are served; they send no token."""
 
     LOCAL = "local"
-    """Those on this machine, as their users."""
+    """Clients on this machine, with the rights of their users."""
     TRUSTED_NETWORK = "trusted-network"
     """All that reach this node."""
 
@@ -62,7 +62,7 @@ class NodeConfig:
         task_memory_bytes: What one task may hold before it spills to disk.
         record_memory_bytes: What all tasks together may hold, if the slots are raised at run time.
         memory_bytes: What tasks may reserve together; 0 if it is unknown.
-        gpus: Its devices, as `CUDA_VISIBLE_DEVICES` names them.
+        gpus: The node's GPUs, as `CUDA_VISIBLE_DEVICES` names them.
         labels: `name` or `name=value`, for jobs that ask for them.
         udp: Which library serves the UDP port.
         local_users: Users that need no token on loopback.
@@ -70,8 +70,8 @@ class NodeConfig:
         deploy_hosts: Patterns of the hosts to which it deploys; see `host_names.py`.
         local_token: Stored in a file for programs of the node's user; empty for none.
         is_ephemeral: Whether it only runs tasks (`joining/ephemeral.py`); `stores` is false then.
-        exit_when_idle_s: It ends when no job has needed it for this long; None for never.
-        exit_after_s: It ends this long after its start; None for never.
+        exit_when_idle_s: The node exits when no job has needed it for this long; None for never.
+        exit_after_s: The node exits this long after its start; None for never.
     """
 
     name: str

@@ -54,7 +54,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         self.parallel: Any = None
         self._workers: peerdisco.Executor | None = None
         self._arguments: dict[str, Any] = {}
-        """Those of the executor."""
+        """The arguments of the Executor."""
         self._work_s = 0.0
         """How long the calls of the latest batch took."""
 

@@ -34,7 +34,7 @@ ENTRY_BYTES = 200
 """The overhead of a record: a pair, and a slot in a dictionary or in two lists."""
 
 COLD_RECORDS = 3 << 16
-"""So many records do not fit into the cache."""
+"""From this many records on, they do not fit into the processor's cache."""
 
 _SAMPLE = 16
 _CONTAINERS = frozenset([list, tuple, set, dict])

@@ -17,7 +17,7 @@ from peerdisco.dataflow.errors import SHOWN_CHARACTERS_MAX, shown
 from peerdisco_common.terminal import escape_line
 
 STEPS = (257, 1031, 4099, 16411)
-"""One record in so many is sampled, fewer after each window. They are primes, so that a function
+"""The steps between sampled records, larger after each window. They are primes, so that a function
 which yields its keys in turn is unlikely to be sampled at the same one each time."""
 WINDOW_KEYS = 1024
 """Sampled keys that are counted together; fewer if they are large."""

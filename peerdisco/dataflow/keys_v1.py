@@ -88,7 +88,7 @@ def _name_bytes(kind: type) -> bytes:
 
 
 _PLAIN_MODULES = frozenset({"datetime", "ipaddress", "pathlib", "uuid"})
-"""Their objects hold nothing that has to be encoded with more care than plain pickle takes."""
+"""Modules whose objects plain pickle encodes well enough for a key."""
 
 
 def _plain_bytes(key: Any) -> bytes | None:

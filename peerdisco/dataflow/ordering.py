@@ -35,10 +35,10 @@ _ROW_BYTES = 96
 """What a record takes in lists and in the sort, and what the allocator adds to its objects."""
 
 RUN_LEVEL = -4
-"""Of the compression of runs, which are read once and on this node."""
+"""The compression level of runs, which are read once and on this node."""
 
 HEAVY_RECORDS, HEAVY_MAX = 1 << 16, 16
-"""A record is heavy if it occurs so often, and at most so many of a run are."""
+"""How often a record must occur to count as heavy, and the most heavy records of a run."""
 
 RUNS_MAX = 64
 """The maximum number of files per merge: each takes a descriptor and memory for a batch."""
@@ -113,7 +113,7 @@ class _SortBuffer:
         return Batch(keys, values, counts[0] if counts else None)
 
     def pieces(self) -> Iterator[Batch]:
-        """The same in small batches.
+        """The sorted records in small batches.
 
         Sorted records lie all over the memory. Each batch is picked when it is needed, so that they
         are fetched into the processor's cache only once.

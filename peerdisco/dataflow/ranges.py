@@ -38,7 +38,7 @@ class KeyKind(Protocol):
         """Roughly how much memory one of them takes."""
 
     def picked(self, keys: Any, positions: Sequence[int]) -> Any:
-        """Those at some positions."""
+        """The keys at some positions."""
 
     def joined(self, pieces: Sequence[Any]) -> Any:
         """Several pieces as one. Raises BadRecord."""
@@ -138,7 +138,7 @@ class Sample:
         return self.kind.records(picked, [step * scale] * count)
 
     def bounds(self, partitions: int) -> Any:
-        """The bounds of at most so many ranges of like weight; None for one. Raises BadRecord."""
+        """The bounds of at most `partitions` even ranges; None for one. Raises BadRecord."""
         keys, order, ranks, below = self._sorted()
         cuts = [order[place] for place in _cuts(ranks, below, partitions)]
         return self.kind.picked(keys, cuts) if cuts else None

@@ -33,7 +33,7 @@ HEAVY_RECORDS_MAX = 100
 """A task warns when this many records have each had more than LINKED_OBJECTS_MAX objects."""
 
 BUFFER_SAMPLE = 8
-"""So many entries of a combiner's buffer are looked at, and as many members of each."""
+"""How many entries of a combiner's buffer are looked at, and how many members of each."""
 
 
 class RecordCopier:

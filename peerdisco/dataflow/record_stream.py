@@ -135,7 +135,7 @@ def framed(kind: int, stored: bytes, records: int) -> Framed:
 
 @lru_cache(maxsize=256)
 def end_mark(records: int) -> bytes:
-    """The last bytes of a stream with so many records."""
+    """The last bytes of a stream with this number of records."""
     return _frame(_END, b"", records)
 
 

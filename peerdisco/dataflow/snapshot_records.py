@@ -34,7 +34,7 @@ PLAIN: frozenset[type] = frozenset([str, bytes, int, float, bool, NoneType])
 """The commonest immutable types."""
 
 _LIBRARIES = sys.stdlib_module_names | {"numpy", "pandas", "pyarrow"}
-"""Their classes have a hash by value only if they are immutable, as dates and decimals are."""
+"""Libraries whose classes hash by value only if they are immutable, as dates and decimals are."""
 _COPY_HOOKS = (
     "__new__",
     "__slots__",

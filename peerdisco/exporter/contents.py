@@ -30,7 +30,7 @@ from peerdisco.spec.written_output import is_part
 
 ITEM_COLUMNS = ("item", "value", "error")
 COLUMNS_MAX = 16_384
-"""Of a table whose columns are the keys of dictionaries; as many as a spreadsheet has."""
+"""The most columns made from the keys of dictionaries: as many as a spreadsheet has."""
 BATCH_ROWS = 8192
 
 _SIMPLE = frozenset({str, bytes, int, float, bool, type(None)})

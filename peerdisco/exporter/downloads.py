@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 PIECE_BYTES = 1 << 20
-"""Nothing is sent before there is so much, so a smaller download fails with a message."""
+"""Nothing is sent before this much is ready, so a smaller download fails with a message."""
 
 
 def download(export: Export, sources: Sources, link: Link) -> None:

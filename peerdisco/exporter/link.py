@@ -64,7 +64,7 @@ class Sources:
             )
 
     def files(self) -> Iterator[BinaryIO]:
-        """Those that are not empty."""
+        """The export's files that are not empty."""
         return (file for opened, file in self if opened.size)
 
 

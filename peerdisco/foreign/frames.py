@@ -27,8 +27,8 @@ class Frame(NamedTuple):
     """One message.
 
     Attributes:
-        number: Its position among the worker's frames, from 1.
-        name: Such as `INPUT`.
+        number: The position among the worker's frames, from 1.
+        name: The kind of frame, such as `INPUT`.
         payload: JSON, still encoded.
     """
 

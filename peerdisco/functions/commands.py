@@ -46,7 +46,7 @@ class Command:
     It runs once for each task, in an empty directory with the job's `required_files`.
 
     Attributes:
-        line: For `sh -c`.
+        line: The command line, which `sh -c` runs.
         ok_exit: Exit codes that mean success; with any other the task fails.
     """
 
@@ -54,7 +54,7 @@ class Command:
     ok_exit: tuple[int, ...] = (0,)
 
     def output(self, blocks: Iterator[bytes], *, raw: bool = False) -> Iterator[Record]:
-        """What it writes when it reads these bytes, as records. `raw` ones need not be UTF-8."""
+        """Run the command on these bytes, and yield its records; with `raw`, of any encoding."""
         variables = {"LC_ALL": "C"} if raw else {}  # else grep drops the lines that do not decode
         return records(Task.pipe(self.line, blocks, self.ok_exit, variables))
 
@@ -166,7 +166,7 @@ def _blocks(lines: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _with_plain_ends(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    r"""The same text with `\n` for `\r\n`, and after its last line, which `read` would drop.
+    r"""Turn `\r\n` into `\n`, and end the last line, which `read` would otherwise drop.
 
     No block is empty: that would end a command's input.
     """

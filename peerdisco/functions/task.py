@@ -14,7 +14,7 @@ KEY = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 KEYS_MAX = 1000
 """The maximum number of side results per task."""
 SIDE_BYTES_MAX = 32 << 20
-"""Their maximum total size."""
+"""The maximum total size of a task's side results."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class RunningTask:
 
     @property
     def unasked(self) -> TaskFacts | None:
-        """Its facts for peerdisco's own use, on which no output depends."""
+        """The task's facts for peerdisco's own use; reading them does not affect the cache."""
         return self._facts
 
     def __getattr__(self, name: str) -> Any:

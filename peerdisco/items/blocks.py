@@ -45,11 +45,11 @@ BLOCK_BLOB_BYTES_MAX = 32 << 20
 """The blobs of a block, beyond those of its first item: a node fetches all for any batch of it."""
 
 LOGGED_BYTES_MAX = 1 << 20
-"""Of the blocks of one submission; further ones are blobs, however small."""
+"""The most bytes of a submission's blocks in the log; further blocks are blobs, however small."""
 
 ITEMS_MAX = 50_000_000
 BLOBS_MAX = 20_000
-"""Of one map. The job's spec lists its blobs, once for each block that needs them."""
+"""The most blobs of one map. The job's spec lists each once per block that needs it."""
 
 PLAIN_PAUSE_MAX = 256
 """Items that are not tried as plain data, after some were none."""
@@ -90,8 +90,9 @@ class Setup(NamedTuple):
     """What a pack has for all items, as a plain tuple under the name `items`.
 
     Attributes:
-        function: That of a map; None for calls.
-        preparation: Of (initializer, its arguments), which a process loads and calls first.
+        function: The function of a map; None for the calls of an Executor.
+        preparation: The pickled (initializer, its arguments), which a process loads and calls
+            first.
         table: The parcels of these. Each block lists their blobs, too.
         retries: How often an item is retried; None if the job's options do not say.
         named: Only for nodes, which load the libraries that a pack names for all its processes.
@@ -109,7 +110,7 @@ class Call(NamedTuple):
 
     Attributes:
         preparation: What its process loads and calls first.
-        function: Its name, for people.
+        function: The display name of the function.
         generation: Calls from before and after a function was redefined get different processes.
     """
 
@@ -133,7 +134,7 @@ class CallMaker:
         self.sharer = sharer
         self._prepare = partial(_preparation, sharer, values, initializer, tuple(arguments))
         self._last = Call(b"", (), None, -1)
-        """Its parcels stay, so that they are not copied again for the next call."""
+        """The last call. Its parcels stay, so that they are not copied again for the next one."""
 
     def pickled(
         self,
@@ -199,7 +200,7 @@ class Content(NamedTuple):
         return compressor.compress(pickle.dumps((self.table, self.groups, *(self.plan or ())), 5))
 
     def entries(self, skip: int, count: int) -> Iterator[Entry]:
-        """So many items, after the first `skip`."""
+        """The `count` items after the first `skip`."""
         first = 0
         while skip >= self.groups[first][0]:
             skip, first = skip - self.groups[first][0], first + 1
@@ -253,7 +254,7 @@ class BlockMaker:
         return self._function is None
 
     def imports(self) -> Imports:
-        """Those of the function, the initializer and the items so far."""
+        """The modules needed by the function, the initializer and the items so far."""
         seen = merged(self.sharer.by_value.imports(), self._other_imports)
         of_items = {name: min(need, Need.ITEMS) for name, need in seen.items()}
         required = dict.fromkeys(self.values.get("required_modules", ()), Need.RUN)
@@ -504,7 +505,7 @@ def _pinned(
 
 
 def _number_types() -> frozenset[type]:
-    """Those of Python, and those that iterating over an array of numpy gives."""
+    """Python's number types, and those that iterating over an array of numpy gives."""
     if (numpy := sys.modules.get("numpy")) is None:
         return SCALARS
     kinds: list[Any] = list(numpy.sctypeDict.values())

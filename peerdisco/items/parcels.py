@@ -28,7 +28,7 @@ BLOB_BYTES_MIN = 256 << 10
 
 KEY_BYTES = 16
 ALIGNMENT = 64
-"""Of buffers: enough for the vector instructions of any processor."""
+"""The alignment of buffers: enough for the vector instructions of any processor."""
 
 VALUE = "value"
 """A parcel's pickle is a dictionary, which has the value under this key, and perhaps extras."""
@@ -97,7 +97,7 @@ class Parcel:
     """A parcel that a client has made.
 
     Attributes:
-        parts: Its bytes. Until it `is_copied`, some may be views of the program's own memory.
+        parts: The parcel's bytes. Until it `is_copied`, some may be views of the program's memory.
         needs: The parcels that it refers to.
     """
 
@@ -141,9 +141,9 @@ class Loaded:
     """A parcel or an item that is unpickled.
 
     Attributes:
-        named: Its value, and extras that must stay alive.
+        named: The value, and extras that must stay alive.
         inner: The parcels that it refers to.
-        memo: That of its unpickler, for `Member`s.
+        memo: The memo of its unpickler, for `Member`s.
     """
 
     named: Any = None
@@ -173,14 +173,14 @@ def key_of(parts: Iterable[Part]) -> bytes:
 
 
 def with_needs(parcels: Iterable[Parcel]) -> Iterator[Parcel]:
-    """These parcels and all that they refer to; some may come twice."""
+    """The given parcels and all that they refer to; some may come twice."""
     for parcel in parcels:
         yield from with_needs(parcel.needs)
         yield parcel
 
 
 def trailer_of(content: Any) -> Trailer:
-    """That of a parcel's bytes."""
+    """Read the trailer from a parcel's bytes."""
     end = len(content) - _LENGTH.size
     (length,) = _LENGTH.unpack_from(content, end)
     return decode(bytes(content[end - length : end]), Trailer)

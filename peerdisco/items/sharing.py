@@ -39,7 +39,7 @@ SEEN_BYTES_MAX = 16 << 20
 """Whenever items with this much have been pickled, the objects of earlier ones are forgotten."""
 
 COMPARING_S_MIN, COMPARING_S_MAX = 0.002, 2.0
-"""The program is told when comparisons that each exceed the first have taken the second."""
+"""A warning follows when comparisons that each take the minimum add up to the maximum."""
 
 SLOW_COMPARING = (
     "peerdisco: seconds have gone into comparing {} with what was sent before. If it does not "
@@ -94,7 +94,7 @@ class Sharer:
         self._known: BoundedDict[int, Taken] = BoundedDict(KNOWN_MAX)
         self._new: dict[int, Taken] = {}
         self._previous: dict[int, Taken] = {}
-        """Of this item and the last. They may be temporary: only those that recur stay."""
+        """Values of this item and the last. They may be temporary, so only recurring ones stay."""
         self._seen: dict[int, object] = {}
         self._small: set[int] = set()
         """The parts of this item's wrong guesses. In a graph, each would have all of it again."""

@@ -55,8 +55,9 @@ class Taken:
     """A value that is taken out as a parcel. In a pickle, this object stands for it.
 
     Attributes:
-        number: That of its `Reference`; by default equal ones are counted in each pickle.
-        members: Its objects that have an identity, by id: the way from it, the index, the object.
+        number: The number of its `Reference`; by default equal ones are counted in each pickle.
+        members: The objects in it that have an identity, by id: the path to each, its index,
+            itself.
         closure: The ids of those in a function's own variables.
         has_definitions: Whether it refers to the parcel of any.
         epoch, imports: When it was pinned, and what that has added to the imports.
@@ -84,12 +85,12 @@ class Dumped:
     """A pickle.
 
     Attributes:
-        buffers: Those that are out of band.
+        buffers: The out-of-band buffers.
         used: What it refers to, by the id of the object.
-        objects: Its own objects that have an identity, and such arrays that it refers to.
-        others: Its other objects, which might be worth sharing, too.
+        objects: The objects in it that have an identity, and such arrays that it refers to.
+        others: The other objects in it, which might be worth sharing, too.
         closures: The `Taken.closure` of the functions that it refers to.
-        memo: That of its pickler, for a parcel.
+        memo: The pickler's memo, if this is a parcel.
     """
 
     __slots__ = ("buffers", "closures", "equals", "memo", "objects", "others", "parts", "used")
@@ -105,7 +106,7 @@ class Dumped:
         self.memo: dict[int, tuple[int, object]] = {}
 
     def parcels(self) -> list[Parcel]:
-        """Those that it refers to."""
+        """The parcels that this pickle refers to."""
         return [one.parcel for _, one in self.used.values()]
 
     def all_objects(self) -> dict[int, object]:

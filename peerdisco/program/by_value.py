@@ -23,7 +23,7 @@ FUNCTIONS_MAX = 10_000
 
 
 class ByValue:
-    """That of one map or Executor.
+    """Pickles the program's functions and classes for one map or Executor.
 
     Args:
         lock: Held while the program's modules are registered with cloudpickle.
@@ -31,8 +31,8 @@ class ByValue:
         provided: The top-level modules of the job's packages, which are not sent.
 
     Attributes:
-        warnings: Of what will differ in the tasks, for the client to show and remove.
-        recent_imports: Those of the definitions since it was last emptied.
+        warnings: Texts about what will differ in the tasks, for the client to show and remove.
+        recent_imports: The modules that definitions have needed since this was last emptied.
         redefinitions: How often it has met new code under a name that it had pickled before.
     """
 
@@ -57,7 +57,7 @@ class ByValue:
         self.is_active = False
 
     def imports(self) -> Imports:
-        """Those of all that was pickled. Any thread may ask."""
+        """The modules needed by all that was pickled. Any thread may ask."""
         return merged(self._imports, named_imports(self._named.copy()))
 
     def contents(self, *, of_data: bool = False) -> Contents:

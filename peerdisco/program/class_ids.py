@@ -106,7 +106,7 @@ def loads(data: bytes) -> Any:
 
 
 class Unpickler(pickle.Unpickler):
-    """That of `loads`."""
+    """Unpickles records, and gives their classes the definitions of this run."""
 
     def __init__(self, data: bytes) -> None:
         super().__init__(io.BytesIO(data))
@@ -136,7 +136,7 @@ def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
 
 
 def _fill(taken: set[int], fill: Callable[..., type], kind: type, state: Any) -> type:
-    """The methods of the other run must not replace those that may have been mended since."""
+    """The methods of the other run must not replace those that may have been fixed since."""
     return kind if id(kind) in taken else fill(kind, state)
 
 

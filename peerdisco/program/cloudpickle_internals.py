@@ -25,7 +25,7 @@ FILL_CLASS = "_class_setstate"
 MAKE_MODULE = "dynamic_subimport"
 FIND_BUILTIN_TYPE = "_builtin_type"
 MAKE_TYPES = (MAKE_CLASS, MAKE_ENUM)
-"""Their last argument but one is the id of the class."""
+"""The functions that rebuild a class. Their last argument but one is its id."""
 
 SUBMODULES = "_cloudpickle_submodules"
 """In the state of a function."""
@@ -50,7 +50,7 @@ def load() -> ModuleType:
 
 
 def function(name: str) -> Callable[..., Any]:
-    """One of those that pickles name."""
+    """The private function of cloudpickle with this name."""
     found: Callable[..., Any] = getattr(load(), name)
     return found
 

@@ -40,7 +40,7 @@ class Found(NamedTuple):
     """A module that can be imported.
 
     Attributes:
-        module: Its top-level package; within a namespace package, the first real one.
+        module: The top-level package; within a namespace package, the first real one.
         folder: The entry of `sys.path` that has it; empty if it has no file, as a namespace.
     """
 

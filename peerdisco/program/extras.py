@@ -31,7 +31,7 @@ EXTRAS = "hinted"
 """The pickled key of the extras."""
 
 UNLESS_LASTING = "unless lasting"
-"""As `isolated`: no process may load the functions twice, which a lasting one never does."""
+"""A value of `isolated`: no process may load the functions twice; a lasting one never does."""
 
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
@@ -57,7 +57,7 @@ def dumped_with_extras(
     warn: Callable[[str], None],
     dump: Callable[[object], T],
 ) -> T:
-    """The same by a `dump` that adds to `contents`. Raises what that raises."""
+    """Pickle functions and extras with a `dump` that adds to `contents`; its errors propagate."""
     code = dump(dict(functions))
     referred = frozenset(contents.definitions)
     required = functions.get("required_modules", ())

@@ -41,7 +41,7 @@ class Package(Message, frozen=True, array_like=True):
 
     Attributes:
         folder: Where the program has it.
-        compressed: Its files; empty if they are too large.
+        compressed: The files, compressed; empty if they are too large.
     """
 
     name: str

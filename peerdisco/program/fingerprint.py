@@ -81,7 +81,7 @@ class Spare(NamedTuple):
 
 
 class Fingerprint(ValueHash):
-    """That of one value. Make it within `own_modules_by_value`. Raises Unkeyable.
+    """The hash of one value. Make it within `own_modules_by_value`. Raises Unkeyable.
 
     Args:
         with_code: If false, the program's functions, classes and modules count by their names.
@@ -266,7 +266,7 @@ class Fingerprint(ValueHash):
                     yield from self._reached(module, attributes, written)
 
     def _reached(self, value: Any, attributes: Sequence[str], shown: str) -> Iterator[Any]:
-        """Of a module that is sent, only the variable that is read, if that is certain."""
+        """What reading the attributes reaches: of a sent module one variable, if it is certain."""
         if type(value) is ModuleType:
             self.modules.add(".".join([value.__name__, *attributes]))
         for name in attributes:

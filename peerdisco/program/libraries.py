@@ -45,7 +45,7 @@ def imports_of(contents: Contents) -> Imports:
 
 
 def named_imports(found: Mapping[str, bool]) -> Imports:
-    """Those of `Contents.imports`."""
+    """The `Imports` that correspond to `Contents.imports`."""
     return {name: Need.LOAD if is_sure else Need.RUN for name, is_sure in found.items()}
 
 
@@ -81,7 +81,7 @@ def libraries_of(
 
 
 def libraries_of_schemes(schemes: Collection[str]) -> tuple[Library, ...]:
-    """Those by which workers open URLs with these schemes of fsspec."""
+    """The libraries with which workers open URLs that have these schemes of fsspec."""
     imports = {"fsspec": Need.RUN} if schemes else {}
     for scheme in schemes:
         with suppress(ImportError, ValueError):  # a task says what is missing
@@ -100,7 +100,7 @@ def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:
 
 
 def lacking_in(lock: str, libraries: Iterable[Library]) -> list[Library]:
-    """Those needed to load the functions that an environment with this lock is sure to lack.
+    """The libraries that the functions need to load and that this lock is sure to lack.
 
     Several packages may have one module, as `psycopg2` and `psycopg2-binary` do. So nothing is sure
     if the lock has a package of a similar name, or one whose modules are unknown here.

@@ -33,7 +33,7 @@ all code and globals that build the object follows."""
 
 
 def per_process(kind: Callable[P, Any], /, *arguments: P.args, **keywords: P.kwargs) -> Function:
-    """Stands for a function: `kind(*arguments, **keywords)`, built once in each process.
+    """Return a function that is built once in each process, as `kind(*arguments, **keywords)`.
 
     `kind` is a class with `__call__`, or a function that returns something callable. The process
     that has built the object takes the job's next tasks of the same stage, and ends with that
@@ -135,7 +135,7 @@ class PerProcess:
 
     @property
     def __signature__(self) -> inspect.Signature:
-        """That of the object, as far as it is known without building it."""
+        """The signature of the object, as far as it is known without building it."""
         is_plain = isinstance(self.method, FunctionType)
         return inspect.signature(self.method.__get__(self) if is_plain else self.__call__)
 
@@ -149,7 +149,7 @@ class PerProcess:
         return self._digest
 
     def _hashed(self, *, with_code: bool) -> bytes:
-        """Of all that may build the object; a method counts if any of that may call it."""
+        """A hash of all that may build the object, including the methods which that may call."""
         from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable  # tasks seldom do
 
         kind = self._kind
@@ -185,7 +185,7 @@ class Objects:
     """What one process has built for one stage of one job."""
 
     current: ClassVar[Objects | None] = None
-    """Those of the task that runs in this process now."""
+    """The objects of the task that runs in this process now."""
 
     def __init__(self) -> None:
         self._places: BoundedDict[bytes, _Once] = BoundedDict(OBJECTS_MAX)

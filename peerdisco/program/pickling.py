@@ -30,7 +30,7 @@ THREAD_CLASS = "threading.Thread"
 """A thread must be refused explicitly: it consists of locks, which can be pickled here."""
 
 STATELESS_CLASSES = frozenset({"_thread._local", "random.SystemRandom"})
-"""Their objects have no state that means anything in another process, which gets new ones."""
+"""Classes whose state means nothing in another process, which gets new objects."""
 
 GENERATOR_CLASSES = frozenset(
     {
@@ -52,7 +52,7 @@ SHARED_GENERATORS = {
 `random.random` are its methods. It is pickled by name, since each task process seeds it anew."""
 
 CLASSES_MAX = 1024
-"""Those whose bases a pickler remembers."""
+"""The most classes whose bases a pickler remembers."""
 
 LABEL = "__peerdisco_label__"
 """Among the pickled globals of a namesake; see `Namespaces`."""
@@ -236,7 +236,7 @@ def new_pickler(
 
 
 def shared_generators() -> Iterator[tuple[object, str, str]]:
-    """Those of `SHARED_GENERATORS` that are loaded, each with its module and its name."""
+    """The loaded generators of `SHARED_GENERATORS`, each with its module and its name."""
     for module, name in SHARED_GENERATORS.items():
         with suppress(KeyError, AttributeError):
             yield getattr(sys.modules[module], name), module, name

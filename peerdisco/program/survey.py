@@ -37,10 +37,10 @@ CODES_MAX = 4096
 """Code objects whose names are remembered."""
 
 BUFFERS_MAX, BUFFER_BYTES_MIN = 64, 1 << 20
-"""So many arrays of that size are hashed only once until `forget`."""
+"""This many arrays of at least this size are hashed only once until `forget`."""
 
 CONSTANT_DEPTH = 6
-"""Of decorators and tuples in a function without state."""
+"""The deepest nesting of decorators and tuples in a function that counts as stateless."""
 
 ABSENT = b""
 """The version of a global that a function names, and its module lacks."""
@@ -58,7 +58,7 @@ _INCIDENTAL = frozenset(
     {"__builtins__", "__loader__", "__spec__", "__warningregistry__", "__dict__", "__weakref__"}
     | {"__slotnames__", "_abc_impl", "__annotations__", "__annotations_cache__"}
 )
-"""These are not sent, or change when a class is used."""
+"""Attributes that are not sent, or that change when a class is used."""
 
 _ROOT = ""
 _UNKNOWN = b"?"

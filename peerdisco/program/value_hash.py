@@ -21,7 +21,7 @@ DEPTH_MAX = 100_000
 ORDER_DEPTH = 8
 """How deep the members of a set are compared to order them. A tie can only cause a miss."""
 RUN_ITEMS, RUN_DEPTH = 1024, 5
-"""So many items are encoded at once, if they are atoms in at most so many levels of containers."""
+"""How many items are encoded at once, if they are atoms in containers of at most this depth."""
 
 ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
 _PLAIN = ATOMS | {tuple, list, dict}
@@ -49,7 +49,7 @@ class ValueHash(ABC):
     Attributes:
         numbers: The mutable objects so far, by their ids, numbered as they were met.
         count: The number of the next one.
-        found: Those of `sought` that it has met.
+        found: The members of `sought` that were met.
         path: After an error, the values that led to it, each a part of the one before.
     """
 
@@ -94,7 +94,7 @@ class ValueHash(ABC):
 
     @abstractmethod
     def _outline(self, value: Any) -> Parts:
-        """Those by which it is sorted in a set. This must have no effects."""
+        """The parts by which a value is sorted in a set. This must have no side effects."""
 
     def _atom(self, value: object) -> bytes | None:
         if type(value) not in ATOMS:

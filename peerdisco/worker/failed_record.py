@@ -22,7 +22,7 @@ from peerdisco.program.per_process import PerProcess
 
 VALUE_CHARACTERS_MAX = 300
 ITEMS_MAX = 20
-"""Of each list or dictionary in a record."""
+"""The most items that are shown of each list or dictionary in a record."""
 
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
 
@@ -30,7 +30,7 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
 def describe_record(
     calls: Sequence[TracebackType], maps: Sequence[Callable[..., Any] | None]
 ) -> str:
-    """Such as `line = 'text'`; empty if unknown. `calls` are the user's, the outermost first."""
+    """The record as `line = 'text'`, or empty. `calls` are the user's frames, outermost first."""
     if not calls:
         return ""
     with suppress(Exception):  # the user's objects may fail in any way

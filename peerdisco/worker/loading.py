@@ -164,7 +164,7 @@ class Functions:
     """A job as one task has loaded it: its options, and its parameters, which are still pickled.
 
     Attributes:
-        spec: That of the pack, without its inputs, which may be many.
+        spec: The pack's spec without its inputs, which may be many.
         extras: Only kept alive: nothing else may refer to a subclass.
         objects: What its `per_process` functions have built.
         kept: What its tasks leave for the next ones in a lasting process, by its class.

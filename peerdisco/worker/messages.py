@@ -58,19 +58,19 @@ class LocalInput(Message, frozen=True, array_like=True):
     """An input that the worker can open by itself.
 
     Attributes:
-        url: Its original URL, for messages and for `map_reader`.
+        url: The original URL, for messages and for `map_reader`.
         kind: LINES of a text file, RECORDS of a record stream, or one TEXT, included here.
         path: The file; empty for TEXT, and for what the worker opens by its URL.
         text: The entry itself, for TEXT.
         size: Bytes, 0 when unknown.
         replicas: Further files with the same content, for when `path` cannot be opened.
         data: The content itself, of a small input that has no file.
-        origin: Its display name, such as that of a file; empty if that is its URL.
-        name: Of the job's named input that it is a part of.
+        origin: The name to show, such as that of a file; empty if that is the URL.
+        name: The job's named input that it is a part of.
         split: The part to read; None for all.
         stream: The Stream in which it begins at `offset`, if any; `path` is then only a name.
-        checksum: Of an output of a task, which is in a stream.
-        label: Of an output that the Assignment does not list.
+        checksum: The checksum, if it is an output of a task in a stream.
+        label: The label, if it is an output that the Assignment does not list.
     """
 
     url: str
@@ -93,7 +93,7 @@ class Check(Message, frozen=True, array_like=True):
     """What a worker does in place of a task whose outputs are stored; see `checking.py`.
 
     Attributes:
-        manifest: Of the parts in a folder to take over; without one it only observes.
+        manifest: Lists the parts in a folder to take over; without one the task only observes.
         discards: Instead, the jobs whose temporary files it removes from the folder.
         aborts: Instead, it aborts the unfinished uploads of its own job.
     """
@@ -110,7 +110,7 @@ class Observed(Message, frozen=True, array_like=True):
     """What a worker has seen a task depend on; see `execution/stamps.py`.
 
     Attributes:
-        versions: Of the inputs that it has opened, by their URLs; see `input_versions.py`.
+        versions: The versions of the inputs that the task has opened, by their URLs.
         asked: The attributes of `Task` that its functions have used, as far as they vary.
         ran_program: Whether another program was told about the task.
         output: How it writes the job's output, if it does; for a folder it begins with IN_FOLDER.
@@ -136,7 +136,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         client: Where clients in the task reach the cluster; empty if they need a client string.
         ranges_path: The file of the assignment's `ranges`.
         blob_paths: The files of the blobs that its batch needs, by their URLs.
-        variables: Those with which its process must have been started.
+        variables: The environment variables with which the process must have been started.
         began_at: Wall time before it opens any input.
         installer: The command that adds libraries to the node, for messages.
     """
@@ -226,8 +226,8 @@ class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
     """The task waits for a stream's bytes from an offset on; with `keep` it reads them later.
 
     Attributes:
-        size: If set, only so many are fetched, and nothing ahead.
-        is_whole: It wants a copy of the whole file instead, in its present version.
+        size: If set, only this many bytes are fetched, and nothing ahead.
+        is_whole: Whether the task wants a copy of the whole file instead, in its present version.
         within: A range around the offset that must stay, as it is read again.
     """
 

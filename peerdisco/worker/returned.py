@@ -29,7 +29,7 @@ def check_has_run(name: str, returned: Any, remedy: str) -> None:
 
 
 def check_no_records(name: str, returned: Any, remedy: str, *, has_written: bool) -> None:
-    """The same, and also if the function returns records instead of writing them."""
+    """Refuse a function that yields or returns records instead of writing them."""
     check_has_run(name, returned, remedy)
     if not has_written and _has_records(returned):
         raise BadFunctions(f"{name} returns records, which would be lost: {remedy} {_SINCE}")

@@ -24,7 +24,7 @@ READ_SHARE = 1 / 64
 KEYS_MIN = 256
 """Fewer do not show whether keys drift."""
 STRIDE_MAX = 32
-"""Of a long input, one entry in so many is mapped."""
+"""The largest step between the entries that are mapped of a long input."""
 ENTRIES_PER_STEP = 64
 
 

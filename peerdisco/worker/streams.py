@@ -77,7 +77,7 @@ def has_own_format(options: WorkerOptions) -> bool:
 
 
 def with_unknown_format(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:
-    """The same inputs, with their format to be detected from their first bytes."""
+    """Copies of the inputs whose format is to be detected from their first bytes."""
     return tuple(
         msgspec.structs.replace(local, kind=InputKind.LINES)
         if local.kind is InputKind.RECORDS

@@ -64,17 +64,17 @@ class Task:
     """One attempt of a map or reduce task.
 
     Attributes:
-        arrived: Its inputs that it has not read yet, each with its label.
+        arrived: The inputs that have not been read yet, each with its label.
         lacks_inputs: Whether more will arrive.
         is_waiting: Whether it pauses until they do.
-        entries: Its input, with the current position.
+        entries: The task's input, with the current position.
         named: The names of its inputs.
         chunk_records: Number of records in the next chunk.
         copier: Copies the parts of its records.
         work_s, failed_items, item_errors: As in `Finished`.
-        versions: Of the inputs that it has opened by itself.
+        versions: The versions of the inputs that the task has opened by itself.
         has_reader: Whether a function is given the names of its inputs.
-        partitioned_into: As in `Observed`.
+        partitioned_into: Goes into `Observed`, which explains it.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -130,7 +130,7 @@ class Task:
 
     @property
     def column_orders(self) -> tuple[Order, ...]:
-        """Those of the tables that it has written, if they are results of the job."""
+        """The column orders of the tables that the task has written as results of the job."""
         return tuple(self._orders.items()) if self._assignment.final else ()
 
     @property

@@ -31,7 +31,7 @@ class ManyRecords:
         raise NotImplementedError
 
     def renamed(self, name: str) -> ManyRecords:
-        """The same rows under another name."""
+        """A copy with the same rows under another name."""
         raise NotImplementedError
 
 

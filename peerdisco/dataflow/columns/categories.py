@@ -22,7 +22,7 @@ def is_ordered(kind: Any) -> bool:
 
 
 def aligned(name: str, arrays: Sequence[Any]) -> list[Any]:
-    """The same values, all with one list of categories. Raises BadRecord if there is none.
+    """Recode arrays to one list of categories. Raises BadRecord if there is none.
 
     That is the longest list if the others agree with it; or else, if each is ascending, as pandas
     infers them from the values, the ascending list of all.

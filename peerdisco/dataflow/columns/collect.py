@@ -30,7 +30,7 @@ GATHERED_BYTES_MAX = 64 << 20
 TABLE_BYTES = 1 << 12
 """The memory overhead of a table."""
 SHAPES_MAX = 32
-"""For each name, at most so many tables of different types are made known to every label."""
+"""The most tables of different types that every label is told about, for each name."""
 
 _Shape = tuple[Any, ...]
 
@@ -42,7 +42,7 @@ class Target:
     Attributes:
         label: The label of all rows if there are fewer than 2 partitions.
         salt: A different salt redistributes the rows of one partition.
-        bounds: Those of the partitions, if these are ranges of keys (`ranges.py`).
+        bounds: The bounds of the partitions, if these are ranges of keys (`ranges.py`).
     """
 
     partitions: int = 0
@@ -193,7 +193,7 @@ class TableCollector:
 
 
 def _compact(table: Any, size: int) -> Any:
-    """The same rows in their own buffers: a small slice may keep a large table alive."""
+    """Copy rows into their own buffers, since a small slice may keep a large table alive."""
     if table.get_total_buffer_size() <= TABLE_BYTES + 2 * size:
         return table
     return table.take(np.arange(table.num_rows))

@@ -22,12 +22,13 @@ class Columns(ManyRecords):
             no name and holds integers or repeats a column. Categories without an order become their
             values.
         keys: The names of the columns, or the one column, by which rows are grouped: rows with
-            equal values there meet in one reduce task. Needed where there are several.
+            equal values there meet in one reduce task. Needed if the job has several reduce tasks.
         name: Distinguishes tables if a reduce reads several, such as the two sides of a join.
             Default: the name of the input that the task reads, if the job has named `inputs`.
 
     Where rows are read one by one, each is a (key, value) pair: the values of the key columns (else
-    of the first column), and those of the others. One value is itself, several are a tuple.
+    of the first column), and those of the others. Several values make a tuple; a single one does
+    not.
 
     Attributes:
         table: The `pyarrow.Table`.
@@ -50,7 +51,7 @@ class Columns(ManyRecords):
                 raise ValueError(f"no column {key!r}: the table has {', '.join(names)}")
 
     def renamed(self, name: str) -> Columns:
-        """The same rows and keys under another name."""
+        """A copy with the same rows and keys under another name."""
         return uncopied(self.table, self.keys, name)
 
     def __len__(self) -> int:

@@ -17,9 +17,9 @@ from peerdisco.dataflow.segments import Segment, SegmentWriter
 STORED_BYTES = 4 << 20
 """The stored size of a part..."""
 PARTS_MAX = 128
-"""...unless there would be more than these, and memory does not need so many."""
+"""Parts get larger rather than exceed this number, unless memory needs more of them."""
 HELD_SHARE = 3 / 4
-"""Of the memory, for rows that wait; the rest is for the work on a part."""
+"""The share of the memory for rows that wait; the rest is for the work on a part."""
 
 
 class PartCollector(TableCollector):

@@ -23,7 +23,7 @@ class RangeIndex(NamedTuple):
 
 
 def range_index(schema: Any, count_rows: Callable[[], int]) -> RangeIndex | None:
-    """That of a file, if any. A range of another length is left over from a larger table."""
+    """A file's range index, if any. One of another length is left over from a larger table."""
     match (schema.pandas_metadata or {}).get("index_columns"):
         case [{"kind": "range", "name": name, "start": start, "stop": stop, "step": step}]:
             values = range(start, stop, step)

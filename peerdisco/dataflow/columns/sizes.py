@@ -16,7 +16,7 @@ _HEADER_OF_MESSAGE = 2
 _DATA_OF_DICTIONARY = 1
 _BUFFERS_OF_BATCH, _COMPRESSION_OF_BATCH = 2, 3
 _BUFFER = struct.Struct("<QQ")
-"""Its place in the body of the message, and its length there."""
+"""A buffer's offset in the body of an Arrow message, and its length."""
 
 
 def decompressed_bytes(stream: Any) -> int:

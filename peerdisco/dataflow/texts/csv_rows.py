@@ -76,7 +76,7 @@ def csv_reader(
         delimiter: What separates the fields; default: the comma, semicolon, tab or bar in the
             first row.
         skip: Number of lines to skip before the first row.
-        encoding: Of the text; when left out, UTF-8 or as a byte order mark says.
+        encoding: The encoding of the text; by default UTF-8, or what a byte order mark says.
         quoting: False if quotes are ordinary characters, as in many tab-separated files. When left
             out, quotes enclose fields, and a warning says if they join lines of such a file.
 

@@ -88,8 +88,8 @@ def lines(
 
     Args:
         file: Stays open.
-        encoding: Of the text, unless a byte order mark says another.
-        name: Of the file, for the warning.
+        encoding: The encoding of the text, unless a byte order mark names another.
+        name: The name of the file, for the warning.
         warn: Gets a warning about the first byte that does not decode.
         stored: Whether the text comes out of a chunk, so is UTF-8. `encoding` is then for such
             lines in it as are not.
@@ -197,7 +197,7 @@ def _transcoded(file: BinaryIO, encoding: str, warning: _DecodeWarning) -> Itera
 def _checked(
     file: BinaryIO, warning: _DecodeWarning, encoding: str | None, *, terminated: bool = False
 ) -> Iterator[bytes]:
-    """The same text in valid UTF-8; no block ends within a line end."""
+    """Convert text to valid UTF-8; no block ends within a line end."""
     ends = 0
     held, is_ended = b"", True
     while data := file.read(BLOCK_BYTES):

@@ -26,7 +26,7 @@ class Placeholder:
 
     Attributes:
         factory: The class or function that would have built it.
-        parts: Its positional arguments and items, in order.
+        parts: The positional arguments and items, in order.
         fields: Attributes by their names.
     """
 

@@ -29,7 +29,7 @@ GROUP_BYTES = 32 << 20
 TABLE_BYTES = 1 << 12
 """The least memory that a buffered table counts as."""
 SAMPLE_ROWS, DISTINCT_SHARE = 4096, 0.99
-"""A column with more distinct values in so many rows would soon overflow its dictionary."""
+"""A column with a larger share of distinct values in a sample would overflow its dictionary."""
 
 
 class ParquetWriter:
@@ -42,7 +42,7 @@ class ParquetWriter:
 
     Attributes:
         counts: The records in each file.
-        shape: That of the last file, which holds the values of all.
+        shape: The shape of the last file, which holds the values of all.
         narrow: How many files, from the first, have another shape.
     """
 

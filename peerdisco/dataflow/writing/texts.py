@@ -24,7 +24,7 @@ from peerdisco.dataflow.writing.formulas import Formulas
 
 ROWS_MAX = 2048
 ROWS_BYTES = 4 << 20
-"""So many rows of a table, or rows of this size, become Python objects at a time."""
+"""The most rows of a table, and the most bytes, that become Python objects at a time."""
 
 _JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False)
 

@@ -46,7 +46,7 @@ class ForeignWorker:
 
     Args:
         command: A shell command, run in the current directory.
-        environment: Its complete environment.
+        environment: All environment variables of the program.
         user: Who runs it, if not the user of this process.
         own_group: Whether `end` also kills its children. On a node they end with the task anyway.
     """
@@ -126,7 +126,7 @@ class ForeignWorker:
                 return
 
     def _read(self, timeout_s: float) -> bytes | None:
-        """Its output; empty when it has ended, and None after the timeout."""
+        """The program's next output; empty when it has ended, and None after the timeout."""
         assert self._process.stdout
         if not select.select([self._process.stdout], [], [], timeout_s)[0]:
             return None
@@ -161,7 +161,7 @@ class ForeignWorker:
         return problem and f"Worker cannot start: {problem}"
 
     def _output_tail(self) -> str:
-        """Its output from the start of the invalid frame on."""
+        """The program's output from the start of the invalid frame on."""
         end = time.monotonic() + OUTPUT_TAIL_S
         text = self._frames.rest()
         while (left := end - time.monotonic()) > 0 and len(text) < OUTPUT_TAIL_BYTES:

@@ -21,7 +21,7 @@ Warn = Callable[[str], None]
 
 
 def watched(name: str, warn: Warn, records: Iterable[Any]) -> Iterable[Any]:
-    """The same records, which the job's function of that name has returned."""
+    """Pass on the records that the job's function `name` has returned; warn if they end early."""
     return _watching(name, warn, iter(records)) if type(records) in _PASSING else records
 
 

@@ -110,7 +110,7 @@ class EntryCounter:
         self._left = repeat(True, length_hint(self._left) - count)
 
     def through(self, items: Iterator[Any]) -> Iterator[Any]:
-        """The same items, counted."""
+        """Pass the items on, and count them."""
         return compress(items, self._left)
 
 
@@ -187,7 +187,7 @@ class Entries:
         return bool(first) and not isinstance(first[0], Batch)
 
     def holding(self, tables: Sequence[Columns]) -> Entries:
-        """These entries, which have no inputs, as the rows of tables that are in memory."""
+        """Give entries that have no inputs the rows of tables in memory, and return them."""
         self._begun = iter(tables)
         return self
 

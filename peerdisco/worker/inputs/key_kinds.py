@@ -17,7 +17,7 @@ TEXT, NUMBERS, TIMES = "text", "numbers", "times"
 REMEDY = "convert them to one type in the map, or in the stage that writes them"
 
 _Kinds = tuple[str, ...]
-"""Of each key column; empty for one that says nothing."""
+"""The kind of each key column; empty where it is unknown."""
 
 
 class KeyKinds:

@@ -46,7 +46,7 @@ class ReadContext:
         directory: For parts that are spilled.
         memory_bytes_max: The memory limit for the rows of one part.
         categories: Gives those of the task, which its output needs too.
-        input_names: Those of the job's named inputs.
+        input_names: The names of the job's named inputs.
     """
 
     entries: Callable[[Sequence[LocalInput]], Entries]
@@ -97,7 +97,7 @@ class ReduceInput:
         return list(self._tables)
 
     def to_pandas(self, name: str = "") -> pd.DataFrame:
-        """The same as a DataFrame. Integers of which some are missing have a nullable type.
+        """All rows as a DataFrame. Integers of which some are missing have a nullable type.
 
         Key columns have only the categories that are keys of this input.
         """

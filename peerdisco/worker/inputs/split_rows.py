@@ -18,7 +18,7 @@ class SplitRows:
         self._start = self._end = 0
 
     def through(self, batches: Iterator[Any]) -> Generator[Any, None, Any]:
-        """The same batches; returns what their reader does."""
+        """Pass the batches on, count their rows, and return what their reader returns."""
         while True:
             self._start = self._end
             try:
@@ -29,7 +29,7 @@ class SplitRows:
             yield batch
 
     def described(self) -> str:
-        """Those of the current batch, from 1 in the whole file; empty if they are unknown."""
+        """The rows of the current batch, counted from 1 in the whole file; empty if unknown."""
         from peerdisco.dataflow.columns.parquet import first_row
 
         if self._start < self._end:

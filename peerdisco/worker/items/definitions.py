@@ -43,7 +43,7 @@ class Definitions:
         self.unpack: Callable[[Package], Path] | None = None
         """Returns the folder of a package on this node."""
         self.functions: list[FunctionType] = []
-        """Those of the last `load`; a lasting process loads without end."""
+        """The functions of the last `load` only, since a lasting process loads without end."""
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
         """Unpickle; `modules` names the program's own ones beside `__main__`."""

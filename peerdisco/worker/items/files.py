@@ -1,4 +1,4 @@
-"""What a user is told about files, since items run in a temporary directory on a node.
+"""Warnings and errors about files, since items run in a temporary directory on a node.
 
 Next: `items.py`, which asks for these texts.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 from peerdisco.messages import FILES_LEFT
 
 LISTED_MAX = 1000
-"""A working directory is not searched beyond so many entries, since each task pays for it."""
+"""The most entries that are listed of a working directory, since each task pays for it."""
 
 Listing = Callable[[str], set[str]]
 """The files below a directory of the node, as relative paths."""

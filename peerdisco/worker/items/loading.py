@@ -48,16 +48,16 @@ DEFINITIONS_MAX = 256
 """Functions and classes that a process keeps: those that were used last."""
 
 VALUES_MAX = 16
-"""The same for large texts, and for functions that have copies of large values."""
+"""The most large texts, and functions with copies of large values, that a process keeps."""
 
 SHARED_MAX = 256
-"""The same for the values of `peerdisco.shared`."""
+"""The most values of `peerdisco.shared` that a process keeps."""
 
 CONSTANTS_MAX = 100_000
-"""The same for functions without state, of which a process has one object."""
+"""The most functions without state that a process keeps; it has one object of each."""
 
 COPYING_S_MIN, COPYING_S_MAX = 0.002, 2.0
-"""The program is told when copies of at least the first time have together taken the second."""
+"""A warning follows when copies that each take the minimum add up to the maximum."""
 
 SLOW_COPYING = (
     "seconds have gone into giving each call its own copy of a large {}. If the calls only read "
@@ -70,7 +70,7 @@ class _Loaded(Loaded):
     """With the assignments of the parcels in it.
 
     Attributes:
-        stamp: That of the `Variables` when all its assignments were last made.
+        stamp: The stamp of the `Variables` when all its assignments were last made.
         since: When any of its variables had last changed, as it was loaded.
         aliases: The object of each `Alias` in it, by the label, name and version of its variable.
         constants: The functions without state that it is the first to have, by their versions.
@@ -87,7 +87,7 @@ class ItemLoader:
     """What a process has loaded of a job over items; it lasts as long as the job's `Functions`.
 
     Attributes:
-        sources: Those of the recently used functions, for tracebacks, by the parcel's key.
+        sources: The source lines of recently used functions, for tracebacks, by the parcel's key.
         loading_s: Seconds that the current task has spent on loading definitions.
         warning: For the program, once.
         has_left_files: Whether a task has warned of files in the working directory.
@@ -100,7 +100,7 @@ class ItemLoader:
         self._clock = clock
         self._variables = Variables(functions.objects.note_change)
         self._leader: _Loaded | None = None
-        """Its variables count for the current call, before those of other parcels."""
+        """The parcel whose variables take precedence in the current call."""
         self._classes: list[_Loaded] = []
         self._kept: BoundedDict[Reference, _Loaded] = BoundedDict(DEFINITIONS_MAX)
         self._heavy: BoundedDict[Reference, _Loaded] = BoundedDict(VALUES_MAX)
@@ -135,7 +135,7 @@ class ItemLoader:
         )
 
     def _content(self, place: bytes | str) -> Content:
-        """That of a block, whose parcels are used from now on."""
+        """Read a block, whose parcels are used from now on."""
         if (content := self._blocks.use(place)) is None:
             try:
                 content = Content.of(

@@ -32,7 +32,7 @@ from peerdisco.program.pickling import Call
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line
 
 RESULT_BYTES_MAX = BATCH_BYTES_MAX - (16 << 20)
-"""Of one pickled result, which shares its frame with a few others."""
+"""The largest pickled result; it shares its frame with a few others."""
 
 CLASS_BYTES_MAX = 64 << 10
 """A larger class, with the globals of its methods, is not sent to programs that lack it."""
@@ -50,7 +50,7 @@ class ResultWriter:
     """The results of consecutive items, from `first` on.
 
     Attributes:
-        values: Those of the current frame. Append numbers and None to it, and `add` all else.
+        values: The results in the current frame. Append numbers and None to it, and `add` all else.
         size: Bytes so far, before compression.
         failures: Items that have no value.
     """
@@ -101,7 +101,7 @@ class ResultWriter:
         self._failed += bytes(self.count - 1 - len(self._failed)) + b"\1"
 
     def failed(self) -> bytes:
-        """Those items, as a `DoneBatch` has them."""
+        """Which items have failed, encoded as in a `DoneBatch`."""
         return zlib.compress(self._failed.ljust(self.count, b"\0")) if self._failed else b""
 
     def add_failure(self, error: BaseException, trace: str) -> bool:
@@ -210,6 +210,6 @@ def _has_only_own_constructor(kind: type[BaseException]) -> bool:
 
 
 def _content(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Its arguments and its attributes."""
+    """The arguments and the attributes of an exception."""
     _, arguments, *rest = builtin_base(type(error)).__reduce__(error)
     return arguments, next(iter(rest), None) or {}

@@ -21,7 +21,7 @@ from peerdisco.items.blocks import RUN, Entry, Plan, located
 from peerdisco.worker.inputs.ranged_file import InputError
 
 HELD_BYTES_MAX = 32 << 20
-"""Of the frames that were read last, since the items may have been shuffled."""
+"""The most bytes of recently read frames to keep, since the items may have been shuffled."""
 
 
 @dataclass(slots=True)

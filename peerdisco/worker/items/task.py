@@ -50,7 +50,7 @@ RESULTS_BYTES_MAX = 16 << 20
 """With more, a task begins no further item: clients read the results of a batch at once."""
 
 RETRIES = 5
-"""Of an item, if the job has `retry_on` but no `retries`."""
+"""How often an item is retried if the job has `retry_on` but no `retries`."""
 
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """Before the retries of an item; the last one repeats."""
@@ -135,7 +135,7 @@ class ItemsTask(Task):
             loader.end()
 
     def _files_here(self) -> set[str]:
-        """Those in the working directory; none if new ones would be worth no further warning."""
+        """The files in the working directory; none if new ones would cause no further warning."""
         if self._loader.has_left_files or hasattr(type(self._function), "expects_scratch"):
             return set()
         return self._listing(self._request.work_directory)

@@ -64,7 +64,7 @@ class _Holder:
 
 
 class Variables:
-    """Those of one process.
+    """The program's globals and class attributes in one process, and their versions.
 
     Args:
         changed: Called when a variable gets another version.

@@ -53,10 +53,10 @@ class Manifest(Message, frozen=True, array_like=True):
 
     Attributes:
         parts: The temporary name of each, and its number of records. None has no records.
-        columns: Their names as the functions have yielded them; none if they yielded nothing.
-        shape: Of all its Parquet files; see `dataflow/writing/parquet.py`.
+        columns: The column names that the functions have yielded; none if they yielded nothing.
+        shape: The shape of all its Parquet files; see `dataflow/writing/parquet.py`.
         job: Among whose temporary files the parts are, if they are in a folder.
-        sizes: Of these parts.
+        sizes: The size of each part.
     """
 
     parts: tuple[tuple[str, int], ...]

@@ -80,7 +80,7 @@ class Libraries:
 
 
 def libraries_of(pack: Path) -> Libraries:
-    """Those that a pack names. Nothing is unpickled."""
+    """The libraries that a pack names. Nothing is unpickled."""
     try:
         with pack.open("rb") as file:
             file.seek(jobpack.header_end(file.read(_HEAD_BYTES)))

@@ -32,7 +32,7 @@ SIGNALLED = 128
 OWN_GROUP = sys.platform == "linux"
 """Whether a command has a process group. Elsewhere it would then outlive a task that is killed."""
 WAIT_S_MAX = 3600.0
-"""Of one wait for output, since the system takes no endless number."""
+"""The longest single wait for output, since the system refuses an infinite timeout."""
 
 
 class Outcome(TypedDict):
@@ -59,8 +59,9 @@ class Shell:
         directory: Where they run; None for the task's own directory.
         variables: Changes of their environment; None removes a variable.
         inherits: Whether they get the node's whole environment, as on an embedded node.
-        output_bytes_max: Of one command, for both streams together.
-        timeout_s: Of one command. That of a task would repeat the others of its batch.
+        output_bytes_max: The most output of one command, for both streams together.
+        timeout_s: The time limit of one command. A task's limit would repeat the others of its
+            batch.
     """
 
     directory: str | None
@@ -70,10 +71,10 @@ class Shell:
     timeout_s: float = math.inf
 
     expects_scratch: ClassVar = True
-    """Its user has asked for a temporary directory, so files left there are worth no warning."""
+    """The user has asked for a temporary directory, so files left there cause no warning."""
 
     uncompared_arguments: ClassVar = 1
-    """The command may have been mended, so a resumed map compares only what was put into it."""
+    """The command may have been fixed, so a resumed map compares only what was put into it."""
 
     @staticmethod
     def is_failed_outcome(outcome: Outcome) -> bool:

@@ -36,7 +36,7 @@ INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
 """The only variables that programs get from the node. The last one lets it find and end them."""
 
 given_variables: dict[str, str] = {}
-"""Those for the `cpus` and `gpus` of this process's tasks, which programs get too."""
+"""The variables for the `cpus` and `gpus` of this process's tasks; programs get them too."""
 
 _HERE = re.compile(r"(?<![\w./])\./[\w./+@-]+")
 

@@ -40,7 +40,7 @@ class _Template:
     """A template as its parent has it.
 
     Attributes:
-        versions: Of a library template, a nameless file to which it writes what it has loaded.
+        versions: For a library template, a nameless file to which it writes what it has loaded.
     """
 
     process: int

@@ -1,4 +1,4 @@
-"""That nothing relies on an ephemeral node: it is no voter (E1), and stores no data (E2).
+"""Checks that nothing relies on an ephemeral node: it is no voter (E1) and stores no data (E2).
 
 Which machines are ephemeral is taken from the schedule, not from what the nodes believe. Being
 named as a voter is enough for E1: such a node refuses to join, and its group lacks a voter.

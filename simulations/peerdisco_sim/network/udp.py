@@ -167,7 +167,7 @@ class UdpTransport(asyncio.DatagramTransport):
         return 0
 
     def abort(self) -> None:
-        """The same as close: nothing is buffered."""
+        """Close the socket; nothing is buffered."""
         self.close()
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ from peerdisco_sim.workloads import WORKLOADS
 
 DURATION_S = 45.0
 NO_FAULTS = ("none",)
-"""As `kinds` of `focused`: drops every drawn fault."""
+"""The `kinds` for `focused` that drop every drawn fault."""
 
 
 @dataclass(frozen=True, slots=True)

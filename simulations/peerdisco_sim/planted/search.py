@@ -72,7 +72,7 @@ def expected_rule(bug: Bug, result: Result) -> str:
 
 
 def _without_bug(bug: Bug, found: Result) -> Result:
-    """The same run without the bug, up to the moment at which it was found."""
+    """Repeat a run without the bug, up to the moment at which it was found."""
     until = _StopAt(found.violations[0].at + PAST_S)
     run = replace(_run(bug, found.seed, planted=False), watchers=(until,))
     return next(run_all([run], processes=1))

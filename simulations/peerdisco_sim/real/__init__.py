@@ -1,4 +1,4 @@
-"""The same faults on real daemons: processes, namespaces, file systems of this machine.
+"""The simulator's faults on real daemons: processes, namespaces, file systems of this machine.
 
 The simulator's model of networks and disks may be wrong; here the same schedules hit real ones. A
 run starts daemons, keeps clients busy, injects faults, heals everything and compares the

@@ -33,7 +33,7 @@ WEIGHTS = {
 }
 WORKER_GAP_S = (1.0, 4.0)
 WORKER_WEIGHTS = {"worker_kill": 8, "worker_crash": 1, "worker_hang": 1}
-"""These take no node down, so they are drawn in addition to the others; each hits one process."""
+"""Faults of one worker process. They take no node down, so they are drawn besides the others."""
 TARGETS = {"any": 5, "coordinator": 4, "follower": 2, "worker": 2}
 LASTING = ("back_s", "for_s")
 

@@ -69,7 +69,7 @@ class BlobRules:
         self._released[blob, owner] = None
 
     def ended(self, owners: Sequence[str]) -> None:
-        """These owners have given up all their blobs, also those that they are still putting."""
+        """Note that owners have given up all their blobs, also those still being put."""
         self._ended.update(dict.fromkeys(owners))
 
     def archived(self, owner: str, blobs: Collection[str]) -> None:
@@ -136,7 +136,7 @@ class BlobRules:
                 self._fail("B6 needed blob marked for deletion", detail, node)
 
     def counted(self, blob: str, holders: Sequence[str]) -> None:
-        """These machines have durable and intact copies (B1)."""
+        """Check that machines counted as holders have durable and intact copies (B1)."""
         if self.must_live(blob) and not holders:
             self._fail("B1 blob lost", f"no node has an intact copy of {blob[:15]}", "")
 

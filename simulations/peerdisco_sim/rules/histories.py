@@ -45,7 +45,7 @@ class CallHistory:
         self.operations[number] = Operation(known.call, end, known.action, result, known.process)
 
     def failed(self, number: int) -> None:
-        """It had no effect, or was a read without a response: remove it."""
+        """Remove an operation that had no effect, or was a read without a response."""
         known = self.operations[number]
         self.operations[number] = Operation(known.call, NEVER, NOTHING, None, known.process)
 

@@ -20,7 +20,7 @@ class ItemRules:
 
     Attributes:
         taken: How many items it has acknowledged.
-        batches: Those that any client has been shown.
+        batches: The batches that any client has been shown.
     """
 
     def __init__(self, job: str, fail: Callable[[str, str], None]) -> None:
@@ -33,7 +33,7 @@ class ItemRules:
         self._items_max = 0
 
     def offered(self, count: int) -> None:
-        """So many further items are on their way: the job may have them before it says so."""
+        """Note that `count` more items are sent: the job may have them before it says so."""
         self._offered = self.taken + count
 
     def acknowledged(self) -> None:

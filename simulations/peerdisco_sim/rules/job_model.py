@@ -48,7 +48,7 @@ class JobModel:
     """A `linearizability.Model` whose states are the constants above."""
 
     def initial(self) -> Hashable:
-        """It does not exist yet."""
+        """The state of a job that does not exist yet."""
         return ABSENT
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:

@@ -28,7 +28,7 @@ class KeptSegments:
         self._purged[job] = None
 
     def jobs(self, wall: float) -> set[str]:
-        """Those that can be resumed at a wall time, and the ones that they have resumed."""
+        """The jobs that can be resumed at a wall time, and the ones that they have resumed."""
         found: set[str] = set()
         for job, until in self._until.items():
             name = job if wall < until and job not in self._purged else ""

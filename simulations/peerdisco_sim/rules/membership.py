@@ -90,7 +90,7 @@ class RetransmitRules:
         self._sent[rumour] = 0
 
     def took(self, rumours: list[bytes], sends_max: int) -> None:
-        """These updates are sent; none may exceed the limit of transmissions.
+        """Note that updates are sent; none may exceed the limit of transmissions.
 
         The limit depends on the largest size of the cluster so far.
         """

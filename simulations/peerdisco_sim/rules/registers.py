@@ -28,15 +28,15 @@ class AcceptorRules:
             self._fail("T2 epoch went back", f"from {before} to {epoch}", node)
 
     def responded(self, node: str, epoch: int) -> None:
-        """It has responded under that layout."""
+        """Note that a node has responded under the layout of this epoch."""
         self._epochs[node] = max(self._epochs.get(node, 0), epoch)
 
     def promise(self, node: str, register: str, ballot: Ballot) -> None:
-        """It granted a Prepare (T1)."""
+        """Note that a node granted a Prepare (T1)."""
         self._require(node, register, ballot, "promised")
 
     def accept(self, node: str, register: str, ballot: Ballot, upcoming: Ballot) -> None:
-        """It granted an Accept, which promises the upcoming ballot too (T1)."""
+        """Note that a node granted an Accept, which promises the upcoming ballot too (T1)."""
         self.accepted += 1
         self._require(node, register, ballot, "accepted")
         self._require(node, register, max(ballot, upcoming), "promised")

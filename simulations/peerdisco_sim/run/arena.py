@@ -201,7 +201,7 @@ class Checker(Protocol):
     """Checks one invariant, or a few that belong together.
 
     Attributes:
-        name: Its key in `checkers.CHECKERS`.
+        name: The key in `checkers.CHECKERS`.
     """
 
     name: str
@@ -217,7 +217,7 @@ class Workload(Protocol):
     """Requests to the cluster, with known results.
 
     Attributes:
-        name: Its key in `workloads.WORKLOADS`.
+        name: The key in `workloads.WORKLOADS`.
         operations: How many client operations it has completed.
     """
 

@@ -24,7 +24,7 @@ EXCUSES = {
 fails."""
 
 DELAYS = ("worker_slow", "slow", "pause")
-"""These, too, may make a task exceed its `timeout`."""
+"""Further kinds of faults that may make a task exceed its `timeout`."""
 
 SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump")
 """Kinds of faults that never prevent a node from serving its data."""

@@ -33,7 +33,7 @@ Undo = Callable[[], None]
 Params = Mapping[str, Any]
 Inflict = Callable[["Injector", list[str], Params], Undo | None]
 NEVER = -1.0
-"""As `back_s`: the machine stays down, until the recovery phase at least."""
+"""A `back_s` with which the machine stays down, until the recovery phase at least."""
 
 
 class NothingToDo(Exception):

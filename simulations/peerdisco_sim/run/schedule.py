@@ -26,9 +26,9 @@ DURATION_S_MAX = 7 * 86400.0
 Value = float | int | str | bool
 TYPE_NAMES = {int: "a number", float: "a number", str: "a word", bool: "true or false"}
 SIGNED = frozenset(("back_s", "by_s"))
-"""These may be negative, meaning "never" and "backwards"; all other numbers are at least 0."""
+"""Parameters that may be negative, meaning "never" and "backwards"; all others are at least 0."""
 SHARES = frozenset(("loss", "duplicate", "reorder", "chance", "free_share"))
-"""These are at most 1."""
+"""Parameters that are at most 1."""
 
 
 class BadSchedule(ValueError):
@@ -44,7 +44,7 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
         target: A node's name ("n3") or a selector that reads the cluster's state when the fault
             fires ("coordinator", "leader:new", "holder:last", ...; see `targets.py`). Empty for
             faults that concern the whole network.
-        params: Its parameters; each kind has defaults.
+        params: The parameters; each kind has defaults.
     """
 
     at: float
@@ -58,7 +58,7 @@ class WorkloadSpec(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkno
 
     Attributes:
         kind: A key of `workloads.WORKLOADS`.
-        params: Its parameters; each kind has defaults.
+        params: The parameters; each kind has defaults.
     """
 
     kind: str
@@ -69,8 +69,8 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     """The zone and capacity of a node.
 
     Attributes:
-        zone: Its failure domain, as configured by its operator; if empty, the node is its own zone.
-        capacity: Its share of the data, relative to others.
+        zone: The configured failure domain; if empty, the node is its own zone.
+        capacity: The node's share of the data, relative to others.
         stores: Whether it keeps data at all.
         memory_bytes: What tasks may reserve; 0 if it is unknown.
         gpus: How many devices it has.

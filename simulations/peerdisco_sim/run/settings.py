@@ -104,7 +104,7 @@ RANGES: Mapping[str, Range] = {
 """Nodes look up each of these at boot, which a test verifies: other names would have no effect."""
 
 GUARANTEES = ("storage.lease_s",)
-"""These change the guarantees: a schedule may set them together with workloads that expect it."""
+"""Settings that change the guarantees; a schedule may set them with workloads that expect it."""
 
 EXPLICIT_ONLY = ("coordination.job.retries",)
 """Jobs may fail under these: no seed sets them, but a schedule may."""

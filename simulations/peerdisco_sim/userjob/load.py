@@ -52,7 +52,7 @@ class Program:
 
     Attributes:
         name: The prefix of its name on a cluster.
-        pieces: Its input.
+        pieces: The job's input.
     """
 
     name: str

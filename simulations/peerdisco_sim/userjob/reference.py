@@ -116,7 +116,7 @@ def run_alone(program: Program) -> Records:
 
 
 def _runner(program: Program, root: Path) -> LocalRunner:
-    """Its tasks each unpickle the functions, as on a cluster, so they share no globals."""
+    """A runner whose tasks each unpickle the functions and share no globals."""
     spec = jobpack.new_spec("alone", program.plan.stages, program.plan.values, owner="alone")
     (root / PACK).write_bytes(jobpack.build(spec, program.plan.functions))
     load = functools.partial(FunctionCache(LocalFiles(root)).load, PACK, PACK)

@@ -58,7 +58,7 @@ TIMEOUT_S = 10.0
 KILL_CHANCE, PURGE_CHANCE, ORDINARY_CHANCE = 0.15, 0.3, 0.15
 RESUME_CHANCE = 0.4
 REPEAT_CHANCE = 0.2
-"""Of a request that arrives once more, long after its response."""
+"""The chance that a request arrives once more, long after its response."""
 
 
 class ItemsWork(Work):
@@ -218,7 +218,7 @@ class _Job:
         return await self._submit(name, pack)
 
     async def resume(self, name: str, old: _Job) -> bool:
-        """Submit most items of an ended map, shuffled or not, with mended and new ones."""
+        """Submit most items of an ended map, shuffled or not, with fixed and new ones."""
         draws = self._draws
         items = [
             one._replace(fate=RETURNS) if draws.random() < 0.5 else one

@@ -48,7 +48,7 @@ class SampleProgram:
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
         auto_partitions: Whether its reduces are sized by the data.
-        reuse: As in its JobSpec, and so are `resumable_s`, `libraries` and `environment`.
+        reuse: Goes into the JobSpec, as do `resumable_s`, `libraries` and `environment`.
         unable: The node that cannot have these, or `all`.
     """
 

@@ -21,7 +21,7 @@ class Work:
     """The base class of workloads. Raises BadSchedule for parameters that `defaults` lacks.
 
     Args:
-        name: Its key in `WORKLOADS`.
+        name: The key in `WORKLOADS`.
 
     Attributes:
         operations: How many client operations were completed.
@@ -68,7 +68,7 @@ class Work:
     # -- helpers -----------------------------------------------------------------------------
 
     def client(self) -> Client:
-        """Another client on this workload's machine, which prefers another node."""
+        """A new client on this workload's machine, which prefers another node."""
         machine = self.arena.world.current
         assert machine is not None
         client = Client(self.arena, machine)

@@ -38,7 +38,7 @@ class WrittenWork(BatchWork):
     def __init__(self, params: Mapping[str, Value]) -> None:
         super().__init__("written", params)
         self._version: int | None = 0
-        """That of the tag after the last job; None if it is not known."""
+        """The version of the tag after the last job; None if it is not known."""
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
         """Run one job, and look at the tag when it has ended."""

@@ -169,7 +169,7 @@ class SimProcess:
     Attributes:
         request: The one that it works on; empty while it is idle.
         response: The last one that it has sent for that request.
-        spent_s: Its clock, which only `spend` advances.
+        spent_s: The process's clock, which only `spend` advances.
         is_doomed: Whether it crashes instead of sending its next response.
     """
 
@@ -201,7 +201,7 @@ class SimProcess:
 
     @property
     def pid(self) -> int:
-        """Its number in the world."""
+        """The number of the process in the simulated world."""
         return self._pid
 
     async def send(self, frame: bytes, output: Output) -> None:
@@ -245,7 +245,7 @@ class SimProcess:
     # -- computing ---------------------------------------------------------------------------
 
     def spend(self, seconds: float) -> None:
-        """Its code takes so long, which delays its next response."""
+        """Let the process's code take some seconds, which delays its next response."""
         self.spent_s += seconds * self._processes.faults.slowness
 
     def _continue(self) -> None:

@@ -28,7 +28,7 @@ class TimedEvent:
         kind: A short stable word: `fault`, `phase`, `boot`, `ready`, `down`, `member`, `leader`,
             `job`, `operation`, `violation`, ...
         detail: One human-readable line.
-        data: The same, machine-readable.
+        data: The detail in machine-readable form.
     """
 
     at: float

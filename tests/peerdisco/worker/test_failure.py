@@ -12,6 +12,7 @@ import pytest
 
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
+from peerdisco import messages
 from peerdisco.messages import ErrorKind
 from peerdisco.spec import disk_space
 from peerdisco.worker.failure import as_data, explain
@@ -40,7 +41,7 @@ def test_a_raising_map_is_shown_with_its_own_frames_its_input_and_its_record(ben
 
 
 def test_a_package_that_is_installed_beside_ours_is_the_users():
-    file = f"{Path(disk_space.__file__).parent}_jobs/fetch.py"
+    file = f"{Path(messages.__file__).parent}_jobs/fetch.py"
     with pytest.raises(ConnectionResetError) as raised:
         exec(compile("raise ConnectionResetError", file, "exec"))
     error = explain(raised.value, url="", record=0, place="")
