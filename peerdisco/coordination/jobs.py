@@ -51,16 +51,16 @@ from peerdisco.coordination.state.messages import (
     Start,
     StatusRequest,
 )
-from peerdisco.coordination.state.wire_versions import (
+from peerdisco.coordination.voters import choose_voters
+from peerdisco.jobpack import PACK_BYTES_MAX
+from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
+from peerdisco.reuse.names import resume_tag
+from peerdisco.spec.wire_versions import (
     SMALL_JOBS_WIRE,
     common_wire,
     supporting_nodes,
     wire_of_new_job,
 )
-from peerdisco.coordination.voters import choose_voters
-from peerdisco.jobpack import PACK_BYTES_MAX
-from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
-from peerdisco.reuse.names import resume_tag
 from peerdisco_common.background import Spawn, background, both, outliving
 from peerdisco_common.codec import BadMessage
 from peerdisco_common.urls import PINNED_INPUTS_TAG

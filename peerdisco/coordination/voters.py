@@ -23,7 +23,7 @@ from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.ports import RAFT_OR_STORAGE_ERRORS, Ports
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, ResponseCode
-from peerdisco.coordination.state.wire_versions import supporting_nodes
+from peerdisco.spec.wire_versions import supporting_nodes
 from peerdisco_common.codec import BadMessage
 from peerdisco_election import Group
 

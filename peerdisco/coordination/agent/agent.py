@@ -43,7 +43,6 @@ from peerdisco.coordination.state.messages import (
     Report,
     Requirements,
 )
-from peerdisco.coordination.state.wire_versions import PRINTING_WIRE
 from peerdisco.messages import (
     RETURNED,
     Assignment,
@@ -56,6 +55,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.disk_space import says_no_space
+from peerdisco.spec.wire_versions import PRINTING_WIRE
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage

@@ -21,9 +21,9 @@ from peerdisco.coordination.ports import STORAGE_ERRORS, Ports
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
-from peerdisco.coordination.state.wire_versions import LISTING_WIRE, SPLITTING_WIRE
 from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
 from peerdisco.spec.splits import split_inputs
+from peerdisco.spec.wire_versions import LISTING_WIRE, SPLITTING_WIRE
 
 logger = logging.getLogger(__name__)
 

@@ -33,7 +33,7 @@ from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobEnded, JobPhase, LogEvent, ResultsWithheld
 from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
 from peerdisco.coordination.state.view import before_ready
-from peerdisco.coordination.state.wire_versions import EXACT_WIRE
+from peerdisco.spec.wire_versions import EXACT_WIRE
 from peerdisco.spec.written_output import is_tag
 from peerdisco_common.background import Spawn, each
 from peerdisco_dht import OverQuota, StorageFull

@@ -24,8 +24,8 @@ from peerdisco.coordination.state.log_events import (
     StageOpened,
 )
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.wire_versions import SMALL_JOBS_WIRE
 from peerdisco.messages import Finished
+from peerdisco.spec.wire_versions import SMALL_JOBS_WIRE
 
 AHEAD_MAX = 16
 """Only attempts up to this number run ahead. They may never be committed, so later coordinators

@@ -73,7 +73,6 @@ from peerdisco.coordination.state.tasks import (
     has_output,
 )
 from peerdisco.coordination.state.transitions import apply
-from peerdisco.coordination.state.wire_versions import EXACT_WIRE, PLACING_WIRE, PRINTING_WIRE
 from peerdisco.messages import (
     RETURNED,
     YIELDED,
@@ -91,6 +90,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.resources import memory_limit, resources_of
+from peerdisco.spec.wire_versions import EXACT_WIRE, PLACING_WIRE, PRINTING_WIRE
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
 

@@ -17,8 +17,8 @@ from peerdisco.coordination.scheduling.placement import (
     suitable,
 )
 from peerdisco.coordination.scheduling.readiness import Candidates, NodeReadiness
-from peerdisco.coordination.state.wire_versions import PLACING_WIRE, Wires, nodes_of_release
 from peerdisco.messages import JobSpec, Resources
+from peerdisco.spec.wire_versions import PLACING_WIRE, Wires, nodes_of_release
 
 
 @dataclass(frozen=True, slots=True)

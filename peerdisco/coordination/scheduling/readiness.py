@@ -15,7 +15,6 @@ from peerdisco.coordination.scheduling.offers import Peer
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Heartbeat, Readiness, ReadyState, Requirements
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.wire_versions import READINESS_WIRE
 from peerdisco.messages import ErrorKind, Finished, Library, TaskError
 from peerdisco.spec.library_notes import (
     PREPARING,
@@ -26,6 +25,7 @@ from peerdisco.spec.library_notes import (
     remedy,
     versions_warning,
 )
+from peerdisco.spec.wire_versions import READINESS_WIRE
 
 NOTES_MAX = 100
 """Events about single nodes that a coordinator records; more would displace all others."""

@@ -12,8 +12,8 @@ from collections.abc import Collection
 import msgspec
 
 from peerdisco.coordination.state.tasks import Task
-from peerdisco.coordination.state.wire_versions import RETRYING_WIRE
 from peerdisco.messages import RETURNED, ErrorKind, Failed, JobSpec, Outcome, TaskError
+from peerdisco.spec.wire_versions import RETRYING_WIRE
 
 RETRIES = 5
 """How often a task is retried, unless the job or the configuration has another limit."""

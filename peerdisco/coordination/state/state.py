@@ -40,7 +40,6 @@ from peerdisco.coordination.state.tasks import (
     output_as_inputs,
     sources_of,
 )
-from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
 from peerdisco.messages import (
     LOGGED_BYTES_MAX,
     Bundled,
@@ -54,6 +53,7 @@ from peerdisco.messages import (
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.resources import memory_limit, resources_of
 from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
+from peerdisco.spec.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
 from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
 

@@ -16,9 +16,9 @@ from blake3 import blake3
 from peerdisco.coordination.state.kept_outputs import output_address
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import READING_ALL, Task, TaskKey
-from peerdisco.coordination.state.wire_versions import EXACT_WIRE
 from peerdisco.messages import Finished, Input, Stored
 from peerdisco.spec.output_index import NO_OUTPUTS
+from peerdisco.spec.wire_versions import EXACT_WIRE
 from peerdisco.spec.written_output import is_commit
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB

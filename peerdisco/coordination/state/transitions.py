@@ -72,7 +72,6 @@ from peerdisco.coordination.state.tasks import (
     holds_segments,
     input_task,
 )
-from peerdisco.coordination.state.wire_versions import EXACT_WIRE, RETRYING_WIRE
 from peerdisco.messages import (
     RECOMPUTING,
     RETURNED,
@@ -87,6 +86,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.sampling import sampled
+from peerdisco.spec.wire_versions import EXACT_WIRE, RETRYING_WIRE
 from peerdisco.spec.written_output import is_commit
 
 LOST_ATTEMPTS_MAX = 1000

@@ -15,8 +15,8 @@ from peerdisco.coordination.state.messages import (
     Response,
     ResponseCode,
 )
-from peerdisco.coordination.state.wire_versions import common_wire, supporting_nodes
 from peerdisco.messages import WIRE
+from peerdisco.spec.wire_versions import common_wire, supporting_nodes
 from peerdisco_common.codec import BadMessage, decode, encode
 
 ANSWER = {f"w{n}": 1 for n in range(9)}
