@@ -13,7 +13,7 @@ class StorageConfig:
         call_timeout_s: Timeout of one small call.
         transfer_timeout_s: Timeout of a transfer without progress.
         operation_timeout_s: Timeout of one register operation, all retries included.
-        hedge_s: After this long without a response, a second node is asked too.
+        hedge_s: How long to wait for a response before a second node is asked too.
         transfers_max: Streams that one node receives from others, writes for clients, and sends for
             puts, at a time.
         repair_interval_s: How often a node checks that its blobs have all their copies; one with
@@ -28,7 +28,8 @@ class StorageConfig:
         scrub_bytes_per_s: Maximum rate at which one node reads for a scrub.
         low_share: A node with less free space than this share of its file system accepts no new
             copies of blobs, unless it has `low_bytes`.
-        low_bytes: A node with this much free space accepts new copies, whatever `low_share` is.
+        low_bytes: A node with this much free space accepts new copies of blobs, whatever
+            `low_share` is.
         read_only_share: Clients cannot put blobs through a node with less free space than this
             share of its file system, unless it has `read_only_bytes`.
         read_only_bytes: A node with this much free space accepts puts, whatever `read_only_share`

@@ -15,8 +15,8 @@ class RaftConfig:
     """Timeouts and intervals in seconds, and size limits.
 
     Attributes:
-        election_timeout: A leader that is silent for this long is suspected; elections are spread
-            over one to two of it (paper, section 5.2).
+        election_timeout: How long a leader may be silent; an election begins after one to two times
+            this (Raft paper, section 5.2).
         heartbeat_interval: Interval of the heartbeats between two nodes, and of reminders to a
             follower that has not caught up.
         evidence_delay_min: Shortest wait between a failure hint about the leader and an election.

@@ -26,7 +26,7 @@ class GossipConfig:
         hint_timeout_s: How long the ping after a failure hint waits.
         hint_suspicion_s: Length of a suspicion that a failure hint supports.
         awareness_max: Number of levels of local health; worse health slows down probes (S).
-        stall_tolerance_s: A tick this late means that the node itself stalled.
+        stall_tolerance_s: How late a timer may fire before the node concludes that it has stalled.
         gossip_interval_s: How often rumours are sent while there are any.
         gossip_fanout: Number of members that get rumours per interval.
         retransmit_mult: A node sends a rumour this often, times ln of the members (lambda).
@@ -36,7 +36,7 @@ class GossipConfig:
         push_pull_interval_s: How often views are compared with a random member (TCP).
         reconnect_interval_s: How often a dead member is retried.
         remember_s: How long members that died or left are remembered.
-        remember_ephemeral_s: The same for ephemeral members, which are not expected back.
+        remember_ephemeral_s: How long ephemeral members that died or left are remembered.
         members_max: Maximum number of members; the one that has been absent longest is forgotten
             for a new one.
         leave_timeout_s: How long a leaving node waits until its departure has spread.

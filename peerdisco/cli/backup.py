@@ -51,7 +51,7 @@ _cluster = click.option(
     "--cluster",
     "whose",
     metavar="ID",
-    help="Whose backups, if TARGET has those of several.  [default: the one that is reached]",
+    help="The cluster's id, if TARGET has backups of several. [default: the current cluster]",
 )
 _tokens = click.option(
     "--tokens",
@@ -102,7 +102,7 @@ class _CreatesByDefault(Group):
 
 @click.group(cls=_CreatesByDefault, subcommand_metavar="[COMMAND] TARGET [ARGS]...")
 def backup() -> None:
-    """Copy tags to a folder or an fsspec URL, and look after the copies.
+    """Copy tags to a folder or an fsspec URL, and manage the copies.
 
     `peerdisco backup TARGET` is short for `peerdisco backup create TARGET`. `peerdisco restore`
     brings tags back.
@@ -132,7 +132,7 @@ def create(backups: Backups, cluster: Cluster, output: Output, **options: Any) -
 @_target
 @_patterns
 @_exclude
-@click.option("--backup", metavar="ID", help="Its id, or the beginning.  [default: the newest]")
+@click.option("--backup", metavar="ID", help="Backup id, or its start.  [default: the newest]")
 @_cluster
 @click.option("--prefix", default="", metavar="TEXT", help="Put this before the name of each tag.")
 @click.option("--overwrite", is_flag=True, help="Replace tags of the same names that differ.")

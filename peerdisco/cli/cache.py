@@ -80,13 +80,13 @@ def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
     "--task",
     type=click.IntRange(0),
     metavar="NUMBER",
-    help="Only those of this task, of the first stage or of --stage.",
+    help="Only this task's outputs, in the first stage or --stage.",
 )
 @click.option(
-    "--input", "text", metavar="TEXT", help="Only those of the tasks with TEXT in their input."
+    "--input", "text", metavar="TEXT", help="Only the outputs of tasks with TEXT in their input."
 )
 @_owner
-@click.option("--all", "everything", is_flag=True, help="Of all jobs, in place of a NAME.")
+@click.option("--all", "everything", is_flag=True, help="Drop all jobs' outputs; give no NAME.")
 @client_command
 def drop(
     name: str | None,

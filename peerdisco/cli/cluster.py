@@ -38,8 +38,8 @@ def status(cluster: Cluster, output: Output) -> None:
 def certificate(cluster: Cluster, output: Output) -> None:
     """Print the certificate by which other programs verify nodes.
 
-    It is that of the cluster's authority, in PEM, and checked against the client string. Programs
-    such as Prometheus must ask for the server name node.peerdisco.
+    It is the certificate of the cluster's authority, in PEM, and checked against the client string.
+    Programs such as Prometheus must ask for the server name node.peerdisco.
     """
     pem = cluster.certificate()
     output.value({"certificate": pem}, pem.rstrip())
@@ -113,7 +113,7 @@ def nodes(ctx: click.Context, /, **options: Any) -> None:
 @click.option("--reason", default="", help="Shown in the status of the node.")
 @client_command
 def pause(node: str, reason: str, cluster: Cluster, output: Output) -> None:
-    """Give a node no new tasks, also after a restart. Those that it runs continue."""
+    """Give a node no new tasks, even after a restart. Its running tasks continue."""
     view = cluster.pause_node(node, reason)
     output.value(view, f"{view.name} gets no new tasks; slots still busy: {view.slots_busy}")
 

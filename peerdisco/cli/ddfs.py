@@ -215,7 +215,7 @@ def find(
     files: DDFS,
     output: Output,
 ) -> None:
-    """List all tags reachable from the given ones. Shows their entries."""
+    """List all tags reachable from the given ones, with entries."""
     roots = expanded(files, tags, prefix=prefix)
     if walk:
         visits = [

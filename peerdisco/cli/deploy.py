@@ -57,7 +57,7 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
     "--directory",
     default="",
     metavar="DIRECTORY",
-    help="For programs and data on the hosts [as before, else the usual places].",
+    help="Folder for programs and data on the hosts [as before, else the usual places].",
 )
 @click.option(
     "--extras",
@@ -70,11 +70,11 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
     "packages",
     multiple=True,
     metavar="PACKAGE",
-    help="Also install this, such as s3fs or 'pandas==3.*'; repeatable. Hosts keep their earlier "
+    help="Library to install, such as s3fs or 'pandas==3.*'; repeatable. Hosts keep their earlier "
     "ones.",
 )
 @click.option(
-    "--without", multiple=True, metavar="PACKAGE", help="Drop one of an earlier --with; repeatable."
+    "--without", multiple=True, metavar="PACKAGE", help="Undo an earlier --with; repeatable."
 )
 @click.option(
     "--env-file",
@@ -115,7 +115,7 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
 def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any) -> None:
     """Make a cluster of machines that ssh reaches, or add them to the one in PEERDISCO.
 
-    Installs this very build on each [USER@]HOST[:PORT], starts a node, and waits until it counts.
+    Installs this build on each [USER@]HOST[:PORT], starts a node, and waits until it is ready.
     Repeat the command to complete it, or to start nodes that are down. Options after -- go to the
     nodes, and replace those that they had:
 

@@ -360,7 +360,7 @@ def stageresults(name: str, stage: str, cluster: Cluster, output: Output) -> Non
 @click.argument("job_last", required=False, metavar="")
 @client_command
 def oob(name: str, key: str | None, job_last: str | None, cluster: Cluster, output: Output) -> None:
-    """List the side results of a job, or print that under KEY."""
+    """List the side results of a job, or print the one under KEY."""
     from peerdisco.client.job import Job
 
     if job_last is not None:

@@ -170,7 +170,7 @@ def show_retention(cluster: Cluster, output: Output) -> None:
 
 @retention.command("set")
 @click.option("--max-age", type=duration, help="Purge jobs that ended longer ago, such as 30d.")
-@click.option("--max-jobs", type=click.IntRange(1), help="Purge all but so many ended jobs.")
+@click.option("--max-jobs", type=click.IntRange(1), help="Maximum number of ended jobs to keep.")
 @client_command
 def set_retention(
     max_age: float | None, max_jobs: int | None, cluster: Cluster, output: Output

@@ -72,7 +72,7 @@ def plan(action: str, what: str, cluster: Cluster, output: Output) -> None:
 
 @layout.command()
 @click.argument("node")
-@click.option("--dry-run", is_flag=True, help="Only show what it would move.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
 def drain(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
     """Move all data off a node. It deletes its copies once other nodes have them."""
@@ -81,7 +81,7 @@ def drain(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
 
 @layout.command()
 @click.argument("node")
-@click.option("--dry-run", is_flag=True, help="Only show what it would move.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @click.option("--force", is_flag=True, help="Even if the node is dead or still has data to move.")
 @client_command
 def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Output) -> None:
@@ -111,7 +111,7 @@ def give_up(node: str, yes: bool, cluster: Cluster, output: Output) -> None:
 
 @layout.command()
 @click.argument("node")
-@click.option("--dry-run", is_flag=True, help="Only show what it would move.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
 def add(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
     """Store data again on a node that was drained or removed."""
@@ -120,7 +120,7 @@ def add(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
 
 @layout.command()
 @click.argument("number", type=click.IntRange(1))
-@click.option("--dry-run", is_flag=True, help="Only show what it would move.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
 def replicas(number: int, dry_run: bool, cluster: Cluster, output: Output) -> None:
     """Change the number of copies of all data."""

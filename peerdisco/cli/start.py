@@ -172,13 +172,13 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     "--exit-when-idle",
     type=duration,
     callback=_above_zero,
-    help="End when no job has needed this node for so long, such as 5m; implies --ephemeral.",
+    help="End when no job has needed this node for DURATION, such as 5m; implies --ephemeral.",
 )
 @click.option(
     "--exit-after",
     type=duration,
     callback=_above_zero,
-    help="End so long after the start, such as 4h, and take no new tasks shortly before; implies "
+    help="End DURATION after the start, such as 4h, and take no new tasks shortly before; implies "
     "--ephemeral.",
 )
 @click.option(
@@ -194,7 +194,7 @@ def _above_zero(_ctx: click.Context, _option: click.Parameter, value: float | No
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Change an internal setting, as in storage.repair_bytes_per_s=100M; repeatable. "
+    help="Change a setting, as in storage.repair_bytes_per_s=100M; repeatable. "
     "`peerdisco config --all` lists them.",
 )
 @click.option(

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     metavar="FORMAT",
     help="text, csv, jsonl or parquet.  [default: by extension]",
 )
-@click.option("--resume", metavar="JOB", help="Take over the finished tasks of a failed job.")
+@click.option("--resume", metavar="JOB", help="Reuse the finished tasks of a failed job.")
 @click.option(
     "--packages",
     type=packages_flag,

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from peerdisco.cli.output import Output
     from peerdisco.client.cluster import Cluster
 
-_name = click.option("--name", default="", help="Its name in `token list` and `token revoke`.")
+_name = click.option("--name", default="", help="A name for `token list` and `token revoke`.")
 
 
 @click.group()
@@ -25,8 +25,8 @@ def token() -> None:
 
 
 @token.command()
-@click.option("--read-only", is_flag=True, help="It can look, but neither change nor run anything.")
-@click.option("--ttl", type=duration, help="How long it is valid, as 90m or 7d [30d; --web: 12h].")
+@click.option("--read-only", is_flag=True, help="A token that can neither change nor run anything.")
+@click.option("--ttl", type=duration, help="Lifetime, such as 90m or 7d [30d; --web: 12h].")
 @_name
 @click.option(
     "--web",
@@ -53,7 +53,7 @@ def create(
 
 
 @token.command()
-@click.option("--ttl", type=duration, help="How long it is valid, as 90m or 365d [1d].")
+@click.option("--ttl", type=duration, help="Lifetime, such as 90m or 365d [1d].")
 @_name
 @client_command
 def join(cluster: Cluster, output: Output, ttl: float | None, name: str) -> None:
@@ -68,7 +68,7 @@ def join(cluster: Cluster, output: Output, ttl: float | None, name: str) -> None
 def list_tokens(cluster: Cluster, output: Output) -> None:
     """List the valid tokens, without their secrets.
 
-    Of those without --read-only, --ttl and --name only the newest 100 are listed, and none that a
+    Of tokens without --read-only, --ttl and --name, only the newest 100 are listed, and none that a
     node printed at its start.
     """
     page = cluster.tokens.list()

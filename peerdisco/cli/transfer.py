@@ -147,7 +147,7 @@ def _warn_of_equal_names(files: Iterable[Any]) -> None:
     callback=_in_bytes,
     default=32.0,
     show_default=True,
-    help="In MiB.",
+    help="Size of a chunk, in MiB.",
 )
 @click.option(
     "-Z",

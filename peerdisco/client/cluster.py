@@ -99,7 +99,7 @@ class Cluster:
     Every method may raise NoCluster, Unavailable or Refused, and NotFound for an unknown name.
 
     Attributes:
-        ends_with_us: Whether it stops when this program does.
+        ends_with_us: Whether the cluster stops when this program does.
         tokens: Creates, lists and revokes tokens.
     """
 
@@ -121,7 +121,7 @@ class Cluster:
         return self.session.call("GET", "/api/v1/status", ClusterView)
 
     def python(self) -> str:
-        """The `major.minor` of the jobs that the cluster accepts; empty when unknown."""
+        """The Python version (`major.minor`) of the jobs that the cluster accepts, or empty."""
         return self.status().facts.python
 
     def slots(self) -> int:
@@ -254,7 +254,7 @@ class Cluster:
     def job(
         self, name: str, *, since: int = 0, wait_s: float = 0.0, patience_s: float = math.inf
     ) -> JobView:
-        """The status; with `wait_s` as soon as its version exceeds `since`, or after that time.
+        """The status of a job; it waits up to `wait_s` for a version above `since`.
 
         Raises Unavailable after `patience_s` at the latest, also while the job has no majority.
         """
@@ -269,7 +269,7 @@ class Cluster:
         )
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
-        """Events with a number above `after`, oldest first."""
+        """The events of a job with a number above `after`, oldest first."""
         query = {"after": after, "limit": limit}
         return self.session.call("GET", f"{_job_path(name)}/events", EventList, query=query).events
 
@@ -293,7 +293,7 @@ class Cluster:
         said_after: int | None = None,
         lines: bool = False,
     ) -> DoneBatches:
-        """The done batches of a job over items but the first `after`; `wait_s` waits for one.
+        """The done batches of a map, skipping `after` of them; it waits up to `wait_s` for one.
 
         With `said_after` it has the warnings of calls after the event of that number, and with
         `lines` also what they have printed.
@@ -390,7 +390,7 @@ class Cluster:
         self.session.command("DELETE", _job_path(name))
 
     def needed_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Those of some jobs that tags or other jobs need, each with the reason."""
+        """Which of these jobs are needed by tags or other jobs, each with the reason."""
         path, jobs = "/api/v1/retention/needed", JobNames(jobs=tuple(names))
         needed = self.session.call("POST", path, NeededJobs, value=jobs, timeout_s=COUNT_TIMEOUT_S)
         return needed.reasons
@@ -537,7 +537,7 @@ class Cluster:
         return True
 
     def tag(self, name: str, *, token: str | None = None) -> TagView:
-        """A tag. A protected one needs one of its tokens; else its methods raise TokenNeeded."""
+        """Read a tag. All methods for tags raise TokenNeeded if a protected one gets no token."""
         return self.session.call("GET", _tag_path(name), TagView, headers=_token_header(token))
 
     def attributes(self, name: str, *, token: str | None = None) -> dict[str, str]:

@@ -148,7 +148,7 @@ class DDFS:
                 the number of the tag, else that of the cluster.
             forceon: Ignored; accepted for Disco's programs.
             retries: Ignored; accepted for Disco's programs. Every call tries other nodes.
-            delayed: See `tag`.
+            delayed: Ignored; accepted for Disco's programs.
             update: Skip files if the tag has a blob of the same name, whatever its content; the
                 result lists them as `left_out`. Raises BadInput if two of the files have the same
                 name.
@@ -209,15 +209,15 @@ class DDFS:
             tag: The tag to extend.
             files: Paths, URLs (blob:, tag://, http://, https://, file://) and open binary files.
                 A tag means all its blobs.
-            replicas: See `push`.
-            forceon: See `push`.
-            retries: See `push`.
-            delayed: See `tag`.
+            replicas: Copies of each blob, 1 to 7, as for `push`.
+            forceon: Ignored; accepted for Disco's programs.
+            retries: Ignored; accepted for Disco's programs.
+            delayed: Ignored; accepted for Disco's programs.
             update: Skip chunks that the tag already has, under any name; the result lists files
                 without new chunks as `left_out`. A warning says if they came from another file.
             token: The write token of the tag.
-            chunk_size: In bytes before compression; of format `disco` after it, as in Disco.
-            max_record_size: A longer record is an error, which says where it is.
+            chunk_size: Bytes of a chunk before compression; with the format `disco`, after it.
+            max_record_size: Maximum bytes of a record; the error for a longer one says where it is.
             reader: A function that yields records, like a map_reader; or where to split a text:
                 `csv` after table rows, which may contain line ends in quotes, `tsv` after
                 tab-separated rows without quoting, `lines` after any line. Only the parts of
@@ -225,8 +225,8 @@ class DDFS:
                 not. The text is not changed; a job with `map_reader=csv_reader` gets the rows by
                 column name.
             format: `zstd` (compressed), `plain` (texts only) or `disco` (Disco's stream).
-            durability: See `push`.
-            encoding: Of the text; None for UTF-8, or as a byte order mark says.
+            durability: What is stored when this returns: `local`, `quorum` or `all`; see `push`.
+            encoding: The encoding of the text. Default: UTF-8, or as a byte order mark says.
         """
         from peerdisco.client.storage.chunk_contents import (
             chunking_of,  # slow to import: the decompressors
@@ -266,7 +266,7 @@ class DDFS:
         blobfilter: Callable[[str], bool] = lambda _: True,
         token: str | None = None,
     ) -> Iterator[RemoteFile]:
-        """Each blob of a tag as an open binary file, which is closed when the next one is taken.
+        """Yield each blob of a tag as an open binary file, which closes when the next is taken.
 
         The `name` of a file is the one that it was pushed with. Its contents are fetched when they
         are read. `blobfilter` gets the `safe_name` of it, as Disco's programs expect, and selects
@@ -292,7 +292,7 @@ class DDFS:
         token: str | None = None,
         progress: Callable[[int, int], None] | None = None,
     ) -> list[Path]:
-        """Write the files of a tag into a folder, under their names; their paths.
+        """Write the files of a tag into a folder, under their names, and return their paths.
 
         Pushed files come back byte for byte, chunked ones as one text. No name leads out of the
         folder, and equal ones are numbered, newest first; warnings say what was renamed.
@@ -430,7 +430,7 @@ class DDFS:
     def blobs_of(
         self, view: TagView, *, ignore_missing: bool = True, token: str | None = None
     ) -> list[list[str]]:
-        """Like `blobs`, for a tag that has already been read, and with all URLs of each entry."""
+        """The entries, with all their URLs, of a tag from `get` and of the tags it refers to."""
         return list(
             expand(
                 self.cluster,
@@ -560,8 +560,8 @@ class DDFS:
         Args:
             tarball: The archive, compressed or not.
             compress: Whether to compress each file with gzip.
-            include: Only files with this in their names.
-            exclude: No files with this in their names.
+            include: Take only files with this text in their names.
+            exclude: Skip files with this text in their names.
             safe_names: Whether to apply `safe_name`, as Disco's programs expect. Different names
                 may then become equal.
 
@@ -587,7 +587,7 @@ class DDFS:
 
     @classmethod
     def safe_name(cls, name: str) -> str:
-        """A name with the characters replaced that Disco does not allow."""
+        """Replace the characters of a name that Disco does not allow."""
         return safe_name(name)
 
     @classmethod

@@ -132,7 +132,7 @@ class WrongCluster(PeerdiscoError):
 
 
 class Incomplete(PeerdiscoError):
-    """A backup, a restore or a verification has dealt with all tags but some.
+    """A backup, a restore or a verification has failed for some tags.
 
     Attributes:
         report: What was done; its `problems` say what is wrong with each of those tags.

@@ -55,8 +55,8 @@ def connect(peer: Peer = None) -> Cluster:
     """The cluster of `peer`: `host:port` of any node, or a client string.
 
     Default: `PEERDISCO`, else `peer` in a configuration file, else `DISCO_MASTER`, else this
-    machine's node, else an embedded node that ends with this process. `":embedded:"` asks for that
-    one, although another node runs.
+    machine's node, else an embedded node that ends with this process. `":embedded:"` asks for an
+    embedded node even if another node runs.
 
     Nothing is sent yet, except to find out whether a node runs on this machine. Raises BadPeer,
     NoCluster when this machine's node asks for a client string or does not respond, and

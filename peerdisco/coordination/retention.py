@@ -51,7 +51,7 @@ class RetentionConfig:
 
     Attributes:
         sweep_interval_s: Interval of the checks for jobs to purge.
-        grace_s: How long a job stays after its end although there are too many, so that its client
+        grace_s: How long an ended job stays although it exceeds `--max-jobs`, so that its client
             can read the results.
     """
 

@@ -269,7 +269,7 @@ class Job(client.Job):
         return self
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[Any, str, str]]]:
-        """The history from an offset on, as (next offset, (time, node, text))."""
+        """The job's events from an offset on, as (next offset, (time, node, text))."""
         for following, (at, node, text) in self._native.events(offset):
             timestamp = time.strftime(TIME_FORMAT, time.localtime(at))
             yield following, (timestamp, node or "master", text)

@@ -11,12 +11,12 @@ class ExecutionConfig:
 
     Attributes:
         slots: Attempts that run at the same time. A node replaces the default by its `--slots`.
-        workers_warm: Processes started ahead for each job that is likely to need them.
-        worker_idle_s: An idle process is ended after this long.
+        workers_warm: Worker processes started ahead for each job that is likely to need them.
+        worker_idle_s: How long an idle worker process is kept.
         worker_tasks_max: How many short tasks of a job may share a process.
-        lasting_idle_s: A lasting process is ended after this long without a task, even if its
+        lasting_idle_s: How long an idle persistent process (see `per_process`) is kept while its
             stage is not complete.
-        lasting_idle_max: How many idle lasting processes a node keeps for each slot.
+        lasting_idle_max: How many idle persistent processes a node keeps for each slot.
         slot_wait_s: How long an attempt waits for a slot before it fails.
         start_timeout_s: How long a worker process may take to start.
         end_timeout_s: How long an ended worker may take to be reaped.
@@ -72,12 +72,12 @@ class EnvironmentsConfig:
 
     Attributes:
         size_bytes_max: Disk space for environments, uv's cache and downloaded interpreters. Beyond
-            it the least recently used go, until three quarters are left; those in use may exceed
-            it.
+            it the least recently used are deleted, until three quarters are left; those in use may
+            exceed it.
         builds_max: Environments that are built at the same time.
-        build_timeout_s: How long one may take to be built, with its downloads.
+        build_timeout_s: Timeout of building an environment, with its downloads.
         warm_max: How many environments without a job keep the parent process of their workers.
-        warm_idle_s: Such a process is ended after this long.
+        warm_idle_s: How long an environment without a job keeps its parent process.
     """
 
     size_bytes_max: int = 20 << 30
@@ -98,10 +98,10 @@ class ExportConfig:
     """Limits on the processes that make previews and downloads.
 
     Attributes:
-        previews_max: Processes for previews at once.
-        downloads_max: Processes for downloads at once.
+        previews_max: Maximum number of previews that are made at a time.
+        downloads_max: Maximum number of downloads that are made at a time.
         queue_timeout_s: How long a download waits for its turn.
-        memory_bytes_max: Of each process.
+        memory_bytes_max: Memory limit of each process for a preview or a download.
         preview_timeout_s: How long a preview may take.
         download_timeout_s: How long a download may take.
         stall_timeout_s: A download ends if its client reads nothing for this time, or if its

@@ -37,7 +37,7 @@ def json_reader(
     url: str = "",
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[Any]:
-    """JSON lines: each entry is the value in a line. Raises BadRow."""
+    """A `map_reader` for JSON lines: each entry is the value in a line. Raises BadRow."""
     name, lines_before = origin_of(url or "a file")
     if isinstance(fd, io.BufferedReader | io.BytesIO):  # an input stream may pass lines
         fd = text_of(fd, name)
@@ -66,7 +66,7 @@ def file_reader(
     url: str = "",
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[tuple[str, bytes]]:
-    """Whole files, such as images: the only entry is the name of the file and its content."""
+    """A `map_reader` for whole files, such as images: the only entry is (name, content)."""
     yield url, fd.read()
 
 
@@ -82,7 +82,7 @@ def parquet_reader(
     text_partitions: Sequence[str] = (),
     split: tuple[int, int] = (0, 1),
 ) -> Generator[pa.RecordBatch, None, Any]:
-    """Parquet files: each entry is a `pyarrow.RecordBatch` of at most `batch_rows` rows.
+    """A `map_reader` for Parquet: each entry is a `pyarrow.RecordBatch` of up to `batch_rows` rows.
 
     A file without rows gives one empty batch. `columns` names those to read. One that a file lacks
     is left out with a warning; outside a job it raises BadRow. The nodes need pyarrow.
@@ -90,7 +90,7 @@ def parquet_reader(
     A job makes several tasks of a large file, and sets `split`: which part of its row groups to
     read, from 0, and of how many parts. If you set it yourself, files are not split further.
 
-    If the input is a folder, those in it such as `year=2026` are columns too: of integers if the
+    If the input is a folder, subfolders such as `year=2026` are columns too: of integers if the
     values are digits, unless `text_partitions` names them. `_SUCCESS` and checksums are skipped.
     """
     from peerdisco.dataflow.columns.parquet import read_parquet
@@ -114,7 +114,7 @@ def arrow_reader(
     url: str = "",  # noqa: ARG001 - the signature of a reader
     params: Any = None,  # noqa: ARG001 - the signature of a reader
 ) -> Iterator[pa.RecordBatch]:
-    """Arrow files and streams (Feather too): each entry is a `pyarrow.RecordBatch` in them.
+    """A `map_reader` for Arrow files and streams, and Feather: each entry is a `RecordBatch`.
 
     It also reads results of other jobs, if these have yielded `Columns`. A table without rows gives
     one empty batch.

@@ -26,13 +26,13 @@ BATCH_RECORDS = 2048
 
 
 def task_input_stream(stream: Any, size: int, url: str, params: Any) -> Any:
-    """The input as it is, with which every chain begins."""
+    """Return the input unchanged; every chain of input streams begins with this one."""
     del params
     return stream, size, url
 
 
 def string_input_stream(text: str | bytes, size: int, url: str, params: Any) -> Any:
-    """A text or bytes as a file."""
+    """Turn a text or bytes into a file."""
     del size, params
     data = text.encode() if isinstance(text, str) else text
     return io.BytesIO(data), len(data), url
@@ -115,7 +115,7 @@ gzip_line_stream = (task_input_stream, gzip_line_reader)
 
 
 def task_output_stream(stream: Any, label: int, url: str, params: Any) -> Any:
-    """The output as it is, with which every chain begins."""
+    """Return the output unchanged; every chain of output streams begins with this one."""
     del label, params
     return stream, url
 

@@ -16,10 +16,10 @@ T = TypeVar("T")
 
 
 def shared(value: T) -> T:
-    """Stands for a snapshot of a large value that many calls read.
+    """Take a snapshot of a large value that many calls read, and return a handle to it.
 
     Pass it as an argument, or keep it in a global: on the nodes it is the value itself. It is never
-    compared again, so later changes do not reach them. Each process loads it once for all its
+    compared again, so later changes do not reach the calls. Each process loads it once for all its
     calls, which must not change it; arrays of numbers are read-only.
 
     Raises what pickling the value raises.

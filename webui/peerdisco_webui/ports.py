@@ -96,7 +96,7 @@ class Jobs(Protocol):
         """Those of which another job can take over tasks."""
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
-        """Events with a number above `after`, oldest first."""
+        """The events of a job with a number above `after`, oldest first."""
 
 
 class JobDetails(Protocol):

@@ -308,7 +308,7 @@ class JobsApi:
     async def events(
         self, name: str, *, after: int, limit: int, mask: Mask = masked
     ) -> Sequence[EventView]:
-        """Events with a number above `after`, oldest first."""
+        """The events of a job with a number above `after`, oldest first."""
         with translated_jobs():
             status = await self._directory.status(name)
         views: list[EventView] = []

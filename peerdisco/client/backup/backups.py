@@ -68,9 +68,9 @@ class Backups:
             patterns: Names of tags, with wildcards as in `logs:*`; by default all. Tags that these
                 refer to are included, the jobs' own only by a pattern that begins with `disco:`.
             exclude: Patterns of tags to leave out.
-            peer: See `connect`; no embedded node is started.
+            peer: `host:port` of any node, or a client string; no embedded node is started.
             tokens: The tokens of protected tags, by pattern. Default: `DDFS_READ_TOKEN`.
-            progress: Called often, from several threads in turn.
+            progress: Called often with the report so far, from several threads in turn.
         """
         selection, tally = Selection.of(patterns, exclude), Tally(new_id(), progress)
         files = _files(peer)
@@ -95,17 +95,18 @@ class Backups:
         """Bring tags into a cluster, and verify each blob that is sent. Repeat it to continue.
 
         Args:
-            patterns: See `create`; by default all tags of the backup.
-            exclude: See `create`.
-            backup: Which one.
-            cluster: Whose newest one, if several clusters have backups here.
+            patterns: Names of tags, with wildcards as in `logs:*`; by default all of the backup.
+            exclude: Patterns of tags to leave out.
+            backup: The id of the backup, or its beginning. Default: the newest.
+            cluster: The id of the cluster whose backup to take, if several have backups here.
             prefix: Goes before the name of each tag, also where these tags refer to each other.
-            overwrite: Replace tags of the same names that differ; by default they are problems.
+            overwrite: Replace tags of the same names that differ; by default they are left, and
+                reported as problems.
             unprotected: Restore protected tags for which there is no token, without protection.
-            peer: See `create`.
+            peer: `host:port` of any node, or a client string; no embedded node is started.
             tokens: New tokens for the tags that were protected, by patterns of their names in the
                 backup. Default: `DDFS_WRITE_TOKEN`.
-            progress: See `create`.
+            progress: Called often with the report so far, from several threads in turn.
         """
         selection = Selection.of(patterns, exclude)
         chosen = self._choose(backup, cluster, lambda: _id_of(_files(peer)), must_know=True)
@@ -152,17 +153,17 @@ class Backups:
         cluster: str | None = None,
         dry_run: bool = False,
     ) -> Pruned:
-        """Remove backups, and the blobs that no other one needs; it says which it has `removed`.
+        """Remove backups, and the blobs that no other one needs; the result lists the `removed`.
 
         While a backup is running, the blobs stay until the next prune (`postponed`).
 
         Args:
-            backups: Remove these.
-            keep: Remove all but so many, of each set of patterns. The newest one and the newest
-                complete one always stay, and one with over twice the tags or bytes of all later.
-            older_than_s: Remove those that are older; with `keep`, only those beyond both limits.
-            cluster: The limits apply to the backups of this one alone.
-            dry_run: Change nothing.
+            backups: The ids of backups to remove.
+            keep: How many backups to keep for each set of patterns. The newest, the newest complete
+                one, and any with over twice the tags or bytes of all later ones always stay.
+            older_than_s: Remove older backups; with `keep`, only those beyond both limits.
+            cluster: The id of the cluster to whose backups the limits apply.
+            dry_run: Only report what would be removed.
         """
         if (keep is not None and keep < 1) or (older_than_s is not None and older_than_s < 0):
             raise BadInput("keep must be at least 1, and older_than_s at least 0")
@@ -257,7 +258,7 @@ class Backups:
 
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(self) -> list[Backup]:
-        """All, the oldest first: `id`, `cluster`, `patterns`, `tags`, `bytes`, `problems`."""
+        """All backups, oldest first: `id`, `cluster`, `patterns`, `tags`, `bytes`, `problems`."""
         history = History(self._target)
         for _, error in sorted(history.damaged.items()):
             if not isinstance(error, Damaged):

@@ -43,7 +43,7 @@ class Executor(futures.Executor):
             all futures and later calls of `submit` raise `BrokenExecutor`.
         peer: `host:port` of any node, or a client string; see `connect`.
         show_output: Whether what calls print appears on standard error, as in `Map`.
-        options: Options of its jobs, as in `map`.
+        options: Options of `Job.run` that apply to calls, such as `timeout`, `cpus` or `memory`.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class Executor(futures.Executor):
 
         Args:
             fn: Gets one item of each iterable.
-            *iterables: The shortest one ends the map.
+            *iterables: The items; the map ends with the shortest iterable.
             timeout: Seconds from now after which the iterator raises TimeoutError if it must wait.
             chunksize: Has no effect, since calls are batched by their measured duration.
             buffersize: Maximum number of calls that are ahead of the iterator. Default: all items
@@ -143,7 +143,7 @@ class Executor(futures.Executor):
     def kill_workers(self) -> None:
         """Shut down at once: cancel the calls that wait, and stop those that were sent.
 
-        The futures of these raise BrokenExecutor. Python 3.14's process pools have this, too.
+        The futures of stopped calls raise BrokenExecutor, as in Python 3.14's process pools.
         """
         self._dispatcher.interrupt()
 

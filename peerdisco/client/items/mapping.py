@@ -66,18 +66,18 @@ def map(  # noqa: A001 - it stands for the builtin
     resume: Map[Any] | Job | str | None = None,
     **options: Any,
 ) -> Map[T]:
-    """Call a function on each item, in the cluster; returns once that has stored all items.
+    """Call a function on each item in the cluster; returns a `Map` once all items are stored.
 
     Args:
         function: Takes one argument from each iterable.
-        iterables: Of any values that can be pickled. They are read now, until the shortest ends.
+        iterables: The items, which must be picklable. They are read now, until the shortest ends.
         name: The prefix of the job's name. Default: `map`.
         peer: `host:port` of any node, or a client string; see `connect`.
-        return_exceptions: As of `Map`.
-        show: As of `Map`.
-        show_output: As of `Map`.
-        resume: An earlier map, or its name; its end is waited for. Items with the same arguments as
-            one that has returned a value there take that over, whatever the function is now.
+        return_exceptions: Return the exception of an item as its value, instead of raising it.
+        show: Whether to show progress. Default: `PEERDISCO_SHOW`, else in terminals and notebooks.
+        show_output: Whether to show what calls print. Default: in terminals and notebooks.
+        resume: An earlier map, or its name; this call waits for its end. Items that returned a
+            value there for the same arguments keep that value, even if the function has changed.
         options: Options of `Job.run` that apply to items, such as `timeout`, `cpus` or `memory`.
 
     Raises:
@@ -102,14 +102,14 @@ class Map(Generic[T]):
     """The results of `peerdisco.map`, in the order of the items. Threads may share it.
 
     Iterating and `results[index]` wait for the items that they need, and may be repeated. They
-    raise the exception of an item that has failed, while the job goes on. For an item that a job
-    has ended without, they raise what `Job.result` raises.
+    raise the exception of an item that has failed, while the job goes on. If the job has ended
+    without an item, they raise what `Job.result` raises.
 
     Args:
         name: The full name of its job; or the `name` given to `map`, if only one map has it.
         peer: `host:port` of any node, or a client string; see `connect`.
         trusted: Also load objects that could run code, as with `result_iterator`.
-        return_exceptions: The exception of an item is its value, and is not raised.
+        return_exceptions: Return the exception of an item as its value, instead of raising it.
         show: Whether to show progress while waiting, as in `Job.wait`. Default: as
             `PEERDISCO_SHOW` says, else on a terminal and in a notebook.
         show_output: Whether what calls print appears on standard error while results are waited
@@ -117,10 +117,10 @@ class Map(Generic[T]):
 
     Attributes:
         name: The full name of its job.
-        job: That `Job`, for its status and events.
-        return_exceptions: May be changed at any time.
-        resumed: If `map` has made it with `resume`, the numbers of items that were `taken` over,
-            and of those that run as `failed`, `unfinished` or `new`; else None.
+        job: The map's `Job`, for its status and events.
+        return_exceptions: Whether exceptions are returned as values; you may change it at any time.
+        resumed: With `resume`, how many items were `taken` from the earlier map, and how many run
+            because they had `failed`, were `unfinished` or are `new`; else None.
     """
 
     def __init__(
@@ -194,13 +194,13 @@ class Map(Generic[T]):
         return value
 
     def as_completed(self) -> Iterator[tuple[int, T]]:
-        """(index, value) of every item, as soon as it is done."""
+        """Yield (index, value) for every item, as soon as it is done."""
         for first, results in self._read(self._as_done()):
             for index, result in enumerate(results, first):
                 yield index, self._failed(index, result) if type(result) is Failure else result
 
     def finished(self) -> Iterator[tuple[int, T]]:
-        """(index, value) of the items that are done by now, in order; also if the job was killed.
+        """Yield (index, value) for the items done so far, in order, even if the job was killed.
 
         It waits for no item and raises for none: without `return_exceptions`, those that have
         failed are left out.

@@ -105,7 +105,7 @@ class Records:
             format: `text` (fields with a tab between them), `csv`, `jsonl` (JSON lines) or
                 `parquet`; by default the target's extension decides. All but Parquet are
                 compressed if the name ends with `.gz`, `.bz2`, `.xz` or `.zst`.
-            columns: Their names, as for a table.
+            columns: The names of the columns; `Records` explains how pairs fill them.
             spreadsheet: Put `'` before cells of CSV that a spreadsheet would run as formulas, such
                 as `=1+1`. Otherwise they are saved as they are, with one warning.
 

@@ -70,7 +70,7 @@ class Chunking:
         chunk_bytes: A chunk ends with the first record that reaches this many bytes; of Disco's
             format, that many bytes compressed, as in Disco.
         record_bytes_max: A longer record is an error.
-        encoding: Of the text; None for UTF-8, or as a byte order mark says.
+        encoding: The encoding of the text. Default: UTF-8, or as a byte order mark says.
         rows: Whether the text is a table, whose rows may have several lines; None for what the
             names of files say.
         dialect: Of a table, as far as it is known.

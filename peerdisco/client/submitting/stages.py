@@ -42,10 +42,10 @@ class Stage:
 
     Attributes:
         name: Display name, unique within the job.
-        init: `init(interface, params)` returns the task's state, which the others get.
-        process: `process(interface, state, label, records)`, called for each input. Like all of
-            them, it writes with `interface.output(label).add(key, value)` or `add(columns)`; with
-            `interface.partitioned_output(partitions)`, the keys choose the labels.
+        init: `init(interface, params)` returns the task's state, which the other functions get.
+        process: `process(interface, state, label, records)`, called for each input. Like the other
+            functions, it writes with `interface.output(label).add(key, value)` or `add(columns)`;
+            with `interface.partitioned_output(partitions)`, the keys choose the labels.
         done: `done(interface, state)`, called at the end.
         input_hook: `input_hook(state, labels)` returns the labels of inputs in the order in which
             `process` shall get them; those that it leaves out are not read.

@@ -70,7 +70,7 @@ class CoordinationConfig:
         voters: Size of a job's group when the cluster is large enough.
         call_timeout_s: Timeout of one call to another node.
         commit_timeout_s: Timeout of one proposal, barrier or change of voters.
-        submissions_max: Jobs that a node accepts at a time; others wait, so that these are quick.
+        submissions_max: Submissions that a node handles at a time; further ones wait.
         submit_timeout_s: Timeout of a whole submission.
         ask_timeout_s: Timeout of finding and calling a coordinator.
         status_timeout_s: Timeout of a status request, in addition to its wait for changes. Clients
@@ -85,34 +85,36 @@ class CoordinationConfig:
             committed together with its end. The response to its submission waits that long at most.
             Keep it below `raft.first_entry_delay`, or an empty entry takes a sync before it.
         slot_work_s: How long several short attempts that share a slot may take together.
-        queued_s_max: After how long an attempt that its node could not begin goes back to the
+        queued_s_max: How long an attempt may wait on its node before it goes back to the
             coordinator, if it gets no backups or asks for resources.
-        queued_backed_s_max: The same for all other attempts.
+        queued_backed_s_max: Replaces `queued_s_max` for attempts that get backups and ask for no
+            resources.
         inputs_wait_s: How long an attempt that has read all its inputs waits for more, before it is
             checked whether others need its slot.
         settle_s: How long a call to a voter waits for an election to end, or for a majority to
             confirm the leader.
-        pause_min_s: First pause between two rounds of finding a coordinator; doubles.
+        pause_min_s: First pause between two rounds of finding a coordinator; it then doubles.
         pause_max_s: Longest pause between two rounds of finding a coordinator.
         rest_max_s: The longest time for which a node requests no work of a job that fails on it.
-        all_failing_s: After how long a job ends if every node that may run it fails its attempts.
+        all_failing_s: How long a job goes on while its attempts fail on every node that may run it.
         offer_interval_s: Interval of offers to a node that does not respond to them.
-        silence_s: After how long without heartbeats a node that runs attempts is asked for one.
+        silence_s: How long a node that runs attempts may be silent before it is asked for a
+            heartbeat.
         keepalive_s: Interval of the heartbeats of a node that runs attempts.
         idle_check_s: Interval of the heartbeats of a node that knows a job but runs none of its
             attempts.
-        give_up_s: After how long without a coordinator a node drops a job.
+        give_up_s: How long a node keeps a job that has no coordinator.
         unseen_grace_s: How long a new coordinator waits for nodes that it has not seen alive yet,
             and any coordinator for a node of the job's release, before the job starts again.
         upkeep_interval_s: Interval of the checks of a group's voters.
-        voter_missing_s: After how long a voter that is not alive is replaced.
-        voters_lost_s: After how long without most of its voters a job fails its waiters, and can
-            be killed without them.
-        holder_missing_s: After how long without their node temporary results are lost, if no other
-            node can recompute them, as during an upgrade.
-        abandoned_s: After how long a group that never received its job ends.
+        voter_missing_s: How long a voter may be absent before it is replaced.
+        voters_lost_s: How long a job may lack most of its voters before waiting clients get an
+            error, and it can be killed without them.
+        holder_missing_s: How long readers wait for the node that holds temporary results if no
+            other can recompute them, as during an upgrade.
+        abandoned_s: How long a Raft group waits for its job before it ends.
         resolve_timeout_s: Timeout of reading the tags among a job's inputs.
-        keep_inputs_after_s: After how long a job's inputs are protected from garbage collection.
+        keep_inputs_after_s: Age at which a job's inputs get protected from garbage collection.
         sweep_interval_s: Interval of the checks of groups that have no leader.
         garbage_interval_s: Interval of the searches for files of ended jobs on the node.
         offers_max: Maximum number of offers that a coordinator sends in one turn.
@@ -122,12 +124,13 @@ class CoordinationConfig:
             least 100 bytes each. The node is then offered the rest.
         unreached_max: How often a task may miss inputs that only one node cannot reach, until they
             are recomputed.
-        sum_timeout_s: After how long the outputs of a node that does not sum them are recomputed.
+        sum_timeout_s: How long a node may take to sum the sizes of its outputs before they are
+            recomputed.
         archive_pause_s: Pause between attempts to archive a job while DDFS is unavailable.
         records_cached_max: Archived jobs that a node caches.
         summaries_cached_max: Summaries and sizes of archived jobs that a node caches.
         listen_s: Interval of collecting the lines that a job's tasks print.
-        wire: The highest wire version that this node supports.
+        wire: The highest wire version that this node uses; tests lower it to imitate older nodes.
     """
 
     scheduler: SchedulerConfig = field(default_factory=SchedulerConfig)

@@ -63,14 +63,15 @@ class SchedulerConfig:
     Attributes:
         locality_delay_s: How long a task may wait for a node that has its inputs.
         retry_elsewhere_s: How long a failed task may wait for a node on which it did not fail; each
-            further failure of a node makes it `ELSEWHERE_FACTOR` times as long. Otherwise one node
-            with a full disk could end a job while all others are busy.
+            further failure of a node makes it eight times as long. Otherwise one node with a full
+            disk could end a job while all others are busy.
         retry_elsewhere_max_s: Longest wait of a failed task for another node.
-        user_pause_s: Pause before the first retry of a failure of the user's code; triples.
+        user_pause_s: Pause before the first retry after the user's code failed; it triples with
+            each retry.
         user_pause_max_s: Longest pause before a retry of a failure of the user's code.
         retry_pause_s: Pause before the first retry of a failure that is not the user's, and after
-            inputs were unreachable for the second time; doubles.
-        retry_pause_max_s: The longest pause after a failure.
+            inputs were unreachable for the second time; it doubles with each retry.
+        retry_pause_max_s: Longest pause after a failure that is not the user's.
         starved_pause_max_s: The longest pause after unreachable inputs. It is short, since inputs
             are reachable only for moments while nodes keep failing.
         made_again_pause_max_s: Longest pause after unreachable inputs that another job recomputes,

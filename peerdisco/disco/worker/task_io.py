@@ -74,7 +74,7 @@ def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iter
 
 
 def string_input_stream(string: str | bytes, size: int, url: str, params: Any) -> Any:
-    """A text or bytes as a file."""
+    """Turn a text or bytes into a file."""
     del size, params
     file = io.StringIO(string) if isinstance(string, str) else io.BytesIO(string)
     return file, len(string), url

@@ -51,7 +51,7 @@ NODES_MAX = 30
 def real(
     file: str | None, minutes: float, nodes: int, seed: int, loopback: bool, as_json: bool
 ) -> None:
-    """Real daemons on this machine; real kills, cuts and power loss.
+    """Run real daemons with real kills, cuts and power loss.
 
     Runs FILE, or drawn schedules for the given time; the exit status is 1 when
     anything was violated. As root each daemon gets its own network namespace and file
