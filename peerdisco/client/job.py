@@ -20,14 +20,12 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import (
     BadJob,
     JobError,
-    NoCluster,
     NotFound,
     PeerdiscoError,
     Refused,
     StillRunning,
-    Unavailable,
 )
-from peerdisco.client.jobs.future import VERSION_NEVER, Future, JobHost
+from peerdisco.client.jobs.future import POLL_S, Future, JobHost, Outages, follow
 from peerdisco.client.jobs.inputs import Input
 from peerdisco.client.jobs.output import check_target
 from peerdisco.client.jobs.packing import packed, worker_pack
@@ -60,17 +58,6 @@ if TYPE_CHECKING:
 
     from peerdisco.client.jobs.inline import InlineJob
 
-POLL_S = 10.0
-"""Maximum duration of one long poll; a node reports a change at once."""
-POLL_MAX_S = 30.0
-"""Nodes respond to a long poll after this time at the latest, unless they are dead."""
-FIRST_TIMEOUT_MIN_S = 6.0
-"""Minimum time for the first status request, also with `timeout=0`: long enough to fail over from a
-node that has disappeared."""
-FIRST_WAIT_S = 1.0
-"""How long the first status request waits for the end: most small jobs need no second one."""
-TIMEOUT_MIN_S = 2.0
-"""Minimum timeout of a status request that is sent shortly before the deadline."""
 PAUSE_S = 0.05
 """Pause between two status requests while progress is shown."""
 REFUSALS = range(400, 500)
@@ -177,7 +164,7 @@ class Job(Future):
     ) -> Self:
         """Submit the job under a new unique name; returns when the cluster has stored it durably.
 
-        An option that Disco had is taken from the job's attribute of that name if it is not given.
+        An option that Disco has is taken from the job's attribute of that name if it is not given.
 
         The defaults of `retries`, `timeout`, `memory` and `max_failed_inputs` are the settings
         `coordination.job.*` of the node that accepts the job.
@@ -202,13 +189,13 @@ class Job(Future):
         """Submit a job whose tasks a program in any language runs; see `docs/worker-protocol.md`.
 
         Args:
-            program: Speaks Disco's worker protocol.
-            input: As in `run`.
+            program: The executable, which speaks Disco's worker protocol.
+            input: What the job reads: files of this machine, tags or URLs.
             stages: The grouping of each stage by its name.
-            files: Copied into the program's working directory.
+            files: Files to copy into the program's working directory.
             environment: Variables for the program.
-            save_results: As in `run`.
-            cache: As in `run`; the program and its files count by their content.
+            save_results: Keep the results under the tag `disco:results:<job>`.
+            cache: Reuse outputs that the same program and files have made of the same input.
 
         Raises what `run` raises.
         """
@@ -252,7 +239,7 @@ class Job(Future):
     def wait(
         self, show: Show = None, timeout: float | None = None, poll_interval: float = POLL_S
     ) -> ResultUrls:
-        """Wait until the job ends; the URLs of the results, for `result_iterator`.
+        """Wait until the job ends, and return the URLs of the results, for `result_iterator`.
 
         Args:
             show: Whether to show progress; `nocolor` for plain lines, `json` for JSON. Default: as
@@ -267,53 +254,35 @@ class Job(Future):
                 was submitted elsewhere. Otherwise it waits until the cluster is back.
         """
         deadline = math.inf if timeout is None else time.monotonic() + timeout
-        job: JobView | None = None
-        has_warned = False
+        outages = Outages(self.name, is_known=self._is_submitted_here)
         with self._noting_interrupts(), display(show) as shown:
-            timeout_s = max(_request_timeout_s(deadline), FIRST_TIMEOUT_MIN_S)
-            wait_s = max(0.0, min(FIRST_WAIT_S, deadline - time.monotonic()))
-            wait_s = 0.0 if shown is not None else wait_s
-            while True:
-                since = VERSION_NEVER if shown is None or job is None else job.version
-                try:
-                    job = self._job_host.job(
-                        self.name, since=since, wait_s=wait_s, patience_s=timeout_s
-                    )
-                except (NoCluster, Unavailable) as error:
-                    is_known = job is not None or self._is_submitted_here
-                    if not is_known or time.monotonic() >= deadline:
-                        raise
-                    if not has_warned:
-                        sys.stderr.write(f"peerdisco: still waiting for job {self.name}: {error}\n")
-                    has_warned = True
-                if shown is not None and job is not None:
+            is_shown = shown is not None
+            for job in follow(self._job_host, outages, is_shown, deadline, poll_interval):
+                if shown is not None:
                     shown.update(job)
-                if job is not None:
-                    show_forecasts(job, self._shown_forecasts)
-                    self._shown_forecasts = (*job.forecasts, *job.warnings)
-                if job is not None and job.state.is_final:
-                    return self._finish(job, is_shown=shown is not None)
-                left = deadline - time.monotonic()
-                if left <= 0:
+                show_forecasts(job, self._shown_forecasts)
+                self._shown_forecasts = (*job.forecasts, *job.warnings)
+                if job.state.is_final:
+                    break
+                if time.monotonic() >= deadline:
                     waited = f" after {timeout} s" if timeout else ""
                     raise StillRunning(f"job {self.name} is still running{waited}")
                 warn_within_task()
-                if shown is not None:
+                if is_shown:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
-                wait_s = max(min(left, poll_interval, POLL_MAX_S), PAUSE_S)
-                timeout_s = _request_timeout_s(deadline)
+            return self._finish(job, is_shown=is_shown)
 
     def status(self) -> JobView:
         """The current status of the job. Raises NotFound."""
         return self._job_host.job(self.name)
 
     def results(self) -> tuple[str, ResultUrls]:
-        """The state, under Disco's name for it, and the result URLs so far."""
+        """The job's state, by Disco's name for it, and the result URLs so far."""
         job = self.status()
         return job.state.value, ResultUrls(job.results, self.cluster, self._output)
 
     def events(self, offset: int = 0) -> Iterator[tuple[int, tuple[float, str, str]]]:
-        """The history from an offset on, as (next offset, (time, node, text))."""
+        """The job's events from an offset on, as (next offset, (time, node, text))."""
         while events := self._job_host.events(self.name, after=offset):
             for event in events:
                 offset = event.number
@@ -381,13 +350,14 @@ class Job(Future):
         return merged(map(self.oob_get, keys))
 
     def debug(self, task: str = "", *, trusted: bool = False) -> Records:
-        """Run one task again in this process, on the input that it had; the records that it makes.
+        """Run one task again in this process, on the input that it had, and return its records.
 
         Exceptions of its functions propagate from this call, so a debugger stops at them. The
         outputs that a reduce reads stay for an hour after a job has failed.
 
         Args:
-            task: Such as `map:113`. Default: wait for the job, and take the task that failed it.
+            task: A name like `map:113`. Default: wait for the job, and take the task that failed
+                it.
             trusted: Load the functions from the cluster, if another program has submitted the job.
 
         Raises BadJob if there is no such stage, and NotFound if the stage has no such task or its
@@ -494,8 +464,3 @@ def warn_within_task() -> None:
     """In a task, say once why a job may never start. What tasks print becomes an event."""
     if is_in_task():
         sys.stderr.write(f"{SLOT_KEPT}\n")
-
-
-def _request_timeout_s(deadline: float) -> float:
-    """The time until the deadline, but at least enough to get a response."""
-    return max(deadline - time.monotonic(), TIMEOUT_MIN_S)

@@ -290,7 +290,7 @@ class Dispatcher:
             alone = {position for position, (_, kind, _) in enumerate(calls) if not is_short(kind)}
         try:
             job.items = job.items or self._new_job()
-            job.items.is_patient = self._has_had_job
+            job.items.outages.is_known |= self._has_had_job
             numbers = job.items.add([call for _, _, call in calls], alone)
             if not job.count:
                 job.first_bytes = job.items.bytes_sent

@@ -17,22 +17,21 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from itertools import accumulate
-from typing import Any, TypeVar
+from typing import Any
 
 from peerdisco.client.errors import (
     BadJob,
     JobError,
-    NoCluster,
     NotFound,
     PeerdiscoError,
     Refused,
-    Unavailable,
 )
 from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.resuming import resumption_of
 from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job, warn_within_task
+from peerdisco.client.jobs.future import Outages
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.progress import show_new
 from peerdisco.client.names import input_tag, owner, unique_job_name
@@ -57,8 +56,6 @@ from peerdisco.spec.option_checks import check_not_async
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
-T = TypeVar("T")
-
 ITEM_OPTIONS = (
     *("cpus", "memory", "gpus", "labels", "backups", "retries", "retry_on", "timeout"),
     *("max_cores", "priority", "required_files", "required_modules", "isolated", "owner"),
@@ -68,9 +65,6 @@ ITEM_OPTIONS = (
 
 UNLISTED_BLOBS_MAX = 256
 """So many blobs are added to the job's input tag at a time."""
-
-PAUSE_S = 0.25
-"""Between two requests to a cluster that does not respond."""
 
 
 class Closed(PeerdiscoError):
@@ -101,7 +95,7 @@ class ItemJob:
     Attributes:
         job: For its name and status, and to kill or purge it.
         count: The items that this object has submitted.
-        is_patient: Whether its requests wait through an outage, as they do once the job exists.
+        outages: Repeats its requests while no node responds, once the job exists.
         echo: Shows what its calls say.
         calls: Of an open job: it pickles what `add` takes.
         resumed: What it has taken over, if this object has resumed a map.
@@ -111,7 +105,7 @@ class ItemJob:
     def __init__(self, name: str, peer: Peer, *, trusted: bool) -> None:
         self.job = Job(name, peer)
         self.count = self.bytes_sent = self.bytes_read = 0
-        self.is_patient = False
+        self.outages = Outages(name)
         self.resumed: Resumed | None = None
         self.echo, self._function_name = Echo(name), ""
         self._shown_warnings: set[str] = set()
@@ -122,7 +116,7 @@ class ItemJob:
         self._packages: Packages
         self._libraries: Callable[[], Sequence[Library]]
         """Those of the function and of the items so far. Both are set with the maker."""
-        self._exists = self._may_exist = self._has_tag = self._has_warned = False
+        self._exists = self._may_exist = self._has_tag = False
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
         self._generation = 0
@@ -256,10 +250,11 @@ class ItemJob:
         """
         name, skipped = self.job.name, self._after if after is None else after
         ask = partial(self.job.cluster.done_batches, name, after=skipped, wait_s=wait_s)
-        done = self._patiently(
+        done = self.outages.retry(
             partial(ask, said_after=self.echo.after, lines=self.echo.wants_lines)
         )
-        self._after, self._exists = done.next, True
+        self._after = done.next
+        self._exists = self.outages.is_known = True
         self.echo.show(done)
         show_new(name, done.warnings, self._shown_warnings)
         self._shown_warnings.update(done.warnings)
@@ -284,26 +279,15 @@ class ItemJob:
             with suppress(CorruptRecords):  # it is read again, and explained if it stays so
                 values = item_results(io.BytesIO(blob), trusted=self._is_trusted)
         if values is None:
-            (values,) = self._patiently(lambda: list(read_any(self.job.cluster, [batch.url], load)))
+            (values,) = self.outages.retry(
+                lambda: list(read_any(self.job.cluster, [batch.url], load))
+            )
         if len(values) != batch.count:
             raise PeerdiscoError(
                 f"job {name} has {len(values)} results for {batch.count} items from {batch.first}"
             )
         results: list[Any] = values
         return results
-
-    def _patiently(self, request: Callable[[], T]) -> T:
-        """A cluster that has had the job may come back, so it is waited for, as `Job.wait` does."""
-        while True:
-            try:
-                return request()
-            except (NoCluster, Unavailable) as error:
-                if not (self._exists or self.is_patient):
-                    raise
-                if not self._has_warned:
-                    sys.stderr.write(f"peerdisco: still waiting for job {self.job.name}: {error}\n")
-                self._has_warned = True
-            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
 
     @contextmanager
     def _submitting(self) -> Iterator[None]:
@@ -340,14 +324,15 @@ class ItemJob:
         self._list_blobs()
         self._may_exist = True
         try:
-            self._patiently(lambda: self._packages.submit(pack))  # the same pack is the same job
+            self.outages.retry(lambda: self._packages.submit(pack))  # the same pack is the same job
         except Refused as error:
             self._may_exist = error.status not in REFUSALS
             raise
         except BadJob:  # no node fits
             self._may_exist = False
             raise
-        self.count, self._exists = maker.count, True
+        self.count = maker.count
+        self._exists = self.outages.is_known = True
         warn_within_task()
 
     def _add(self, maker: BlockMaker, blocks: Sequence[Block]) -> None:
@@ -355,7 +340,7 @@ class ItemJob:
         self._show_warnings()
         self._list_blobs()
         try:
-            self._patiently(lambda: self.job.cluster.add_items(name, self.count, blocks))
+            self.outages.retry(lambda: self.job.cluster.add_items(name, self.count, blocks))
         except Refused as error:
             if not isinstance(error, NotFound) and error.status != HTTPStatus.CONFLICT:
                 raise
@@ -375,7 +360,7 @@ class ItemJob:
             self._packages.prepare(self._libraries())  # it may refuse the job
         name, first = self.job.name, parts[0]
         body: Any = first if len(parts) == 1 else partial(_PartsFile, parts)
-        blob = self._patiently(
+        blob = self.outages.retry(
             lambda: self.job.cluster.put_blob(body, owner=name, tag=input_tag(name))
         )
         self._unlisted.append(blob.url)
@@ -400,7 +385,7 @@ class ItemJob:
         if self._unlisted:
             name, urls = self.job.name, [(url,) for url in self._unlisted]
             self._has_tag, self._unlisted = True, []
-            self._patiently(
+            self.outages.retry(
                 lambda: self.job.cluster.append(input_tag(name), urls, owner=name, brief=True)
             )
 

@@ -1,5 +1,6 @@
 """What makes a `Job` a future: its end can be waited for, awaited, and reported to callbacks.
 
+`follow` is the loop that waits for a job, and `Outages` decides what happens when no node responds.
 A few threads watch all jobs that have callbacks. They exit when no such job is left.
 """
 
@@ -8,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 import re
+import sys
 import threading
 import time
 from collections import Counter, deque
@@ -15,6 +17,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent import futures
 from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, Protocol, Self, TypeVar
@@ -33,12 +36,18 @@ logger = logging.getLogger(__name__)
 
 THREADS_MAX = 32
 """With more jobs than this, each thread polls several in turn."""
-LONG_POLL_S = 10.0
-"""Duration of a long poll while every job has a thread of its own."""
+POLL_S = 10.0
+"""Default duration of one long poll; a node reports a change at once."""
+POLL_MIN_S, POLL_MAX_S = 0.05, 30.0
+"""Nodes respond to a long poll after the maximum at the latest, unless they are dead."""
+FIRST_WAIT_S = 1.0
+"""How long the first status request waits for the end: most small jobs need no second one."""
+FIRST_TIMEOUT_MIN_S = 6.0
+"""Lets the first status request fail over from a dead node, even with `timeout=0`."""
+TIMEOUT_MIN_S = 2.0
+"""Minimum timeout of later status requests, and that of requests which must not block."""
 PAUSE_S = 0.25
 """Pause between two status requests, and after a failed one."""
-ASK_TIMEOUT_S = 2.0
-"""Timeout of the request whether a callback is due now; after it, a thread watches the job."""
 
 OUTDATED_STREAM = (
     "the records that stream() has yielded are outdated: a lost task wrote other records when it "
@@ -52,6 +61,7 @@ _NODE = re.compile(rf"^({JOB}(?:[^/@]*@)?)[^/]*")
 
 _creating = threading.Lock()
 
+T = TypeVar("T")
 J = TypeVar("J", bound="Future")
 
 
@@ -73,6 +83,57 @@ class JobHost(Protocol):
     def kill(self, name: str) -> None: ...
 
     def purge(self, name: str) -> None: ...
+
+
+@dataclass(slots=True)
+class Outages:
+    """Repeats the requests about a job while no node responds: its cluster may come back.
+
+    Attributes:
+        is_known: Whether the cluster has had the job. Until then, an outage is an error.
+        is_silent: Whether to leave out the warning, which is printed once.
+    """
+
+    job: str
+    is_known: bool = False
+    is_silent: bool = False
+
+    def retry(self, request: Callable[[], T], deadline: float = math.inf) -> T:
+        """Raises NoCluster and Unavailable after the deadline, or if the job is not known."""
+        while True:
+            try:
+                return request()
+            except (NoCluster, Unavailable) as error:
+                if not self.is_known or time.monotonic() >= deadline:
+                    raise
+                if not self.is_silent:
+                    sys.stderr.write(f"peerdisco: still waiting for job {self.job}: {error}\n")
+                self.is_silent = True
+            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+
+
+def follow(
+    host: JobHost,
+    outages: Outages,
+    each_change: bool,
+    deadline: float = math.inf,
+    poll_s: float = POLL_S,
+) -> Iterator[JobView]:
+    """Yield a job's status at its end or at each change, and at least every `poll_s` seconds."""
+    job: JobView | None = None
+
+    def status() -> JobView:
+        left = max(0.0, deadline - time.monotonic())
+        wait_s = max(POLL_MIN_S, min(left, poll_s, POLL_MAX_S))
+        if job is None:
+            wait_s = 0.0 if each_change else min(left, FIRST_WAIT_S)
+        since = job.version if job and each_change else VERSION_NEVER
+        timeout_s = max(left, TIMEOUT_MIN_S if job else FIRST_TIMEOUT_MIN_S)
+        return host.job(outages.job, since=since, wait_s=wait_s, patience_s=timeout_s)
+
+    while job is None or not job.state.is_final:
+        job, outages.is_known = outages.retry(status, deadline), True
+        yield job
 
 
 class JobCancelled(JobError, futures.CancelledError):
@@ -111,7 +172,7 @@ class Future:
         raise NotImplementedError
 
     def result(self, timeout: float | None = None, *, show: Show = None) -> Records:
-        """Wait for the end; the records of the results.
+        """Wait until the job ends, and return the records of its results.
 
         Args:
             timeout: Maximum time to wait, in seconds; None sets no limit.
@@ -134,7 +195,7 @@ class Future:
         return Records.at(urls, self.cluster)
 
     def exception(self, timeout: float | None = None) -> Exception | None:
-        """Wait for the end; what `result` raises, or None.
+        """Wait until the job ends, and return the exception that `result` raises, or None.
 
         Raises TimedOut, and for a job that was killed the same as `result`.
         """
@@ -183,7 +244,7 @@ class Future:
         self._current_completion().add_callback(partial(function, self), ask=True)
 
     def stream(self) -> Records:
-        """The records of each partition as soon as it is ready, while others are still computed.
+        """Yield the records of each partition as soon as it is ready, while others still run.
 
         If the job dies, this raises like `result`, after the records that were ready. If a lost
         task writes other records when it runs again, what was yielded may be outdated. Then this
@@ -233,15 +294,8 @@ class Future:
         return await asyncio.wrap_future(ended)
 
     def _ready_parts(self, reader: Reader | None) -> Iterator[Iterator[Any]]:
-        seen, version = Counter[str](), 0
-        while True:
-            try:
-                job = self._job_host.job(self.name, since=version, wait_s=LONG_POLL_S)
-            except (NoCluster, Unavailable):
-                if not version:
-                    raise
-                time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
-                continue
+        seen = Counter[str]()
+        for job in follow(self._job_host, Outages(self.name, is_silent=True), each_change=True):
             urls = self._ready_urls(job)
             # Partitions with equal records are one blob, so each occurrence of a URL counts.
             ready = Counter(map(_without_node, urls))
@@ -252,13 +306,11 @@ class Future:
                     fresh[_without_node(url)] -= 1
                     seen[_without_node(url)] += 1
                     yield result_iterator(ResultUrls([[url]], self.cluster), reader=reader)
-            if job.state.is_final:
-                self.result()
-                if not is_consistent:
-                    raise PeerdiscoError(f"job {self.name}: {OUTDATED_STREAM}")
-                return
-            version = job.version
-            time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+            if not job.state.is_final:
+                time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
+        self.result()
+        if not is_consistent:
+            raise PeerdiscoError(f"job {self.name}: {OUTDATED_STREAM}")
 
     def _ready_urls(self, job: JobView) -> list[str]:
         if job.state.is_final:
@@ -315,7 +367,7 @@ class _Completion:
         """Call it at the end. With `ask`, this blocks to find out whether that is now."""
         with self._lock:
             self._callbacks.append(callback)
-        if self.state == FINISHED or (ask and self._is_over_now()):
+        if self.state == FINISHED or (ask and self._is_over()):
             self.finish()
         else:
             _watchers.watch(self)
@@ -323,7 +375,7 @@ class _Completion:
     def finish(self) -> None:
         """Tell the waiters of the end, and then call the callbacks that were not called yet."""
         with self._lock:
-            self._tell_waiters()
+            self._notify_waiters()
             callbacks, self._callbacks = self._callbacks, []
         for callback in callbacks:
             try:
@@ -337,9 +389,8 @@ class _Completion:
         Returns whether it has finished. A cluster that has had the job may come back, so it is
         waited for.
         """
-        try:
-            is_over = self.state == FINISHED or self._is_over(wait_s, math.inf)
-        except (NoCluster, Unavailable):
+        is_over = self.state == FINISHED or self._is_over(wait_s, math.inf)
+        if is_over is None:
             time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
             is_over = not self._is_known
         if is_over:
@@ -347,22 +398,20 @@ class _Completion:
                 self.finish()
         return is_over
 
-    def settle(self) -> None:
-        """Let the callbacks of a job that has ended complete, since the program is exiting.
-
-        Raises NoCluster and Unavailable.
-        """
+    def settle(self) -> bool:
+        """At exit, let the callbacks of an ended job complete. False if no node responds."""
         with self._calling:
-            if self._callbacks and self._is_over(0.0, ASK_TIMEOUT_S):
+            if is_over := bool(self._callbacks) and self._is_over():
                 self.finish()
+        return is_over is not None
 
     def acquire(self) -> None:
         """Lock the state, and bring it up to date."""
         self._lock.acquire()
         if self.state == FINISHED:
             return
-        if self._is_over_now():
-            self._tell_waiters()
+        if self._is_over():
+            self._notify_waiters()
         else:
             _watchers.watch(self)
 
@@ -375,25 +424,19 @@ class _Completion:
     def __exit__(self, *_: object) -> None:
         self._lock.release()
 
-    def _is_over_now(self) -> bool:
-        try:
-            return self._is_over(0.0, ASK_TIMEOUT_S)
-        except (NoCluster, Unavailable):
-            return False
-
-    def _is_over(self, wait_s: float, patience_s: float) -> bool:
-        """Whether the job has ended or is gone. Raises NoCluster and Unavailable."""
+    def _is_over(self, wait_s: float = 0.0, timeout_s: float = TIMEOUT_MIN_S) -> bool | None:
+        """Whether the job has ended or is gone; None if no node responds."""
         try:
             host = self._future._job_host  # noqa: SLF001 - this is a part of the future
-            view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=patience_s)
+            view = host.job(self.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=timeout_s)
         except (NoCluster, Unavailable):
-            raise
+            return None
         except PeerdiscoError:
             return True
         self._is_known = True
         return view.state.is_final
 
-    def _tell_waiters(self) -> None:
+    def _notify_waiters(self) -> None:
         was_running, self.state = self.state != FINISHED, FINISHED
         if not (was_running and self.waiters):
             return
@@ -446,7 +489,7 @@ class _Watchers:
                     self._threads -= 1
                     return
                 completion = self._waiting.popleft()
-                wait_s = LONG_POLL_S / math.ceil(len(self._watched) / THREADS_MAX)
+                wait_s = POLL_S / math.ceil(len(self._watched) / THREADS_MAX)
             has_finished = completion.poll(wait_s)
             with self._lock:
                 if has_finished:
@@ -457,9 +500,9 @@ class _Watchers:
     def _settle(self) -> None:
         with self._lock:
             watched = list(self._watched)
-        with suppress(NoCluster, Unavailable):  # else each job would delay the exit
-            for completion in watched:
-                completion.settle()
+        for completion in watched:
+            if not completion.settle():
+                break  # or each job would delay the exit
 
 
 _watchers = _Watchers()

@@ -35,8 +35,7 @@ from peerdisco.client import (
     Unavailable,
     result_iterator,
 )
-from peerdisco.client import job as subject
-from peerdisco.client.jobs import packing
+from peerdisco.client.jobs import future, packing
 from peerdisco.client.jobs.planning import planned
 from peerdisco.client.names import unique_job_name
 from peerdisco.client.results import ResultUrls
@@ -266,7 +265,7 @@ def test_waiting_survives_a_temporary_outage(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "stderr", printed)
 
     async def asked(api, name, since, timeout_s, mask):
-        if timeout_s == subject.FIRST_WAIT_S:
+        if timeout_s == future.FIRST_WAIT_S:
             return await api.status(name)
         if job.name not in printed.getvalue():
             raise TimeoutError("too few voters respond")
@@ -307,7 +306,7 @@ def test_waiting_times_out_although_nodes_are_slow(cluster, monkeypatch):
         raise TimeoutError
 
     monkeypatch.setattr(JobsApi, "wait", looks)
-    monkeypatch.setattr(subject, "FIRST_TIMEOUT_MIN_S", 0.1)
+    monkeypatch.setattr(future, "FIRST_TIMEOUT_MIN_S", 0.1)
     with pytest.raises(Unavailable, match="no response within"):
         job.wait(timeout=0.2)
 
