@@ -27,7 +27,7 @@ from peerdisco.errors import PeerdiscoError, StoreFailed
 from peerdisco.execution import ExecutionConfig, JobServices, Runner
 from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
-from peerdisco.joining.clocks import Clock, differing
+from peerdisco.joining.clocks import ClockCheck, differing
 from peerdisco.joining.display_names import Names
 from peerdisco.joining.entrance import ClusterMembers, Entrance, LastingMembers, keep_roster
 from peerdisco.joining.ephemeral import Lifetime, check_directory
@@ -198,7 +198,7 @@ class Node:
 
         self.pauses = Pauses(me, machine.disk, self.peers, self.membership, machine.wall_time)
         self.slots = Slots(config.slots, machine.disk, self.peers, self.membership, self._on_slots)
-        self._clock = Clock(me, self.peers, self.membership, machine.wall_time)
+        self._clock = ClockCheck(me, self.peers, self.membership, machine.wall_time)
         self.runner = self._make_runner()
         coordination = self._coordination_config()
         self._wire = coordination.wire

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from peerdisco.access.token_list import Entry, TokenList
+from peerdisco.access.token_list import TokenEntry, TokenList
 from peerdisco.config import LocalUsers, NodeConfig
 from peerdisco.joining.identity import KEY_PATH
 from peerdisco.joining.joining import JOIN_PURPOSE
@@ -85,7 +85,7 @@ class ClientAccess:
 
     def issue(
         self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
-    ) -> tuple[str, Entry]:
+    ) -> tuple[str, TokenEntry]:
         """A new grant that is valid for `life_s` seconds, and its entry for the list."""
         purpose = JOIN_PURPOSE if kind is TokenKind.JOIN else READ_PURPOSE if read_only else PURPOSE
         mark = STRICT_MARK if strict else b""
@@ -95,11 +95,11 @@ class ClientAccess:
         assert entry is not None
         return grant, entry
 
-    def identify(self, token: str) -> Entry | None:
+    def identify(self, token: str) -> TokenEntry | None:
         """What a token of any kind says about itself; None if it is not of this cluster."""
         for purpose in (*ACCESS, JOIN_PURPOSE):
             if grant := read_grant(self._secret, purpose, grant_in(token)):
-                return Entry(
+                return TokenEntry(
                     grant.id,
                     (TokenKind.JOIN if purpose == JOIN_PURPOSE else TokenKind.CLIENT).value,
                     grant.expires_at,

@@ -44,7 +44,7 @@ _FAILURES = (StorageError, OSError, BadMessage)  # a timeout is an OSError
 logger = logging.getLogger(__name__)
 
 
-class Entry(Message, frozen=True, array_like=True):
+class TokenEntry(Message, frozen=True, array_like=True):
     """A token without its secret; the fields are those of `TokenView`."""
 
     id: str
@@ -60,7 +60,7 @@ class Entry(Message, frozen=True, array_like=True):
 
 
 class _Stored(Message, frozen=True, array_like=True):
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[TokenEntry, ...] = ()
 
 
 class Unconfirmed(OSError):
@@ -79,7 +79,7 @@ class TokenList:
         self._disk = disk
         self._wall_time = wall_time
         self._now = asyncio.get_running_loop().time
-        self._revoked: dict[str, Entry] = {}
+        self._revoked: dict[str, TokenEntry] = {}
         """Loses only what has expired, so that a late response cannot undo a revocation."""
         self._names: dict[str, str] = {}
         """Of the strict tokens that were last seen in the list, by their ids."""
@@ -115,12 +115,12 @@ class TokenList:
         """The name of a grant that was checked; empty if it has none, or was revoked."""
         return "" if grant.id in self._revoked else self._names.get(grant.id, "")
 
-    async def entries(self) -> list[Entry]:
+    async def entries(self) -> list[TokenEntry]:
         """The tokens that have not expired, also revoked ones. Raises Unconfirmed."""
         entries = await self._change(lambda entries: entries, CHANGE_TIMEOUT_S)
         return [one for one in entries if one.expires_at >= self._wall_time()]
 
-    async def add(self, entry: Entry) -> None:
+    async def add(self, entry: TokenEntry) -> None:
         """List a token. Only a strict one must be listed: then raises Unconfirmed or ListFull."""
         if entry.strict:
             await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
@@ -130,7 +130,7 @@ class TokenList:
             except Unconfirmed:
                 self._want()  # which finds out whether the next one need try
 
-    async def revoke(self, entry: Entry) -> None:
+    async def revoke(self, entry: TokenEntry) -> None:
         """Store the entry of a revoked token. Raises Unconfirmed or ListFull."""
         assert entry.revoked
         await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
@@ -165,8 +165,8 @@ class TokenList:
             self._is_failing = self._wanted.is_set()  # unless the read has just ended
 
     async def _change(
-        self, change: Callable[[list[Entry]], list[Entry]], timeout_s: float
-    ) -> list[Entry]:
+        self, change: Callable[[list[TokenEntry]], list[TokenEntry]], timeout_s: float
+    ) -> list[TokenEntry]:
         try:
             async with asyncio.timeout(timeout_s), self._changing:
                 while True:
@@ -184,7 +184,7 @@ class TokenList:
                 "see `peerdisco status`, and try again"
             ) from error
 
-    async def _read(self) -> tuple[int, list[Entry]]:
+    async def _read(self) -> tuple[int, list[TokenEntry]]:
         await self._load()
         began_at = self._now()
         found = await self._registers.read(KEY)
@@ -194,7 +194,7 @@ class TokenList:
         self._confirmed_at = max(self._confirmed_at, began_at)
         return (found.version if found else 0), entries
 
-    def _is_kept(self, entry: Entry) -> bool:
+    def _is_kept(self, entry: TokenEntry) -> bool:
         return self._wall_time() <= entry.expires_at + (CLOCKS_DIFFER_S if entry.revoked else 0)
 
     async def _load(self) -> None:
@@ -205,7 +205,7 @@ class TokenList:
                 self._revoked |= {one.id: one for one in saved.entries}
         self._is_loaded = True
 
-    async def _remember(self, entries: list[Entry]) -> None:
+    async def _remember(self, entries: list[TokenEntry]) -> None:
         self._names = {one.id: one.name for one in entries if one.strict}
         new = {one.id: one for one in entries if one.revoked and one.id not in self._revoked}
         if new:
@@ -215,7 +215,7 @@ class TokenList:
                 await self._disk.write(REVOKED_PATH, encode(_Stored((*self._revoked.values(),))))
 
 
-def _with(entries: list[Entry], entry: Entry) -> list[Entry]:
+def _with(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]:
     """The list with an entry, which replaces one of its id. Raises ListFull."""
     others = [one for one in entries if one.id != entry.id]
     plain = [one for one in others if not (one.strict or one.revoked)]

@@ -63,7 +63,7 @@ LOST = (
 log = logging.getLogger(__name__)
 
 
-class Subject(NamedTuple):
+class Exported(NamedTuple):
     """What is exported.
 
     Attributes:
@@ -115,7 +115,7 @@ class Exporting:
             yield
 
     async def preview(
-        self, key: str, subject: Callable[[], Awaitable[Subject]], wait_s: float
+        self, key: str, subject: Callable[[], Awaitable[Exported]], wait_s: float
     ) -> Preview:
         """The preview of the content that a key names; pending if it takes longer than `wait_s`.
 
@@ -133,7 +133,7 @@ class Exporting:
             cached = self._cached.get(key)
         return cached.preview if cached else PENDING
 
-    async def _make(self, key: str, find: Callable[[], Awaitable[Subject]]) -> None:
+    async def _make(self, key: str, find: Callable[[], Awaitable[Exported]]) -> None:
         pieces: list[Piece] = []
         limit_s, life_s = self._config.preview_timeout_s, float("inf")
 
@@ -159,7 +159,7 @@ class Exporting:
             self._making.pop(key).set()
         self._cached.put(key, _Cached(preview, asyncio.get_running_loop().time() + life_s))
 
-    async def download(self, request: web.Request, subject: Subject) -> web.StreamResponse:
+    async def download(self, request: web.Request, subject: Exported) -> web.StreamResponse:
         """Stream a download. After its first byte, any failure breaks the connection."""
         response, config = web.StreamResponse(), self._config
 
@@ -213,7 +213,7 @@ class Exporting:
         finally:
             self._downloads.release()
 
-    async def _run(self, subject: Subject, take: Callable[[Piece], Awaitable[None]]) -> None:
+    async def _run(self, subject: Exported, take: Callable[[Piece], Awaitable[None]]) -> None:
         """Returns only after the last piece."""
         reader = self._reader(subject)
         async with self._start(self._config.memory_bytes_max) as process:
@@ -277,7 +277,7 @@ class _Reader:
     """Reads the sources of one export."""
 
     def __init__(
-        self, subject: Subject, blobs: BlobsApi, outputs: OutputsApi, read_segment: ReadSegment
+        self, subject: Exported, blobs: BlobsApi, outputs: OutputsApi, read_segment: ReadSegment
     ) -> None:
         self._subject = subject
         self._blobs = blobs

@@ -16,7 +16,7 @@ from aiohttp import hdrs, web
 from msgspec.structs import replace
 
 from peerdisco import jobpack
-from peerdisco.api.exporting import Exporting, Subject
+from peerdisco.api.exporting import Exported, Exporting
 from peerdisco.api.jobs.jobs import WAIT_S_MAX, JobsApi, translated_jobs
 from peerdisco.api.masking import masked
 from peerdisco.api.storage.blobs import BlobsApi
@@ -203,7 +203,7 @@ class ExportsApi:
         """The beginning of the file with this id, or of the whole tag if that `is_whole`."""
         key, files = await self._chosen(tag, file, caller)
 
-        async def subject() -> Subject:
+        async def subject() -> Exported:
             return await offload(len(files) * ENTRY_BYTES, _of_files, tag, files)
 
         return await self.exporting.preview(f"{tag} {key}", subject, wait_s)
@@ -274,7 +274,7 @@ class ExportsApi:
             raise errors.Conflict(f"{found.entries[0][0]:.200} is no file of tag {tag!r}")
         return file, [found]
 
-    async def _results(self, job: JobView) -> Subject:
+    async def _results(self, job: JobView) -> Exported:
         sources: list[str | tuple[int, str]] = [_source(urls) for urls in job.results if urls]
         output = ""
         if job.items_failed:  # an item whose worker was lost is in no result
@@ -287,7 +287,7 @@ class ExportsApi:
         columns = PART_COLUMNS if output else ()
         export = Export(len(sources), columns=columns, has_items=job.items > 0)
         stem = _stem(job.name) + ("-parts" if output else "")
-        return Subject(f"the results of job {job.name}", export, sources, stem, stem, output)
+        return Exported(f"the results of job {job.name}", export, sources, stem, stem, output)
 
     async def _batches(self, job: str) -> list[DoneBatch]:
         batches: list[DoneBatch] = []
@@ -317,7 +317,7 @@ def _check_ready(job: JobView) -> None:
         raise errors.Conflict(f"job {job.name} has no results: {why}")
 
 
-def _as_asked(request: web.Request, subject: Subject) -> Subject:
+def _as_asked(request: web.Request, subject: Exported) -> Exported:
     """The subject with the `format` and the `columns` of a request."""
     form, names = request.query.get("format", ""), request.query.get("columns", "")
     if form and form not in FORMATS:
@@ -351,7 +351,7 @@ def _are_parts(files: Sequence[StoredFile]) -> bool:
     return all(map(is_part, names)) and len({name.rpartition("-")[2] for name in names}) == 1
 
 
-def _of_files(tag: str, files: Sequence[StoredFile]) -> Subject:
+def _of_files(tag: str, files: Sequence[StoredFile]) -> Exported:
     """One file, or all of a tag."""
     sources = [_source(entry) for file in files for entry in file.entries]
     own = printable_name(files[0].content_name) if files else ""
@@ -363,7 +363,7 @@ def _of_files(tag: str, files: Sequence[StoredFile]) -> Subject:
     is_text = bool(files) and _kind(files[0]) is FileKind.LINES
     export = Export(len(sources), own or name, is_text)
     what = f"{own} of tag {tag}" if own and len(files) == 1 else f"tag {tag}"
-    return Subject(what, export, sources, name, stem)
+    return Exported(what, export, sources, name, stem)
 
 
 def _kind(file: StoredFile) -> FileKind:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from peerdisco.cli.lazy import Group
-from peerdisco.cli.output import Output, client_command, progress_line, warnings_printed
+from peerdisco.cli.output import Printer, client_command, progress_line, warnings_printed
 from peerdisco.cli.signals import exit_on_signals
 from peerdisco_common.plural import plural
 from peerdisco_common.units import duration, size
@@ -70,7 +70,7 @@ def _without_cluster(function: Callable[..., None]) -> Callable[..., None]:
     @wraps(function)
     def command(as_json: bool, **options: Any) -> None:
         with exit_on_signals(), warnings_printed():
-            function(output=Output(json=as_json), **options)
+            function(output=Printer(json=as_json), **options)
 
     return command
 
@@ -115,7 +115,7 @@ def backup() -> None:
 @_exclude
 @_tokens
 @client_command
-def create(backups: Backups, cluster: Cluster, output: Output, **options: Any) -> None:
+def create(backups: Backups, cluster: Cluster, output: Printer, **options: Any) -> None:
     """Back up all tags, or those that match a PATTERN.
 
     A PATTERN has wildcards as in 'logs:*'.
@@ -141,7 +141,7 @@ def create(backups: Backups, cluster: Cluster, output: Output, **options: Any) -
     "--unprotected", is_flag=True, help="Restore protected tags even without a token for them."
 )
 @client_command
-def restore(backups: Backups, cluster: Cluster, output: Output, **options: Any) -> None:
+def restore(backups: Backups, cluster: Cluster, output: Printer, **options: Any) -> None:
     """Restore the tags of a backup, or those that match a PATTERN.
 
     Each blob that is sent is verified. Run it again to continue. The exit code is 6 if some tags
@@ -158,7 +158,7 @@ def restore(backups: Backups, cluster: Cluster, output: Output, **options: Any) 
 @_target
 @click.argument("chosen", required=False, metavar="[ID]")
 @_without_cluster
-def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
+def list_backups(backups: Backups, chosen: str | None, output: Printer) -> None:
     """List the backups, or the tags in one of them."""
     if chosen is not None:
         tags: list[dict[str, Any]] = [
@@ -197,7 +197,7 @@ def list_backups(backups: Backups, chosen: str | None, output: Output) -> None:
 @click.argument("chosen", required=False, metavar="[ID]")
 @_cluster
 @_without_cluster
-def verify(backups: Backups, chosen: str | None, whose: str | None, output: Output) -> None:
+def verify(backups: Backups, chosen: str | None, whose: str | None, output: Printer) -> None:
     """Read all of a backup, and check each blob.
 
     The default is the newest. It needs no cluster. The exit code is 6 if some tags could not be
@@ -222,7 +222,7 @@ def verify(backups: Backups, chosen: str | None, whose: str | None, output: Outp
 @_cluster
 @click.option("--dry-run", is_flag=True, help="Only say what would be removed.")
 @_without_cluster
-def prune(backups: Backups, ids: tuple[str, ...], output: Output, **options: Any) -> None:
+def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: Any) -> None:
     """Remove backups, and the blobs that no other one needs.
 
     --keep and --older-than apply to one cluster, and there to each set of patterns. They spare its
@@ -246,7 +246,7 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Output, **options: Any
 
 
 @contextmanager
-def _reporting(output: Output, verb: str) -> Iterator[Progress]:
+def _reporting(output: Printer, verb: str) -> Iterator[Progress]:
     """Shows progress and warnings, and what was done if that is not all."""
     from peerdisco.client.errors import Incomplete
 

@@ -14,7 +14,7 @@ from peerdisco_common.plural import plural
 from peerdisco_common.units import size, span
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.cache import CachedStage
 
@@ -30,7 +30,7 @@ def cache() -> None:
 @click.argument("name", required=False)
 @_owner
 @client_command
-def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: Output) -> None:
+def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: Printer) -> None:
     """List the stored outputs of all jobs, or of those with a NAME.
 
     A row is a stage, with one entry for each task. An "old cache" is of other code or options than
@@ -96,7 +96,7 @@ def drop(
     owner: str | None,
     everything: bool,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Drop the stored outputs of the jobs with a NAME.
 

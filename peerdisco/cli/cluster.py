@@ -14,14 +14,14 @@ from peerdisco_common.units import size
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.messages import MemberView
 
 
 @click.command()
 @client_command
-def status(cluster: Cluster, output: Output) -> None:
+def status(cluster: Cluster, output: Printer) -> None:
     """Show the cluster's health and which failures it can survive."""
     view = cluster.status()
     verdict = view.verdict
@@ -35,7 +35,7 @@ def status(cluster: Cluster, output: Output) -> None:
 
 @click.command()
 @client_command
-def certificate(cluster: Cluster, output: Output) -> None:
+def certificate(cluster: Cluster, output: Printer) -> None:
     """Print the certificate by which other programs verify nodes.
 
     It is the certificate of the cluster's authority, in PEM, and checked against the client string.
@@ -47,7 +47,7 @@ def certificate(cluster: Cluster, output: Output) -> None:
 
 @click.command()
 @client_command
-def list_nodes(cluster: Cluster, output: Output) -> None:
+def list_nodes(cluster: Cluster, output: Printer) -> None:
     """List the nodes of the cluster."""
     from peerdisco_common.display import gpus, memory
 
@@ -112,7 +112,7 @@ def nodes(ctx: click.Context, /, **options: Any) -> None:
 @click.argument("node")
 @click.option("--reason", default="", help="Shown in the status of the node.")
 @client_command
-def pause(node: str, reason: str, cluster: Cluster, output: Output) -> None:
+def pause(node: str, reason: str, cluster: Cluster, output: Printer) -> None:
     """Give a node no new tasks, even after a restart. Its running tasks continue."""
     view = cluster.pause_node(node, reason)
     output.value(view, f"{view.name} gets no new tasks; slots still busy: {view.slots_busy}")
@@ -121,7 +121,7 @@ def pause(node: str, reason: str, cluster: Cluster, output: Output) -> None:
 @nodes.command()
 @click.argument("node")
 @client_command
-def resume(node: str, cluster: Cluster, output: Output) -> None:
+def resume(node: str, cluster: Cluster, output: Printer) -> None:
     """Give a paused node tasks again."""
     view = cluster.resume_node(node)
     output.value(view, f"{view.name} gets tasks again")

@@ -9,9 +9,9 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from peerdisco.cli.lazy import Failure, LazyGroup
+from peerdisco.cli.lazy import CommandError, LazyGroup
 from peerdisco.errors import ConfigurationError
-from peerdisco.host.configuration import PEER, SET, Entry, read_configuration
+from peerdisco.host.configuration import PEER, SET, FileSetting, read_configuration
 
 ENTRIES = "peerdisco.configuration"
 ACTIONS = frozenset({"join", "join-file", "version", "help"})
@@ -33,7 +33,7 @@ class ConfiguredGroup(LazyGroup):
             entries = _entries(options)
         except (ConfigurationError, OSError) as error:
             if not ctx.resilient_parsing:  # a shell that completes a word wants no error
-                raise Failure.of(error) from error
+                raise CommandError.of(error) from error
             entries = {}
         ctx.meta[ENTRIES] = entries
         ctx.default_map = {
@@ -58,7 +58,7 @@ def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, .
     """
     from peerdisco.daemon.settings import known_settings, parse_setting
 
-    entries: Mapping[str, Entry] = ctx.meta[ENTRIES]
+    entries: Mapping[str, FileSetting] = ctx.meta[ENTRIES]
     in_files = []
     for name, entry in entries.items():
         if name.startswith(f"{SET}."):
@@ -76,7 +76,7 @@ def _as_typed(value: str | float) -> str:
     return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 
-def _entries(options: Mapping[str, click.Option]) -> Mapping[str, Entry]:
+def _entries(options: Mapping[str, click.Option]) -> Mapping[str, FileSetting]:
     """The entries of the files; raises ConfigurationError for an unknown key."""
     entries = read_configuration()
     for name, entry in entries.items():
@@ -97,5 +97,5 @@ def options_of(command: click.Command) -> Mapping[str, click.Option]:
 def file_of(ctx: click.Context, parameter: str) -> str:
     """The file that sets an option."""
     names = {option.name: name for name, option in options_of(ctx.command).items()}
-    entry: Entry = ctx.meta[ENTRIES][names[parameter]]
+    entry: FileSetting = ctx.meta[ENTRIES][names[parameter]]
     return entry.file

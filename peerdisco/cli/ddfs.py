@@ -30,7 +30,7 @@ from peerdisco_common.units import size
 from peerdisco_common.urls import BLOB, INPUT_TAG, JOB_TAG, PINNED_INPUTS_TAG, REUSE_TAG, blob_id
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.ddfs import DDFS
     from peerdisco_common.rest.messages import TagView
 
@@ -52,7 +52,7 @@ def ddfs() -> None:
 @click.option("--deleted", is_flag=True, help="List deleted tags that `undelete` can restore.")
 @tag_command
 def ls(
-    prefixes: tuple[str, ...], recursive: bool, deleted: bool, files: DDFS, output: Output
+    prefixes: tuple[str, ...], recursive: bool, deleted: bool, files: DDFS, output: Printer
 ) -> None:
     """List tags by prefix. The exit code is 1 if names may be missing."""
     from peerdisco.client.errors import Unavailable
@@ -107,7 +107,7 @@ def _read_all(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]]
 @ddfs.command()
 @click.argument("tag")
 @tag_command
-def get(tag: str, files: DDFS, output: Output) -> None:
+def get(tag: str, files: DDFS, output: Printer) -> None:
     """Print a tag as JSON."""
     import msgspec
 
@@ -133,7 +133,7 @@ def tag(
     delayed: bool,
     if_version: int | None,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Add URLs to the front of a tag. Without URLs, create the tag if it does not exist."""
     changed = files.tag(tag, entries(urls), update=update, delayed=delayed, if_version=if_version)
@@ -146,7 +146,7 @@ def tag(
 @version_option
 @tag_command
 def put(
-    tag: str, urls: tuple[str, ...], if_version: int | None, files: DDFS, output: Output
+    tag: str, urls: tuple[str, ...], if_version: int | None, files: DDFS, output: Printer
 ) -> None:
     """Replace all URLs of a tag. Its attributes and tokens are kept."""
     changed = files.put(tag, entries(urls), if_version=if_version)
@@ -156,7 +156,7 @@ def put(
 @ddfs.command()
 @click.argument("tags", nargs=-1, required=True)
 @tag_command
-def touch(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
+def touch(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
     """Create tags that do not exist."""
     touched = [files.tag(name, []) for name in tags]
     output.value(touched)
@@ -166,7 +166,7 @@ def touch(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 @click.argument("source")
 @click.argument("target")
 @tag_command
-def cp(source: str, target: str, files: DDFS, output: Output) -> None:
+def cp(source: str, target: str, files: DDFS, output: Printer) -> None:
     """Copy the entries of a tag to another. Attributes and tokens are not copied."""
     changed = files.put(target, files.urls(source))
     output.value(changed, _summary(changed))
@@ -176,7 +176,7 @@ def cp(source: str, target: str, files: DDFS, output: Output) -> None:
 @click.argument("tags", nargs=-1, required=True)
 @prefix_option
 @tag_command
-def urls(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> None:
+def urls(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> None:
     """List the entries of tags, without resolving tags in them."""
     found = expanded(files, tags, prefix=prefix)
     print_urls([entry for name in found for entry in files.urls(name)], output)
@@ -188,7 +188,7 @@ def urls(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> No
 @prefix_option
 @tag_command
 def blobs(
-    tags: tuple[str, ...], ignore_missing: bool, prefix: bool, files: DDFS, output: Output
+    tags: tuple[str, ...], ignore_missing: bool, prefix: bool, files: DDFS, output: Printer
 ) -> None:
     """List the blobs of tags and of the tags in them."""
     from peerdisco.client.storage.entries import as_stored
@@ -213,7 +213,7 @@ def find(
     ignore_missing: bool,
     prefix: bool,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """List all tags reachable from the given ones, with entries."""
     roots = expanded(files, tags, prefix=prefix)
@@ -238,7 +238,7 @@ def find(
     "--now", is_flag=True, help="Delete permanently, including tags that are already deleted."
 )
 @tag_command
-def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Output) -> None:
+def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Printer) -> None:
     """Delete tags. `undelete` can restore them for a week, and they use space until then."""
     if prefix and "" in tags:
         # What `rm -p "$UNSET"` becomes in a script.
@@ -257,7 +257,7 @@ def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Outp
 @ddfs.command()
 @click.argument("tags", nargs=-1, required=True)
 @tag_command
-def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
+def undelete(tags: tuple[str, ...], files: DDFS, output: Printer) -> None:
     """Restore deleted tags completely. `ls --deleted` lists them."""
     for name in tags:
         found = files.undelete(name)
@@ -268,7 +268,7 @@ def undelete(tags: tuple[str, ...], files: DDFS, output: Output) -> None:
 @click.argument("tags", nargs=-1, required=True)
 @prefix_option
 @tag_command
-def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> None:
+def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Printer) -> None:
     """Show version, entries, owner, tokens and stored size of tags."""
     for name in expanded(files, tags, prefix=prefix):
         found = files.get(name)
@@ -295,7 +295,7 @@ def stat(tags: tuple[str, ...], prefix: bool, files: DDFS, output: Output) -> No
 @ddfs.command()
 @click.argument("tag")
 @tag_command
-def history(tag: str, files: DDFS, output: Output) -> None:
+def history(tag: str, files: DDFS, output: Printer) -> None:
     """List the latest changes of a tag and who made them. Works for deleted tags too."""
     found = files.history(tag)
     rows = [
@@ -314,7 +314,7 @@ def history(tag: str, files: DDFS, output: Output) -> None:
 @ddfs.command()
 @click.argument("tag")
 @tag_command
-def exists(tag: str, files: DDFS, output: Output) -> None:
+def exists(tag: str, files: DDFS, output: Printer) -> None:
     """Check whether a tag exists. The exit code is 1 if it does not."""
     found = files.exists(tag)
     output.value(found, str(found))
@@ -325,7 +325,7 @@ def exists(tag: str, files: DDFS, output: Output) -> None:
 @ddfs.command()
 @click.argument("tag")
 @tag_command
-def attrs(tag: str, files: DDFS, output: Output) -> None:
+def attrs(tag: str, files: DDFS, output: Printer) -> None:
     """List all attributes of a tag."""
     attributes = files.attrs(tag)
     output.table(("Attribute", "Value"), sorted(attributes.items()), attributes)
@@ -335,7 +335,7 @@ def attrs(tag: str, files: DDFS, output: Output) -> None:
 @click.argument("tag")
 @click.argument("attribute")
 @tag_command
-def get_attribute(tag: str, attribute: str, files: DDFS, output: Output) -> None:
+def get_attribute(tag: str, attribute: str, files: DDFS, output: Printer) -> None:
     """Print an attribute of a tag. `ddfs:urls` prints its entries.
 
     `ddfs:read-token` and `ddfs:write-token` print its tokens; nothing if there is none.
@@ -352,7 +352,7 @@ def get_attribute(tag: str, attribute: str, files: DDFS, output: Output) -> None
 @click.argument("attribute")
 @click.argument("value")
 @tag_command
-def set_attribute(tag: str, attribute: str, value: str, files: DDFS, output: Output) -> None:
+def set_attribute(tag: str, attribute: str, value: str, files: DDFS, output: Printer) -> None:
     """Set an attribute of a tag."""
     files.setattr(tag, attribute, value)
     output.value({attribute: value})
@@ -362,7 +362,7 @@ def set_attribute(tag: str, attribute: str, value: str, files: DDFS, output: Out
 @click.argument("tag")
 @click.argument("attribute")
 @tag_command
-def delete_attribute(tag: str, attribute: str, files: DDFS, output: Output) -> None:
+def delete_attribute(tag: str, attribute: str, files: DDFS, output: Printer) -> None:
     """Delete an attribute of a tag."""
     files.delattr(tag, attribute)
     output.value({attribute: None})
@@ -382,7 +382,7 @@ def chtok(
     write: bool,
     remove: bool,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Change the tokens of a tag. Without NEW_TOKEN, prompt for it or read it from stdin.
 
@@ -408,7 +408,7 @@ for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
     ddfs.add_command(_command)
 
 
-def _indented(entries: list[list[str]], output: Output) -> str:
+def _indented(entries: list[list[str]], output: Printer) -> str:
     """Entries, indented below their tag; on a terminal, files are shown by name."""
     from peerdisco_common.rest.file_names import file_name
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from peerdisco.cli.output import Output, warnings_printed
+from peerdisco.cli.output import Printer, warnings_printed
 from peerdisco.cli.signals import exit_on_signals
 
 
@@ -24,6 +24,6 @@ def demo(files: tuple[Path, ...], keep: bool, as_json: bool) -> None:
 
     with exit_on_signals(), warnings_printed():
         report = run_demo(list(files), lambda line: click.echo(line, err=as_json), keep=keep)
-    Output(json=as_json).value(report)
+    Printer(json=as_json).value(report)
     if not report.exact:
         sys.exit(1)

@@ -17,7 +17,7 @@ from typing import IO, TYPE_CHECKING, Any
 import click
 
 from peerdisco.access.host_names import Host, parse_host, parse_patterns
-from peerdisco.cli.output import Output, peer_command
+from peerdisco.cli.output import Printer, peer_command
 from peerdisco.errors import PeerdiscoError
 from peerdisco.host.configuration import user_file
 from peerdisco_common.rest.deployments import DeployState, DeployStep
@@ -27,7 +27,7 @@ from peerdisco_common.units import duration
 if TYPE_CHECKING:
     from peerdisco.deploy.rollout import Rollout
     from peerdisco.deploy.ssh import HostKey
-    from peerdisco.deploy.target import Target
+    from peerdisco.deploy.target import TargetHost
 
 HOSTS_MAX = 200
 """Each has a connection, with three files, until the end."""
@@ -112,7 +112,7 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
 )
 @click.option("--keep-options", is_flag=True, hidden=True)  # for the deployments of a node
 @peer_command
-def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any) -> None:
+def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any) -> None:
     """Make a cluster of machines that ssh reaches, or add them to the one in PEERDISCO.
 
     Installs this build on each [USER@]HOST[:PORT], starts a node, and waits until it is ready.
@@ -127,7 +127,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
     from peerdisco.deploy.build import Build
     from peerdisco.deploy.rollout import Rollout
     from peerdisco.deploy.ssh import Ssh
-    from peerdisco.deploy.target import Target, Wishes
+    from peerdisco.deploy.target import TargetHost, Wishes
 
     hosts, options = _hosts_and_options(words)
     _check_combination(asked, options)
@@ -148,7 +148,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
         patterns=parse_patterns(patterns) if key_file else (),
         key=_private_key(key_file) if key_file else "",
     )
-    targets = [Target(host, wishes, dialogue.show) for host in hosts]
+    targets = [TargetHost(host, wishes, dialogue.show) for host in hosts]
     default = default_cluster.saved()
     peer = peer or ("" if default else configured_peer())
     with (
@@ -174,7 +174,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Output, **asked: Any)
 class _Dialogue:
     """Progress and questions on standard error, or steps as JSON, from several threads."""
 
-    def __init__(self, output: Output, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
+    def __init__(self, output: Printer, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
         self._output, self._accepted = output, accepted
         self._width = max(len(str(host)) for host in hosts)
         self._lock = threading.Lock()
@@ -255,13 +255,13 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
 
 def _variables(file: IO[str]) -> str:
     """The text for the hosts. No message shows a value."""
-    from peerdisco.deploy.agent import Failed, parse_variables
+    from peerdisco.deploy.agent import StepFailed, parse_variables
 
     try:
         variables = parse_variables(file.read(), file.name)
     except UnicodeError:
         raise click.UsageError(f"--env-file: {file.name} is no text in UTF-8") from None
-    except Failed as error:
+    except StepFailed as error:
         raise click.UsageError(f"--env-file: {error}") from None
     return "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
 
@@ -276,7 +276,7 @@ def _private_key(file: str) -> str:
     return Path(file).read_text()
 
 
-def _summarize(rollout: Rollout, failed: Sequence[str], output: Output) -> None:
+def _summarize(rollout: Rollout, failed: Sequence[str], output: Printer) -> None:
     """The verdict, and how to use the cluster. No token is printed: this may go to a log."""
     from peerdisco.deploy import default_cluster
 
@@ -298,7 +298,7 @@ def _summarize(rollout: Rollout, failed: Sequence[str], output: Output) -> None:
     output.value(summary, "\n".join(lines) or None)
 
 
-def _forget_default(targets: Sequence[Target], output: Output) -> None:
+def _forget_default(targets: Sequence[TargetHost], output: Printer) -> None:
     from peerdisco.deploy.default_cluster import forget_if_gone
 
     clients = {one.cluster: one.client for one in targets if one.client}

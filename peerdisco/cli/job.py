@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from peerdisco.cli.job_lists import list_jobs, owner_option, state_option
-from peerdisco.cli.job_purge import Selection, is_pattern, purge_selected, retention
+from peerdisco.cli.job_purge import JobFilter, is_pattern, purge_selected, retention
 from peerdisco.cli.lazy import Group
 from peerdisco.cli.output import client_command, warnings_printed
 from peerdisco.cli.stream import stream
@@ -24,7 +24,7 @@ from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import duration, size, span
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
 
 
@@ -106,7 +106,7 @@ def submit(
     settings: tuple[tuple[str, str], ...],
     wait: bool,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
     **options: Any,
 ) -> None:
     """Run the job in a program.
@@ -184,7 +184,7 @@ def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
 @job.command()
 @click.argument("name")
 @client_command
-def show(name: str, cluster: Cluster, output: Output) -> None:
+def show(name: str, cluster: Cluster, output: Printer) -> None:
     """Show the stages of a job, and its error if it failed."""
     from peerdisco.client.errors import JobError, Unavailable
     from peerdisco.client.jobs.progress import may_reuse, reuse_tally
@@ -246,7 +246,7 @@ def tasks(
     first: int,
     limit: int,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Show the tasks of a STAGE of a job; default: its first."""
     from peerdisco_common.display import many
@@ -290,7 +290,7 @@ def tasks(
 @job.command()
 @click.argument("name")
 @client_command
-def rerun(name: str, cluster: Cluster, output: Output) -> None:
+def rerun(name: str, cluster: Cluster, output: Printer) -> None:
     """Run a job again, as a new one with the same inputs."""
     new = cluster.rerun(resolve_job(cluster, name, only_reads=False))
     output.value({"name": new}, new)
@@ -300,7 +300,7 @@ def rerun(name: str, cluster: Cluster, output: Output) -> None:
 @click.argument("name")
 @click.option("-o", "--offset", type=click.IntRange(0), default=0, help="Number of events to skip.")
 @client_command
-def events(name: str, offset: int, cluster: Cluster, output: Output) -> None:
+def events(name: str, offset: int, cluster: Cluster, output: Printer) -> None:
     """Show the events of a job and what its functions printed."""
     from peerdisco_common.display import moment
 
@@ -313,7 +313,7 @@ def events(name: str, offset: int, cluster: Cluster, output: Output) -> None:
 @click.argument("name")
 @click.option("--timeout", type=click.FloatRange(0), help="Maximum time to wait, in seconds.")
 @client_command
-def wait(name: str, timeout: float | None, cluster: Cluster, output: Output) -> None:
+def wait(name: str, timeout: float | None, cluster: Cluster, output: Printer) -> None:
     """Wait until a job ends, then print the URLs of its results."""
     from peerdisco.client.job import Job
 
@@ -325,7 +325,7 @@ def wait(name: str, timeout: float | None, cluster: Cluster, output: Output) -> 
 @click.argument("name")
 @click.option("--records", is_flag=True, help="Print the records, one key and value per line.")
 @client_command
-def results(name: str, records: bool, cluster: Cluster, output: Output) -> None:
+def results(name: str, records: bool, cluster: Cluster, output: Printer) -> None:
     """Print the result URLs of a finished job, or the records.
 
     With --records and --json, each line is a record as a JSON array. Bytes become base64, and other
@@ -344,7 +344,7 @@ def results(name: str, records: bool, cluster: Cluster, output: Output) -> None:
 @click.argument("name")
 @click.option("-S", "--stage", default="map", show_default=True, help="Name of the stage.")
 @client_command
-def stageresults(name: str, stage: str, cluster: Cluster, output: Output) -> None:
+def stageresults(name: str, stage: str, cluster: Cluster, output: Printer) -> None:
     """Print the URLs of what a finished stage keeps.
 
     Another job can read them, also when this one has failed.
@@ -359,7 +359,9 @@ def stageresults(name: str, stage: str, cluster: Cluster, output: Output) -> Non
 @click.argument("key", required=False)
 @click.argument("job_last", required=False, metavar="")
 @client_command
-def oob(name: str, key: str | None, job_last: str | None, cluster: Cluster, output: Output) -> None:
+def oob(
+    name: str, key: str | None, job_last: str | None, cluster: Cluster, output: Printer
+) -> None:
     """List the side results of a job, or print the one under KEY."""
     from peerdisco.client.job import Job
 
@@ -380,7 +382,7 @@ def oob(name: str, key: str | None, job_last: str | None, cluster: Cluster, outp
 @click.option("-k", "--key", "keys", multiple=True, help="Sort by this column [cumulative].")
 @click.option("-S", "--stage", default="", help="Only the tasks of this stage.")
 @client_command
-def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, output: Output) -> None:
+def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, output: Printer) -> None:
     """Show what a job spent its time on.
 
     It must have run with `profile=True`.
@@ -398,7 +400,7 @@ def pstats(name: str, keys: tuple[str, ...], stage: str, cluster: Cluster, outpu
 @click.option("-r", "--resolve", is_flag=True, help="Print the HTTP URLs of stored files.")
 @client_command
 def deref(
-    inputs: tuple[str, ...], job_mode: bool, resolve: bool, cluster: Cluster, output: Output
+    inputs: tuple[str, ...], job_mode: bool, resolve: bool, cluster: Cluster, output: Printer
 ) -> None:
     """Print the URLs that inputs stand for.
 
@@ -423,7 +425,7 @@ def deref(
 @job.command(hidden=True)  # for Disco's users; `show` has more
 @click.argument("name")
 @client_command
-def jobdict(name: str, cluster: Cluster, output: Output) -> None:
+def jobdict(name: str, cluster: Cluster, output: Printer) -> None:
     """Print what a job was submitted with: its pipeline, inputs and settings."""
     from peerdisco.disco.core import Disco
     from peerdisco_common.terminal import escape_separators
@@ -437,7 +439,7 @@ def jobdict(name: str, cluster: Cluster, output: Output) -> None:
 @job.command()
 @click.argument("names", nargs=-1, required=True)
 @client_command
-def kill(names: tuple[str, ...], cluster: Cluster, output: Output) -> None:
+def kill(names: tuple[str, ...], cluster: Cluster, output: Printer) -> None:
     """Stop jobs. Their finished tasks stay on the disks for --resume; `purge` deletes them."""
     _check_named(*names)
     for name in names:
@@ -462,7 +464,7 @@ def purge(
     dry_run: bool,
     yes: bool,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Stop and delete jobs with their uploaded inputs and results. Saved tags are kept.
 
@@ -481,7 +483,7 @@ def purge(
         raise click.UsageError("--owner is empty")  # an unset variable must not select all jobs
     if older_than is not None or states or owner or any(map(is_pattern, names)):
         patterns = [name if is_pattern(name) else existing(name) for name in names]
-        selection = Selection(patterns, states, owner, older_than)
+        selection = JobFilter(patterns, states, owner, older_than)
         purge_selected(selection, cluster, output, dry_run=dry_run, yes=yes)
         return
     if not names:
@@ -494,7 +496,7 @@ def purge(
             output.value({"purged": found}, f"purged {found}")
 
 
-def _print_urls(urls: list[list[str]], output: Output) -> None:
+def _print_urls(urls: list[list[str]], output: Printer) -> None:
     if output.json:
         output.value(urls)
     else:

@@ -13,7 +13,7 @@ from peerdisco.cli.output import client_command, progress_line
 from peerdisco_common.units import size
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.jobs import JobPage, JobSummary
 
@@ -65,7 +65,7 @@ def list_jobs(
     limit: int,
     long: bool,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """List jobs, newest first.
 

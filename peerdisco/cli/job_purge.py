@@ -20,7 +20,7 @@ from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import duration, size, span
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.jobs import JobSummary
     from peerdisco_common.rest.space import RetentionView
@@ -31,7 +31,7 @@ _WILDCARD = re.compile(r"[*?\[]")
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class JobFilter:
     """Jobs that match any of the patterns, and everything else that is given."""
 
     patterns: Sequence[str]
@@ -58,7 +58,7 @@ def is_pattern(name: str) -> bool:
 
 
 def purge_selected(
-    selection: Selection, cluster: Cluster, output: Output, *, dry_run: bool, yes: bool
+    selection: JobFilter, cluster: Cluster, output: Printer, *, dry_run: bool, yes: bool
 ) -> None:
     """Purge the selected jobs, except those that others need."""
     asks = not yes and not dry_run and sys.stdin.isatty()
@@ -82,7 +82,7 @@ def purge_selected(
                 output.value({"purged": job.name}, f"purged {job.name}")
 
 
-def _selected(selection: Selection, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:
+def _selected(selection: JobFilter, cluster: Cluster, *, with_sizes: bool) -> list[JobSummary]:
     from peerdisco.client.errors import Unavailable
 
     prefix = _WILDCARD.split(selection.patterns[0])[0] if len(selection.patterns) == 1 else ""
@@ -152,7 +152,7 @@ def retention() -> None:
 
 @retention.command("show")
 @client_command
-def show_retention(cluster: Cluster, output: Output) -> None:
+def show_retention(cluster: Cluster, output: Printer) -> None:
     """Show the limits, and what the latest check has purged."""
     from peerdisco_common.display import moment
 
@@ -173,7 +173,7 @@ def show_retention(cluster: Cluster, output: Output) -> None:
 @click.option("--max-jobs", type=click.IntRange(1), help="Maximum number of ended jobs to keep.")
 @client_command
 def set_retention(
-    max_age: float | None, max_jobs: int | None, cluster: Cluster, output: Output
+    max_age: float | None, max_jobs: int | None, cluster: Cluster, output: Printer
 ) -> None:
     """Replace the limits. A job is purged when it exceeds either of them."""
     if max_age is None and max_jobs is None:
@@ -184,7 +184,7 @@ def set_retention(
 
 @retention.command()
 @client_command
-def off(cluster: Cluster, output: Output) -> None:
+def off(cluster: Cluster, output: Printer) -> None:
     """Keep all jobs until they are purged by hand."""
     view = cluster.set_retention()
     output.value(view, _policy(view))

@@ -11,7 +11,7 @@ from peerdisco_common.plural import plural
 from peerdisco_common.units import size
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.upkeep import LayoutPlan, LayoutRequest
 
@@ -25,7 +25,7 @@ def layout() -> None:
 
 @layout.command()
 @client_command
-def show(cluster: Cluster, output: Output) -> None:
+def show(cluster: Cluster, output: Printer) -> None:
     """List the nodes of the layout and what they store."""
     view = cluster.layout()
     rows = [
@@ -65,7 +65,7 @@ def show(cluster: Cluster, output: Output) -> None:
 @click.argument("action", type=click.Choice([*ACTIONS, "replicas"]))
 @click.argument("what", metavar="NODE|NUMBER")
 @client_command
-def plan(action: str, what: str, cluster: Cluster, output: Output) -> None:
+def plan(action: str, what: str, cluster: Cluster, output: Printer) -> None:
     """Show what a change of the layout would move, without making it."""
     _show_plan(cluster.plan_layout(_request(action, what)), output)
 
@@ -74,7 +74,7 @@ def plan(action: str, what: str, cluster: Cluster, output: Output) -> None:
 @click.argument("node")
 @click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
-def drain(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
+def drain(node: str, dry_run: bool, cluster: Cluster, output: Printer) -> None:
     """Move all data off a node. It deletes its copies once other nodes have them."""
     _change(_request("drain", node), dry_run, cluster, output)
 
@@ -84,7 +84,7 @@ def drain(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
 @click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @click.option("--force", is_flag=True, help="Even if the node is dead or still has data to move.")
 @client_command
-def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Output) -> None:
+def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Printer) -> None:
     """Remove a drained node from the layout."""
     _change(_request("remove", node, force=force), dry_run, cluster, output)
 
@@ -93,7 +93,7 @@ def remove(node: str, dry_run: bool, force: bool, cluster: Cluster, output: Outp
 @click.argument("node")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_command
-def give_up(node: str, yes: bool, cluster: Cluster, output: Output) -> None:
+def give_up(node: str, yes: bool, cluster: Cluster, output: Printer) -> None:
     """Continue without a node that is permanently lost."""
     change = _request("give-up", node)
     if not yes:
@@ -113,7 +113,7 @@ def give_up(node: str, yes: bool, cluster: Cluster, output: Output) -> None:
 @click.argument("node")
 @click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
-def add(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
+def add(node: str, dry_run: bool, cluster: Cluster, output: Printer) -> None:
     """Store data again on a node that was drained or removed."""
     _change(_request("add", node), dry_run, cluster, output)
 
@@ -122,7 +122,7 @@ def add(node: str, dry_run: bool, cluster: Cluster, output: Output) -> None:
 @click.argument("number", type=click.IntRange(1))
 @click.option("--dry-run", is_flag=True, help="Only show what would be moved.")
 @client_command
-def replicas(number: int, dry_run: bool, cluster: Cluster, output: Output) -> None:
+def replicas(number: int, dry_run: bool, cluster: Cluster, output: Printer) -> None:
     """Change the number of copies of all data."""
     _change(_request("replicas", str(number)), dry_run, cluster, output)
 
@@ -135,7 +135,7 @@ def dht() -> None:
 @dht.command()
 @click.argument("key")
 @client_command
-def find(key: str, cluster: Cluster, output: Output) -> None:
+def find(key: str, cluster: Cluster, output: Printer) -> None:
     """Show which nodes store a key. KEY: a blob, tag://NAME, or 40 hexadecimal digits."""
     found = cluster.find_key(key)
     lines = [
@@ -158,7 +158,7 @@ def _request(action: str, what: str, *, force: bool = False) -> LayoutRequest:
     return LayoutRequest(action=LayoutAction.REPLICAS, replicas=int(what))
 
 
-def _change(change: LayoutRequest, dry_run: bool, cluster: Cluster, output: Output) -> None:
+def _change(change: LayoutRequest, dry_run: bool, cluster: Cluster, output: Printer) -> None:
     if dry_run:
         _show_plan(cluster.plan_layout(change), output)
         return
@@ -171,7 +171,7 @@ def _change(change: LayoutRequest, dry_run: bool, cluster: Cluster, output: Outp
     output.value(view, f"epoch {view.epoch}; `peerdisco layout show` shows the progress")
 
 
-def _show_plan(plan: LayoutPlan, output: Output) -> None:
+def _show_plan(plan: LayoutPlan, output: Printer) -> None:
 
     rows = [
         (n.name, n.partitions_before, n.partitions_after, n.blobs_in, size(n.bytes_in), n.id)

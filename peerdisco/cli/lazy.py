@@ -20,7 +20,7 @@ ENTRY_POINTS = "peerdisco.commands"
 LEADING = ("-M", "--master", "-t", "--token", "--peer")
 
 
-class Failure(click.ClickException):
+class CommandError(click.ClickException):
     """A PeerdiscoError as an exception that click prints."""
 
     def __init__(self, error: PeerdiscoError) -> None:
@@ -29,7 +29,7 @@ class Failure(click.ClickException):
         self.__dict__["exit_code"] = error.exit_code  # click declares it as a class variable
 
     @classmethod
-    def of(cls, error: PeerdiscoError | OSError) -> Failure:
+    def of(cls, error: PeerdiscoError | OSError) -> CommandError:
         """Wrap an error; an OSError keeps the system's message."""
         return cls(error if isinstance(error, PeerdiscoError) else PeerdiscoError(_describe(error)))
 
@@ -135,7 +135,7 @@ class LazyGroup(Group):
         try:
             return super().invoke(ctx)
         except PeerdiscoError as error:
-            raise Failure(error) from error
+            raise CommandError(error) from error
         except KeyboardInterrupt as interrupt:
             for note in getattr(interrupt, "__notes__", ()):
                 click.echo(f"\n{note}", err=True)
@@ -143,10 +143,10 @@ class LazyGroup(Group):
         except BrokenPipeError:
             raise  # the reader closed our output; click handles that
         except OSError as error:
-            raise Failure.of(error) from error
+            raise CommandError.of(error) from error
         except UnicodeEncodeError as error:  # an argument, or what the terminal cannot show
             reason = f"{error.object!a:.100} cannot be encoded in {error.encoding}"
-            raise Failure(PeerdiscoError(reason)) from error
+            raise CommandError(PeerdiscoError(reason)) from error
 
     def _plugins(self) -> dict[str, Any]:
         if not self._with_plugins:

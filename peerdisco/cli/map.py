@@ -21,7 +21,7 @@ import click
 
 from peerdisco.cli.command_lines import command_lines
 from peerdisco.cli.job import given_options, job_flags, resolve_job
-from peerdisco.cli.lazy import Failure
+from peerdisco.cli.lazy import CommandError
 from peerdisco.cli.output import peer_command, warnings_printed
 from peerdisco.cli.stream import contents
 from peerdisco.client.errors import BadInput, JobError, NotFound, PeerdiscoError
@@ -36,7 +36,7 @@ from peerdisco_common.terminal import escape_line
 from peerdisco_common.units import parse_size
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
 
 FAILURES_COUNTED_MAX = 101
@@ -91,7 +91,7 @@ def _own_exit_codes() -> Iterator[None]:
         _flush_or_drop()
         sys.exit(SIGNALLED + signal.SIGPIPE)
     except (PeerdiscoError, OSError, click.ClickException) as error:
-        (error if isinstance(error, click.ClickException) else Failure.of(error)).show()
+        (error if isinstance(error, click.ClickException) else CommandError.of(error)).show()
         _flush_or_drop()
         sys.exit(OWN_ERROR)
 
@@ -202,7 +202,7 @@ def map_command(
     detach: bool,
     attach: str | None,
     peer: str | None,
-    output: Output,
+    output: Printer,
     **settings: Any,
 ) -> None:
     """Run a shell command for each argument, as GNU parallel does.
@@ -307,7 +307,7 @@ def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> It
 
 
 def _print_resumably(
-    commands: mapping.Map[Outcome], output: Output, words: str, *, keep_order: bool
+    commands: mapping.Map[Outcome], output: Printer, words: str, *, keep_order: bool
 ) -> int:
     """As `_print_outcomes`; unless all have succeeded, it says how to run only the others."""
     exit_code = 0
@@ -331,7 +331,7 @@ def _purge(commands: mapping.Map[Outcome]) -> None:
         click.echo(f"peerdisco: job {commands.name} stays until you purge it: {error}", err=True)
 
 
-def _print_outcomes(commands: mapping.Map[Outcome], output: Output, *, keep_order: bool) -> int:
+def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_order: bool) -> int:
     """Print what each command has written, whole; returns the exit code."""
     failures, first = 0, ""
     for index, value in enumerate(commands) if keep_order else commands.as_completed():

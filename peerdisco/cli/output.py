@@ -30,7 +30,7 @@ ID_CELLS_MIN = 8
 REDRAW_S = 0.2
 
 
-class Output:
+class Printer:
     """Prints the result of a command."""
 
     def __init__(self, *, json: bool) -> None:
@@ -196,6 +196,6 @@ def peer_command(function: Callable[..., None]) -> Callable[..., None]:
         peer: str | None, master: str | None, as_json: bool, *args: Any, **options: Any
     ) -> None:
         with exit_on_signals():
-            function(*args, peer=peer or master, output=Output(json=as_json), **options)
+            function(*args, peer=peer or master, output=Printer(json=as_json), **options)
 
     return command

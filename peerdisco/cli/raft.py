@@ -9,7 +9,7 @@ import click
 from peerdisco.cli.output import client_command
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.raft import GroupDetail
 
@@ -21,7 +21,7 @@ def raft() -> None:
 
 @raft.command("list")
 @client_command
-def list_groups(cluster: Cluster, output: Output) -> None:
+def list_groups(cluster: Cluster, output: Printer) -> None:
     """List all groups with their leaders and voters."""
     groups = cluster.raft_groups()
     rows = [
@@ -33,7 +33,7 @@ def list_groups(cluster: Cluster, output: Output) -> None:
 @raft.command()
 @click.argument("group")
 @client_command
-def show(group: str, cluster: Cluster, output: Output) -> None:
+def show(group: str, cluster: Cluster, output: Printer) -> None:
     """Show the members, leader, logs and last election of a group."""
     detail = cluster.raft_group(group)
     if output.json:
@@ -63,7 +63,7 @@ def show(group: str, cluster: Cluster, output: Output) -> None:
 @click.option("--keep", metavar="NODE", required=True, help="Node whose copy to keep.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @client_command
-def recover(group: str, keep: str, yes: bool, cluster: Cluster, output: Output) -> None:
+def recover(group: str, keep: str, yes: bool, cluster: Cluster, output: Printer) -> None:
     """Make one node the only member of a group that lost its majority.
 
     Data that only the lost nodes had is lost.

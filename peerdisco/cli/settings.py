@@ -10,7 +10,7 @@ import click
 from click.core import ParameterSource
 
 from peerdisco.cli.configuration import ENTRIES, chosen_overrides, file_of, options_of
-from peerdisco.cli.output import Output
+from peerdisco.cli.output import Printer
 from peerdisco.daemon.settings import RENAMED, describe_settings, parse_settings
 from peerdisco.host.configuration import PEER, SET
 from peerdisco.machine import Setting
@@ -38,7 +38,7 @@ def config(ctx: click.Context, /, every: bool, json: bool) -> None:
         (one.name, "" if one.value is None else one.value, one.origin, one.meaning)[: len(columns)]
         for one in settings
     ]
-    Output(json=json).table(columns, rows, settings)
+    Printer(json=json).table(columns, rows, settings)
 
 
 def started_with(node: click.Context) -> list[Setting]:

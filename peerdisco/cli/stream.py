@@ -12,7 +12,7 @@ from peerdisco.cli.output import client_command
 from peerdisco.spec.option_checks import number_or_auto, packages_flag, wheels_flag
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
 
 
@@ -94,7 +94,7 @@ def stream(
     wheels: bool | str | None,
     detach: bool,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Run shell commands over lines, and print what they write.
 

@@ -12,7 +12,7 @@ from peerdisco.cli.output import client_command
 from peerdisco_common.urls import has_scheme
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco.client.ddfs import DDFS
 
@@ -101,7 +101,7 @@ def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[
     return [tag for tag in tags if not ignore_missing or files.exists(tag)]
 
 
-def print_urls(urls: Sequence[Sequence[str]], output: Output) -> None:
+def print_urls(urls: Sequence[Sequence[str]], output: Printer) -> None:
     """Print one entry per line, its replicas separated by tabs; on a terminal, with file names."""
     from peerdisco_common.rest.file_names import file_name, readable
 

@@ -13,7 +13,7 @@ from peerdisco.cli.output import client_command
 from peerdisco_common.units import duration
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
 
 _name = click.option("--name", default="", help="A name for `token list` and `token revoke`.")
@@ -35,7 +35,7 @@ def token() -> None:
 )
 @client_command
 def create(
-    cluster: Cluster, output: Output, *, read_only: bool, ttl: float | None, name: str, web: bool
+    cluster: Cluster, output: Printer, *, read_only: bool, ttl: float | None, name: str, web: bool
 ) -> None:
     """Create a PEERDISCO value for a program on another machine. Keep it secret.
 
@@ -56,7 +56,7 @@ def create(
 @click.option("--ttl", type=duration, help="Lifetime, such as 90m or 365d [1d].")
 @_name
 @client_command
-def join(cluster: Cluster, output: Output, ttl: float | None, name: str) -> None:
+def join(cluster: Cluster, output: Printer, ttl: float | None, name: str) -> None:
     """Create a command that joins any number of machines. Keep it secret."""
     made = cluster.tokens.join(name=name, ttl_s=ttl)
     output.value({"join": made.command, **_id(made.id, is_strict=bool(name or ttl))}, made.command)
@@ -65,7 +65,7 @@ def join(cluster: Cluster, output: Output, ttl: float | None, name: str) -> None
 
 @token.command("list")
 @client_command
-def list_tokens(cluster: Cluster, output: Output) -> None:
+def list_tokens(cluster: Cluster, output: Printer) -> None:
     """List the valid tokens, without their secrets.
 
     Of tokens without --read-only, --ttl and --name, only the newest 100 are listed, and none that a
@@ -90,7 +90,7 @@ def list_tokens(cluster: Cluster, output: Output) -> None:
 @token.command()
 @click.argument("which", metavar="TOKEN")
 @client_command
-def revoke(which: str, cluster: Cluster, output: Output) -> None:
+def revoke(which: str, cluster: Cluster, output: Printer) -> None:
     """Revoke a token on all nodes, within five seconds.
 
     TOKEN is an id or a name from `token list`, the token itself, or - to read it from standard

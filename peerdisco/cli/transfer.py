@@ -27,7 +27,7 @@ from peerdisco.cli.tagging import (
 from peerdisco_common.urls import TAG, has_scheme
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.ddfs import DDFS, Stored
 
 COPY_BYTES = 1 << 20
@@ -82,7 +82,7 @@ def push(
     durability: str | None,
     update: bool,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Store each file unchanged as one blob in a tag. `-` is standard input.
 
@@ -195,7 +195,7 @@ def chunk(
     durability: str | None,
     update: bool,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Split inputs into chunks in a tag, never within a record. `-` is standard input.
 
@@ -225,7 +225,7 @@ def chunk(
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--overwrite", is_flag=True, help="Replace files that exist.")
 @tag_command
-def pull(tag: str, folder: Path, overwrite: bool, files: DDFS, output: Output) -> None:
+def pull(tag: str, folder: Path, overwrite: bool, files: DDFS, output: Printer) -> None:
     """Write the files of a tag into a folder, by their names.
 
     Pushed files come back byte for byte, chunked ones as one text. Equal names are numbered, newest
@@ -256,7 +256,7 @@ def cat(
     ignore_missing: bool,
     prefix: bool,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Write the contents of tags or URLs to standard output.
 
@@ -320,7 +320,7 @@ def xcat(
     ignore_missing: bool,
     prefix: bool,
     files: DDFS,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Print the records in tags or URLs, one per line. Tabs separate key and value."""
     from peerdisco.cli.program import load_function
@@ -354,7 +354,7 @@ def _entries(
             yield from map(as_stored, files.blobs(name, ignore_missing=ignore_missing))
 
 
-def _print_stored(stored: Stored, output: Output) -> None:
+def _print_stored(stored: Stored, output: Printer) -> None:
     tag, urls = stored
     print_urls(urls, output)
     if output.fancy:

@@ -14,7 +14,7 @@ from peerdisco_common.plural import plural
 from peerdisco_common.units import size, span
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
     from peerdisco_common.rest.upkeep import CollectionView, NodeStorage, PassView, RepairView
 
@@ -35,7 +35,7 @@ _KIND = click.argument("kind", type=click.Choice(["owner", "prefix"]))
 
 @click.command()
 @client_command
-def df(cluster: Cluster, output: Output) -> None:
+def df(cluster: Cluster, output: Printer) -> None:
     """Show the data on each node and what repair still has to send."""
     view = cluster.storage()
     rows = [
@@ -75,7 +75,7 @@ def _repair(repair: RepairView) -> str:
 @click.command()
 @click.option("--now", is_flag=True, help="Start on every node now instead of on schedule.")
 @client_command
-def scrub(now: bool, cluster: Cluster, output: Output) -> None:
+def scrub(now: bool, cluster: Cluster, output: Printer) -> None:
     """Show how far each node has verified its copies. Counts corrupt ones."""
     from peerdisco_common.display import moment
 
@@ -125,7 +125,7 @@ def du(
     sort: str | None,
     limit: int | None,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Show the total size of the tags that begin with PREFIX. Each blob counts once."""
     if by_prefix or sort or limit:
@@ -142,7 +142,7 @@ def du(
         )
 
 
-def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: Output) -> None:
+def _du_by_prefix(prefix: str, sort: str, limit: int, cluster: Cluster, output: Printer) -> None:
     from msgspec.structs import replace
 
     from peerdisco.cli.output import progress_line
@@ -177,7 +177,7 @@ def quota() -> None:
 
 @quota.command("show")
 @client_command
-def show_quotas(cluster: Cluster, output: Output) -> None:
+def show_quotas(cluster: Cluster, output: Printer) -> None:
     """List all quotas and their current use."""
     quotas = cluster.quotas()
     rows = [
@@ -224,7 +224,7 @@ def set_quota(
     bytes_max: int | None,
     tags_max: int | None,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Limit the tags of an owner, or those that begin with a prefix."""
     from peerdisco_common.rest.upkeep import QuotaKind, QuotaView
@@ -240,7 +240,7 @@ def set_quota(
 @_KIND
 @click.argument("name")
 @client_command
-def remove_quota(kind: str, name: str, cluster: Cluster, output: Output) -> None:
+def remove_quota(kind: str, name: str, cluster: Cluster, output: Printer) -> None:
     """Remove a quota."""
     cluster.remove_quota(kind, name)
     output.value({"removed": name}, f"removed the quota of {kind} {name}")
@@ -254,7 +254,7 @@ def remove_quota(kind: str, name: str, cluster: Cluster, output: Output) -> None
 @click.option("--release", "action", flag_value="release", help="Resume garbage collection.")
 @click.option("--status", "action", flag_value="status", help="Show the latest collection.")
 @client_command
-def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> None:
+def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Printer) -> None:
     """Delete blobs that no tag refers to, a day after they were found."""
     from peerdisco_common.rest.upkeep import CollectionAction
 
@@ -285,7 +285,7 @@ def gc(dry_run: bool, action: str | None, cluster: Cluster, output: Output) -> N
         sys.exit(1)
 
 
-def _print_collection(view: CollectionView, output: Output) -> None:
+def _print_collection(view: CollectionView, output: Printer) -> None:
 
     blobs = plural(view.references, "blob")
     lines = [

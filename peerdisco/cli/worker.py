@@ -13,7 +13,7 @@ from peerdisco.cli.output import client_command
 from peerdisco.cli.stream import contents
 
 if TYPE_CHECKING:
-    from peerdisco.cli.output import Output
+    from peerdisco.cli.output import Printer
     from peerdisco.client.cluster import Cluster
 
 _FILES = click.option(
@@ -118,7 +118,7 @@ def run(
     name: str,
     detach: bool,
     cluster: Cluster,
-    output: Output,
+    output: Printer,
 ) -> None:
     """Run a job whose tasks are executed by a program.
 

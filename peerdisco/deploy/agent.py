@@ -1,6 +1,6 @@
 """What runs on a host while it is deployed to. `ssh.py` sends this text to a bare Python there.
 
-So it imports only the standard library. Each line of standard input calls a method of `Agent`.
+So it imports only the standard library. Each line of standard input calls a method of `HostAgent`.
 All that it installs is in one directory:
 
     builds/NAME/    a virtual environment; it counts once it has the file `complete`
@@ -65,11 +65,11 @@ _VARIABLE = re.compile(
 Json = dict[str, Any]
 
 
-class Failed(Exception):
+class StepFailed(Exception):
     """Says what has failed on this host, and what to do."""
 
 
-class Agent:
+class HostAgent:
     """The calls. After `choose` comes `survey`, then any other."""
 
     def __init__(self) -> None:
@@ -88,14 +88,14 @@ class Agent:
             state = _load(known)
             found, python = state["service"], state.get("setup", {}).get("python", "")
             if service not in ("auto", found):
-                raise Failed(f"its node was deployed with --service {found}: --remove it first")
+                raise StepFailed(f"its node was deployed with --service {found}: --remove it first")
             service = found
         elif service == "auto":
             service = _best_service()
         if service == "system" and not _can_be_root():
-            raise Failed("a system service needs root, or sudo without a password")
+            raise StepFailed("a system service needs root, or sudo without a password")
         if service != "process" and not _has_systemd(service):
-            raise Failed(f"no systemd runs for a {service} service: use --service process")
+            raise StepFailed(f"no systemd runs for a {service} service: use --service process")
         return {
             "service": service,
             "root": str(known or roots[-1 if service == "system" else 0]),
@@ -120,13 +120,17 @@ class Agent:
         if (self._root / "data/format").exists():  # kept by --remove --force
             names.remove("data")
         if names and "lock" not in names:
-            raise Failed(f"{root} has files that no deployment made: choose another --directory")
+            raise StepFailed(
+                f"{root} has files that no deployment made: choose another --directory"
+            )
         self._lock = (self._root / "lock").open("a")
         if not _wait(lambda: _try_lock(self._lock), LOCK_TIMEOUT_S):
-            raise Failed(f"another deployment is at work in {root}; is the machine named twice?")
+            raise StepFailed(
+                f"another deployment is at work in {root}; is the machine named twice?"
+            )
         self._state = _load(self._root) or {"service": service, "machine": socket.gethostname()}
         if self._state["machine"] != socket.gethostname():
-            raise Failed(
+            raise StepFailed(
                 f"{root} belongs to the machine {self._state['machine']}. If the two share it, "
                 "name a local disk with --directory; if this one was renamed, correct state.json"
             )
@@ -171,7 +175,7 @@ class Agent:
         elif shutil.which("uv"):
             install = ["uv", "pip", "install", "--python", python]
         else:
-            raise Failed(f"it has neither pip (in Debian's python{PYTHON}-venv) nor uv")
+            raise StepFailed(f"it has neither pip (in Debian's python{PYTHON}-venv) nor uv")
         _run(*install, "-q", "-c", str(constraints), *requirements)
 
     def check(self, build: str, modules: list[str]) -> str:
@@ -208,9 +212,9 @@ class Agent:
         self._keep_variables(earlier_variables if variables is None else variables)
         try:
             facts = self._switch(setup)
-        except Failed as error:
+        except StepFailed as error:
             self._keep_variables(earlier_variables)
-            raise Failed(f"{error}\n{self._go_back(before)}") from None
+            raise StepFailed(f"{error}\n{self._go_back(before)}") from None
         del self._state["trying"]
         self._state |= {"setup": setup, "cluster": facts["cluster"], "node": facts["node"]}
         self._save()
@@ -265,16 +269,18 @@ class Agent:
             return
         unit = self._unit()
         if unit.exists() and not self._has_unit():
-            raise Failed(f"{unit} is of a node that was installed by hand: remove that first")
+            raise StepFailed(f"{unit} is of a node that was installed by hand: remove that first")
         if self._service == "user":
             if not _lingers():
-                raise Failed(
+                raise StepFailed(
                     "a user service would end with the last login: run `sudo loginctl "
                     "enable-linger $USER` there"
                 )
             return
         if not _is_public(sys.executable):
-            raise Failed(f"the service's user cannot run {sys.executable}: name another --python")
+            raise StepFailed(
+                f"the service's user cannot run {sys.executable}: name another --python"
+            )
         if not _works("id", ACCOUNT):
             login = ("--home-dir", SYSTEM_DATA, "--shell", "/usr/sbin/nologin")
             _run("useradd", "--system", "--user-group", "--no-create-home", *login, ACCOUNT)
@@ -316,7 +322,7 @@ class Agent:
             if facts := self._facts(setup):
                 return facts
             time.sleep(POLL_S)
-        raise Failed(f"the node did not start. Its log ends:\n{self._log()}")
+        raise StepFailed(f"the node did not start. Its log ends:\n{self._log()}")
 
     def _go_back(self, setup: Json | None) -> str:
         if setup is None:
@@ -325,7 +331,7 @@ class Agent:
         else:
             try:
                 self._switch(setup)
-            except Failed as error:
+            except StepFailed as error:
                 return f"Going back has failed, too: {error}"
             outcome = "The node runs as before."
         del self._state["trying"]
@@ -335,7 +341,7 @@ class Agent:
     def _facts(self, setup: Json) -> Json | None:
         """What the node says of itself, once it is ready."""
         data = Path(setup["data"])
-        with suppress(OSError, ValueError, Failed):
+        with suppress(OSError, ValueError, StepFailed):
             owner = (data / "lock").read_text()
             if self._service == "process" and owner != (self._root / "running").read_text():
                 return None  # another node has this data, and ours is about to say so
@@ -385,7 +391,7 @@ class Agent:
                         os.kill(int((self._root / "running").read_text()), number)
                     _wait(lambda: not self._is_running(), STOP_TIMEOUT_S)
         if self._is_running():
-            raise Failed("the node that runs there does not stop")
+            raise StepFailed("the node that runs there does not stop")
 
     def _uninstall(self) -> None:
         if self._service == "process":
@@ -403,7 +409,7 @@ class Agent:
         unit = "--user-unit" if self._service == "user" else "--unit"
         try:
             return _tail(_run("journalctl", unit, UNIT, "-n", "50", "-o", "cat", "--no-pager"))
-        except Failed as error:
+        except StepFailed as error:
             return str(error)
 
     def _systemctl(self, *words: str) -> list[str]:
@@ -430,12 +436,12 @@ class Agent:
 
 
 def parse_variables(text: str, file: str) -> dict[str, str]:
-    """Those of lines `NAME=VALUE`. Raises Failed for what programs would read in several ways."""
+    """Parse lines `NAME=VALUE`. Raises StepFailed if sh and systemd would read one differently."""
     variables = {}
     for number, line in enumerate(map(str.strip, text.split("\n")), 1):
         if line and not line.startswith("#"):
             if not (found := _VARIABLE.fullmatch(line)) or not line.isprintable():
-                raise Failed(
+                raise StepFailed(
                     f"line {number} of {file} is not NAME=VALUE. Nothing is expanded: put a value "
                     "with spaces, quotes, $, ` or \\ between single quotes, on one line"
                 )
@@ -474,7 +480,7 @@ def _can_be_root() -> bool:
 def _lingers() -> bool:
     """Whether the user's services outlive logins; turns that on if the user may."""
     user = str(os.geteuid())
-    with suppress(Failed):
+    with suppress(StepFailed):
         if _run("loginctl", "show-user", user, "--property=Linger") == "Linger=yes":
             return True
     enable = ("loginctl", "--no-ask-password", "enable-linger", user)
@@ -493,7 +499,9 @@ def _require_access(folder: Path, test: str, option: str) -> None:
     words = ["test", test, str(folder)]
     if subprocess.call(words, user=ACCOUNT, group=group, extra_groups=groups):  # noqa: S603 - no shell
         what = "enter" if test == "-x" else "write to"
-        raise Failed(f"the service's user {ACCOUNT} cannot {what} {folder}: name another {option}")
+        raise StepFailed(
+            f"the service's user {ACCOUNT} cannot {what} {folder}: name another {option}"
+        )
 
 
 def _library() -> str:
@@ -575,7 +583,7 @@ def _wait(condition: Any, timeout_s: float) -> bool:
 
 
 def _run(*words: str, **variables: str) -> str:
-    """What a program prints. Raises Failed."""
+    """Run a program and return its output. Raises StepFailed."""
     try:
         done = subprocess.run(  # noqa: S603 - no shell
             words,
@@ -587,16 +595,16 @@ def _run(*words: str, **variables: str) -> str:
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise Failed(f"cannot run {words[0]}: {error}") from None
+        raise StepFailed(f"cannot run {words[0]}: {error}") from None
     if done.returncode:
-        raise Failed(f"{Path(words[0]).name} has failed:\n{_tail(done.stderr or done.stdout)}")
+        raise StepFailed(f"{Path(words[0]).name} has failed:\n{_tail(done.stderr or done.stdout)}")
     return done.stdout.strip()
 
 
 def _works(*words: str) -> bool:
     try:
         _run(*words)
-    except Failed:
+    except StepFailed:
         return False
     return True
 
@@ -618,13 +626,13 @@ def main() -> None:
     os.chdir("/")
     os.environ["PATH"] = os.environ.get("PATH", os.defpath) + ":/usr/sbin:/sbin"
     os.environ.setdefault("XDG_RUNTIME_DIR", f"/run/user/{os.geteuid()}")  # for systemctl --user
-    agent = Agent()
+    agent = HostAgent()
     _respond("", None)
     for line in sys.stdin.buffer:
         name, arguments = json.loads(line)
         try:
             result = getattr(agent, name)(**arguments)
-        except (Failed, OSError) as error:
+        except (StepFailed, OSError) as error:
             _respond(str(error), None)
         else:
             _respond("", result)

@@ -16,13 +16,13 @@ import zipfile
 from contextlib import suppress
 from pathlib import Path
 
-from peerdisco.deploy.agent import PYTHON, USER_LINK, Agent, Failed, Json
+from peerdisco.deploy.agent import PYTHON, USER_LINK, HostAgent, Json, StepFailed
 
 ROOT = "~/.local/share/peerdisco-builds"
 OLDEST, NEWEST = (3, 11), (3, 15)
 
 
-class _Installer(Agent):
+class _Installer(HostAgent):
     """Makes builds, and keeps no state of a node."""
 
     def __init__(self, root: Path, archive: zipfile.ZipFile) -> None:
@@ -34,7 +34,7 @@ class _Installer(Agent):
         if about["fits"] == [PYTHON, sys.platform, platform.machine()]:
             self.create(name)
             self._add(name, "own", "libraries")
-            with suppress(Failed):  # the imports decide
+            with suppress(StepFailed):  # the imports decide
                 return self.check(name, about["modules"])
         _say("fetching libraries from this machine's index, since the node's do not work here")
         self.create(name)
@@ -84,7 +84,7 @@ def _choose_python(wanted: str) -> None:
     if other and os.path.realpath(other) != os.path.realpath(sys.executable):
         os.execv(other, [other, *sys.argv])  # noqa: S606
     if not OLDEST <= sys.version_info[:2] <= NEWEST:
-        raise Failed(f"it does not run on Python {PYTHON}: install Python {wanted}")
+        raise StepFailed(f"it does not run on Python {PYTHON}: install Python {wanted}")
     _say(f"this is Python {PYTHON}; jobs from Python {wanted} need that version here")
 
 
@@ -107,5 +107,5 @@ def _say(text: str) -> None:
 if __name__ == "__main__":
     try:
         main()
-    except (Failed, OSError) as error:
+    except (StepFailed, OSError) as error:
         sys.exit(f"peerdisco: cannot install: {error}")

@@ -17,7 +17,7 @@ from peerdisco.client.errors import NotFound, Refused, Unavailable
 from peerdisco.client.target import parse_http, parse_target
 from peerdisco.client.transport.session import Session
 from peerdisco.deploy.ssh import HostFailed
-from peerdisco.deploy.target import Builds, Setup, Target, is_storing
+from peerdisco.deploy.target import Builds, NodeSetup, TargetHost, is_storing
 from peerdisco.errors import NoCluster, PeerdiscoError
 from peerdisco.security.tokens import ADDRESSES_MAX, CLIENT_PREFIX, JOIN_PREFIX, Token, parse_token
 from peerdisco_common.addresses import is_loopback
@@ -47,7 +47,7 @@ class Rollout:
     """
 
     def __init__(
-        self, targets: Sequence[Target], peer: str, default: str, timeout_s: float
+        self, targets: Sequence[TargetHost], peer: str, default: str, timeout_s: float
     ) -> None:
         self._default, self._is_peer_given = default, bool(peer)
         self._targets, self._peer, self._timeout_s = targets, peer, timeout_s
@@ -119,15 +119,15 @@ class Rollout:
             self.cluster.session.close()
 
     def _connect(self) -> None:
-        self._each(Target.connect)
+        self._each(TargetHost.connect)
         unknown = [one for one in self._healthy() if one.unknown_key]
         for target in unknown:  # in this thread, which Ctrl-C interrupts
-            _attempt(Target.confirm_key, target)
-        self._each(Target.connect, unknown)
+            _attempt(TargetHost.confirm_key, target)
+        self._each(TargetHost.connect, unknown)
         if not any(one.cluster and one.client for one in self._targets):
             self._peer = self._peer or self._default
 
-    def _found(self, setup: Setup | None) -> None:
+    def _found(self, setup: NodeSetup | None) -> None:
         """Only the first host founds a cluster: it may have one already, though it has failed."""
         first = self._targets[0]
         if setup is not None:
@@ -178,7 +178,7 @@ class Rollout:
             if target.cluster not in ("", ours):
                 target.fail("its node belongs to another cluster: --remove it from that first")
 
-    def _restart(self, target: Target, setup: Setup) -> None:
+    def _restart(self, target: TargetHost, setup: NodeSetup) -> None:
         self._wait([target], "start", lambda: self._unsafe([]), CALM_POLLS)
         target.start(setup)
         self._wait([target], "join", lambda: self._unsafe([target]), CALM_POLLS)
@@ -195,7 +195,7 @@ class Rollout:
         for target in self._healthy():
             target.done("join", f"is the member {names.get(target.node, target.node)}")
 
-    def _unsafe(self, targets: Sequence[Target], *, is_strict: bool = True) -> str:
+    def _unsafe(self, targets: Sequence[TargetHost], *, is_strict: bool = True) -> str:
         """Why the cluster is not as safe as its size allows, with these hosts; empty if it is."""
         assert self.cluster is not None
         members = {one.id: one for one in self.cluster.members()}
@@ -214,7 +214,7 @@ class Rollout:
             return status.verdict.headline if is_strict else ""
         return status.facts.lacking[0].what if status.facts.lacking else ""
 
-    def _drain_and_remove(self, target: Target) -> None:
+    def _drain_and_remove(self, target: TargetHost) -> None:
         cluster = self._reach()
         if not target.is_running:
             raise HostFailed(
@@ -233,7 +233,7 @@ class Rollout:
         self._wait([target], "remove", lambda: self._remembered(target))
         target.done("remove", "the cluster no longer expects it")
 
-    def _undrained(self, target: Target) -> str:
+    def _undrained(self, target: TargetHost) -> str:
         assert self.cluster is not None
         layout, members = self.cluster.layout(), self.cluster.members()
         for node in layout.nodes:
@@ -254,7 +254,7 @@ class Rollout:
             return "the layout's Raft group needs its vote"
         return self._unsafe([])
 
-    def _remembered(self, target: Target) -> str:
+    def _remembered(self, target: TargetHost) -> str:
         """Make the cluster forget a stopped node, which it would else expect back."""
         assert self.cluster is not None
         for node in self.cluster.layout().nodes:
@@ -266,7 +266,7 @@ class Rollout:
         return self._unsafe([])
 
     def _wait(
-        self, targets: Sequence[Target], step: str, obstacle: Callable[[], str], polls: int = 1
+        self, targets: Sequence[TargetHost], step: str, obstacle: Callable[[], str], polls: int = 1
     ) -> None:
         """Until there was no obstacle for so many polls in a row. Raises HostFailed."""
         began, calm = time.monotonic(), 0
@@ -288,11 +288,13 @@ class Rollout:
                 target.begin(step, f"waiting: {why}")
             time.sleep(POLL_S)
 
-    def _each(self, step: Callable[[Target], None], among: Iterable[Target] | None = None) -> None:
+    def _each(
+        self, step: Callable[[TargetHost], None], among: Iterable[TargetHost] | None = None
+    ) -> None:
         chosen = [one for one in (self._targets if among is None else among) if not one.has_failed]
         list(self._pool.map(lambda one: _attempt(step, one), chosen))
 
-    def _in_turn(self, step: Callable[[Target], None], targets: Sequence[Target]) -> None:
+    def _in_turn(self, step: Callable[[TargetHost], None], targets: Sequence[TargetHost]) -> None:
         failed = None
         for target in [one for one in targets if not one.has_failed]:
             if failed is not None:
@@ -301,11 +303,11 @@ class Rollout:
             _attempt(step, target)
             failed = target if target.has_failed else None
 
-    def _healthy(self) -> list[Target]:
+    def _healthy(self) -> list[TargetHost]:
         return [one for one in self._targets if not one.has_failed]
 
 
-def _attempt(step: Callable[[Target], None], target: Target) -> None:
+def _attempt(step: Callable[[TargetHost], None], target: TargetHost) -> None:
     try:
         step(target)
     except (PeerdiscoError, OSError, ValueError) as error:
@@ -322,5 +324,5 @@ def _join_token(cluster: Cluster) -> str:
     return f"{token}\n"
 
 
-def _removal(target: Target, *, force: bool = False) -> LayoutRequest:
+def _removal(target: TargetHost, *, force: bool = False) -> LayoutRequest:
     return LayoutRequest(action=LayoutAction.REMOVE, node=target.node, force=force)

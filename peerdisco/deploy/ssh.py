@@ -153,7 +153,7 @@ class Ssh:
         )
 
 
-class Connection:
+class SshSession:
     """The agent on one host. Methods raise HostFailed.
 
     Args:
@@ -176,7 +176,7 @@ class Connection:
         self._exchange(b"%d\n%b" % (len(source), source), None, HELLO_TIMEOUT_S)
 
     def call(self, name: str, archive: Path | None = None, /, **arguments: object) -> Any:
-        """Call a method of `agent.Agent`, which may read an archive after its arguments."""
+        """Call a method of `agent.HostAgent`, which may read an archive after its arguments."""
         if archive is not None:
             arguments["size"] = archive.stat().st_size
         return self._exchange(json.dumps([name, arguments]).encode() + b"\n", archive)

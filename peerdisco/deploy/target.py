@@ -1,4 +1,4 @@
-"""`Target`: the steps of a deployment on one host. `rollout.py` decides when each is taken."""
+"""`TargetHost`: the steps of a deployment on one host. `rollout.py` decides when each is taken."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from peerdisco.access.host_names import Host
 from peerdisco.deploy import units
 from peerdisco.deploy.agent import VARIABLES, digest
 from peerdisco.deploy.build import Build, package_name
-from peerdisco.deploy.ssh import Connection, HostFailed, HostKey, Ssh, UnknownKey
+from peerdisco.deploy.ssh import HostFailed, HostKey, Ssh, SshSession, UnknownKey
 from peerdisco.errors import PeerdiscoError
 from peerdisco.jobpack import PYTHON
 from peerdisco.security.tokens import DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, parse_address
@@ -66,7 +66,7 @@ class Wishes:
     patterns: tuple[Host, ...] = ()
 
 
-class Setup(msgspec.Struct, frozen=True):
+class NodeSetup(msgspec.Struct, frozen=True):
     """How a node runs. Its host keeps this, so later releases must read it.
 
     Attributes:
@@ -93,7 +93,7 @@ class Setup(msgspec.Struct, frozen=True):
     packages: tuple[str, ...] = ()
 
 
-class Target:
+class TargetHost:
     """One host. Its steps raise HostFailed.
 
     Attributes:
@@ -106,13 +106,13 @@ class Target:
 
     def __init__(self, host: Host, wishes: Wishes, report: Callable[[DeployStep], None]) -> None:
         self.host, self._wishes, self._report = host, wishes, report
-        self.setup: Setup | None = None
+        self.setup: NodeSetup | None = None
         self.cluster = self.node = self.client = ""
         self.is_running = self.has_failed = False
         self.unknown_key: HostKey | None = None
         self._is_confirmed = False
         self._step, self._said = "connect", ""
-        self._connection: Connection | None = None
+        self._connection: SshSession | None = None
         self._facts: dict[str, Any] = {}
 
     def begin(self, step: str, detail: str) -> None:
@@ -147,7 +147,7 @@ class Target:
             connection.call("become", python=python, as_root=facts["needs_root"])
             connection.hello()
         facts |= connection.call("survey", service=facts["service"], root=facts["root"])
-        self._facts, self.setup = facts, msgspec.convert(facts["setup"], Setup | None)
+        self._facts, self.setup = facts, msgspec.convert(facts["setup"], NodeSetup | None)
         self.cluster, self.node, self.client = facts["cluster"], facts["node"], facts["client"]
         self.is_running = facts["is_running"]
         self.done("connect", f"{facts['system']}, Python {facts['python']}")
@@ -189,9 +189,9 @@ class Target:
                     ) from None
         return builds(self._wishes.extras, packages)
 
-    def wanted(self, build: Build, *, upgrade: bool) -> Setup:
+    def wanted(self, build: Build, *, upgrade: bool) -> NodeSetup:
         """The operator's part of the setup: what is there, and what was asked for."""
-        old, wishes = self.setup or Setup(""), self._wishes
+        old, wishes = self.setup or NodeSetup(""), self._wishes
         if upgrade or self.setup is None:
             name, python = self._name_of(build), self._facts["interpreter"]
             old = msgspec.structs.replace(
@@ -206,7 +206,7 @@ class Target:
             key=digest(wishes.key)[:16] if wishes.key else old.key,
         )
 
-    def needs_restart(self, wanted: Setup) -> bool:
+    def needs_restart(self, wanted: NodeSetup) -> bool:
         """Whether its node runs, but with another setup or other variables."""
         is_same = wanted == self.setup and self._variables() == self._facts["variables"]
         return self.is_running and not is_same
@@ -242,7 +242,7 @@ class Target:
             notes.append(f"jobs from Python {PYTHON} need that version there, and [packages]")
         self.done("install", "; ".join(notes))
 
-    def found(self, wanted: Setup) -> None:
+    def found(self, wanted: NodeSetup) -> None:
         """Start the first node of a cluster."""
         if not self._completed(wanted, joins=False).is_open:
             raise HostFailed("this machine must reach the first node: leave out --http")
@@ -250,7 +250,7 @@ class Target:
             raise HostFailed("the first node must store data: set PEERDISCO to add this one")
         self.start(wanted)
 
-    def start(self, wanted: Setup, join: str = "") -> None:
+    def start(self, wanted: NodeSetup, join: str = "") -> None:
         """Start the node, or restart it; with a join token unless it is a member or the first."""
         what = "restarting the node" if self.is_running else "starting the node"
         if self.setup and self.setup.options not in ((), wanted.options):
@@ -289,9 +289,9 @@ class Target:
         if self._connection is not None:
             self._connection.close()
 
-    def _log_in(self) -> Connection:
+    def _log_in(self) -> SshSession:
         self.close()
-        self._connection = Connection(self._wishes.ssh, self.host, self._wishes.python)
+        self._connection = SshSession(self._wishes.ssh, self.host, self._wishes.python)
         self._connection.hello()
         return self._connection
 
@@ -340,7 +340,7 @@ class Target:
         self._send(build, name, with_libraries=has_libraries)  # without what has failed halfway
         self._unpack(name, archive)
 
-    def _completed(self, wanted: Setup, *, joins: bool) -> Setup:
+    def _completed(self, wanted: NodeSetup, *, joins: bool) -> NodeSetup:
         """A setup with its command line and unit."""
         root, address = self._facts["root"], self._facts["address"]
         default = f"{root}/data" if self._wishes.directory else self._facts["data"]
@@ -397,7 +397,7 @@ def _described(build: Build) -> str:
     return f"{build.id} with {more}" if more else build.id
 
 
-def is_storing(setup: Setup | None) -> bool:
+def is_storing(setup: NodeSetup | None) -> bool:
     """Whether the options of a node let it store data."""
     options = setup.options if setup else ()
     return not any(word.partition("=")[0] in WITHOUT_STORAGE for word in options)

@@ -23,24 +23,24 @@ LABELS = "labels"
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class FileSetting:
     """A value and the file that it is from."""
 
     value: str | int | float | bool
     file: str
 
 
-def read_configuration() -> Mapping[str, Entry]:
+def read_configuration() -> Mapping[str, FileSetting]:
     """All entries by name; those of the table `set` as `set.storage.repair_bytes_per_s`.
 
     Files that this user may not read are skipped. Raises ConfigurationError.
     """
-    found: dict[str, Entry] = {}
+    found: dict[str, FileSetting] = {}
     for file in _files():
         for name, value in _entries("", _read(file), file):
             if name in found and found[name].file == file:  # TOML sees two spellings as two keys
                 raise ConfigurationError(f"{file}: {name} is set twice; remove one")
-            found[name] = Entry(value, file)
+            found[name] = FileSetting(value, file)
     return found
 
 

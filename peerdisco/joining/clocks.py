@@ -37,7 +37,7 @@ class Reading(Message, frozen=True, array_like=True):
     wall_time: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
 
 
-class Clock:
+class ClockCheck:
     """Compares this node's clock with others'."""
 
     def __init__(

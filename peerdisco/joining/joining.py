@@ -68,7 +68,7 @@ class Admission(Message, frozen=True, array_like=True):
     clock: float = 0.0
 
 
-class Refusal(Message, frozen=True, array_like=True):
+class JoinRefusal(Message, frozen=True, array_like=True):
     """Why a grant was not accepted.
 
     Attributes:
@@ -104,7 +104,7 @@ def join_routes(
                 await check(genuine)
         except (ValueError, OSError) as error:
             status = 403 if isinstance(error, ValueError) else 503
-            return web.Response(status=status, body=encode(Refusal(str(error), wall_time())))
+            return web.Response(status=status, body=encode(JoinRefusal(str(error), wall_time())))
         return web.Response(body=encode(Admission(secret.raw, wall_time())))
 
     return routes
@@ -299,7 +299,7 @@ def _admitted(body: bytes, status: int, now: float) -> ClusterSecret:
             if difference := _clocks(admission.clock, now):
                 logger.warning("clocks_differ %s", difference)
             return ClusterSecret(admission.secret)
-        refusal = decode(body, Refusal)
+        refusal = decode(body, JoinRefusal)
     except BadMessage:
         raise JoinFailed(
             f"cannot decode the cluster's response (HTTP {status}); it may run a newer version"

@@ -7,25 +7,14 @@ declared dead, so a joining node checks UDP first and can name the problem.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Protocol
 
 from peerdisco.joining.names import resolve_all
 from peerdisco_common.addresses import Address
+from peerdisco_gossip import Datagrams
 
 CHANNEL = 3
 PING, PONG = b"?", b"!"
 INTERVAL_S = 0.25
-
-
-class Datagrams(Protocol):
-    """Encrypted datagrams."""
-
-    def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send to an address; False when dropped."""
-
-    def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
-        """Receive what arrives on a channel."""
 
 
 class Reachability:

@@ -41,7 +41,7 @@ class NotServed(ConnectionError):
     """The peer does not know the method: it runs an earlier release."""
 
 
-class Outcome(enum.IntEnum):
+class CallOutcome(enum.IntEnum):
     """What became of a call."""
 
     DONE = 0
@@ -67,7 +67,7 @@ def decode_request(frame: bytes) -> tuple[int, str, bytes]:
     return number, frame[_REQUEST.size : end].decode(), frame[end:]
 
 
-def encode_response(number: int, outcome: Outcome, body: bytes) -> bytes:
+def encode_response(number: int, outcome: CallOutcome, body: bytes) -> bytes:
     """The frame of a response."""
     return _RESPONSE.pack(number, outcome) + body
 
@@ -91,9 +91,9 @@ class _Stream:
         future = self.pending.pop(number, None)
         if future is None or future.done():
             return
-        if outcome == Outcome.DONE:
+        if outcome == CallOutcome.DONE:
             future.set_result(frame[_RESPONSE.size :])
-        elif outcome == Outcome.NOT_SERVED:
+        elif outcome == CallOutcome.NOT_SERVED:
             future.set_exception(NotServed("the peer does not support this call"))
         else:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))

@@ -11,7 +11,7 @@ from aiohttp import ClientError, WSMsgType, web
 from aiohttp.typedefs import Handler
 
 from peerdisco.machine import TransportSecurity
-from peerdisco.peers.calls import PENDING_MAX, Outcome, decode_request, encode_response
+from peerdisco.peers.calls import PENDING_MAX, CallOutcome, decode_request, encode_response
 from peerdisco.peers.handlers import Handlers
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections
 from peerdisco_webui.http.wire import slices
@@ -161,18 +161,18 @@ class _Server:
         async with asyncio.TaskGroup() as group:
             return await self._listen(request, receive, socket)
 
-    async def _outcome(self, method: str, sender: str, body: bytes) -> tuple[Outcome, bytes]:
+    async def _outcome(self, method: str, sender: str, body: bytes) -> tuple[CallOutcome, bytes]:
         """The outcome of a call, and the body of its response."""
         handler = self._handlers.calls.get(method)
         if handler is None:
-            return Outcome.NOT_SERVED, b""
+            return CallOutcome.NOT_SERVED, b""
         try:
-            return Outcome.DONE, await handler(sender, body)
+            return CallOutcome.DONE, await handler(sender, body)
         except self._failures as error:
             logger.info("call_failed method=%s error=%r", method, error)
         except Exception:
             logger.exception("handler_crashed method=%s", method)
-        return Outcome.FAILED, b""
+        return CallOutcome.FAILED, b""
 
     async def _listen(
         self,

@@ -33,7 +33,7 @@ class SamplesWanted(Message, frozen=True, array_like=True):
     now: float
 
 
-class Sample(Message, frozen=True, array_like=True):
+class UsageSample(Message, frozen=True, array_like=True):
     """The VALUES of one node in the step that ends at `step * STEP_S`."""
 
     step: int
@@ -43,7 +43,7 @@ class Sample(Message, frozen=True, array_like=True):
 class Samples(Message, frozen=True, array_like=True):
     """Oldest first."""
 
-    samples: tuple[Sample, ...] = ()
+    samples: tuple[UsageSample, ...] = ()
 
 
 class Sampler:
@@ -58,7 +58,7 @@ class Sampler:
     ) -> None:
         self._usage = usage
         self._wall_time = wall_time
-        self._samples: deque[Sample] = deque(maxlen=STEPS_MAX)
+        self._samples: deque[UsageSample] = deque(maxlen=STEPS_MAX)
         self.latest = Usage(at=wall_time())
 
     async def run(self) -> None:
@@ -72,7 +72,7 @@ class Sampler:
             step = round(usage.at / STEP_S)
             while self._samples and self._samples[-1].step >= step:  # the clock was set back
                 self._samples.pop()
-            self._samples.append(Sample(step, _values(self.latest, usage, now() - began)))
+            self._samples.append(UsageSample(step, _values(self.latest, usage, now() - began)))
             self.latest, began = usage, now()
 
     def samples(self, wanted: SamplesWanted) -> Samples:
@@ -80,7 +80,7 @@ class Sampler:
         shift = round((wanted.now - self._wall_time()) / STEP_S)
         after, until = wanted.after - shift, wanted.until - shift
         chosen = (one for one in self._samples if after < one.step <= until)
-        return Samples(tuple(Sample(one.step + shift, one.values) for one in chosen))
+        return Samples(tuple(UsageSample(one.step + shift, one.values) for one in chosen))
 
 
 def _values(before: Usage, after: Usage, seconds: float) -> tuple[float, ...]:
@@ -112,7 +112,7 @@ class Sum:
         """The step after which a node's samples are lacking, in the hour before `until`."""
         return self._reached.get(node, until - STEPS_MAX)
 
-    def add(self, node: str, samples: Iterable[Sample]) -> None:
+    def add(self, node: str, samples: Iterable[UsageSample]) -> None:
         """Count the samples that follow those which the node has given already."""
         for sample in samples:
             if sample.step > self._reached.get(node, -1) and len(sample.values) >= len(VALUES):

@@ -20,7 +20,7 @@ from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
 from peerdisco_common.addresses import Address
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht import Condition, Layout, Storage
-from peerdisco_gossip import Member, Membership, MemberState
+from peerdisco_gossip import Datagrams, Member, Membership, MemberState
 
 CHANNEL = 4
 """The datagram channel. An empty datagram is a request; the response is a `NodeUse`."""
@@ -41,7 +41,7 @@ Weakest = tuple[int, Sequence[str]]
 majority; and their names."""
 
 
-class Runner(Protocol):
+class TaskCounts(Protocol):
     """Runs tasks."""
 
     @property
@@ -52,17 +52,7 @@ class Runner(Protocol):
         """What the running attempts have of the node."""
 
 
-class Datagrams(Protocol):
-    """Encrypted datagrams."""
-
-    def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send to an address; False when dropped."""
-
-    def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
-        """Receive what arrives on a channel."""
-
-
-class Report(NamedTuple):
+class PolledLoad(NamedTuple):
     """A node's response, and what it had announced by then; it may announce newer figures."""
 
     use: NodeUse
@@ -77,7 +67,7 @@ class Loads:
         me: str,
         membership: Membership,
         datagrams: Datagrams,
-        runner: Runner,
+        runner: TaskCounts,
         storage: Storage,
         weakest: Callable[[], Weakest],
     ) -> None:
@@ -91,7 +81,7 @@ class Loads:
         self._silent: dict[str, bytes | None] = {}
         """Polled nodes that have not responded, with what they had announced."""
         self._all_responded = asyncio.Event()
-        self._reports = {me: Report(NodeUse(), None)}
+        self._reports = {me: PolledLoad(NodeUse(), None)}
         self.members, self.subscribe = membership.members, membership.subscribe
         datagrams.subscribe(CHANNEL, self._receive)
 
@@ -125,7 +115,7 @@ class Loads:
                 taken.memory_bytes,
                 taken.gpus,
             )
-            self._reports[self._me] = Report(use, announced)
+            self._reports[self._me] = PolledLoad(use, announced)
             health.news.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
@@ -175,7 +165,7 @@ class Loads:
         elif sender in self._silent:
             announced = self._silent.pop(sender)
             with contextlib.suppress(BadMessage):
-                self._reports[sender] = Report(decode(payload, NodeUse), announced)
+                self._reports[sender] = PolledLoad(decode(payload, NodeUse), announced)
             if not self._silent:
                 self._all_responded.set()
 

@@ -15,7 +15,7 @@ from peerdisco.execution import Runner
 from peerdisco.machine import LogLine, Machine
 from peerdisco.peers import Peers
 from peerdisco.status.history import Sampler, SamplesWanted
-from peerdisco.status.usage import Jobs, Usage, UsageReader
+from peerdisco.status.usage import CoordinatedJobs, Usage, UsageReader
 from peerdisco_common.codec import Message, decode, encode
 from peerdisco_common.rest.activity import (
     EnvironmentView,
@@ -57,7 +57,7 @@ class Reports:
         machine: Machine,
         peers: Peers,
         runner: Runner,
-        jobs: Jobs,
+        jobs: CoordinatedJobs,
         usage: UsageReader,
         outlook: Callable[[], Outlook],
     ) -> None:

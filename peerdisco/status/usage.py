@@ -71,7 +71,7 @@ class Usage(Message, frozen=True, array_like=True):
     slots_busy_s: float = 0.0
 
 
-class Jobs(Protocol):
+class CoordinatedJobs(Protocol):
     """The jobs that this node coordinates."""
 
     ended: Counter[str]
@@ -89,7 +89,7 @@ class UsageReader:
         machine: Machine,
         runner: Runner,
         storage: Storage,
-        jobs: Jobs,
+        jobs: CoordinatedJobs,
         groups: Groups,
     ) -> None:
         self._machine = machine

@@ -13,7 +13,7 @@ import msgspec
 from aiohttp import web
 
 from peerdisco.access.client_access import CLIENT_GRANT_LIFE_S, ClientAccess
-from peerdisco.access.token_list import Entry, ListFull, Unconfirmed
+from peerdisco.access.token_list import ListFull, TokenEntry, Unconfirmed
 from peerdisco.joining.joining import GRANT_LIFE_S
 from peerdisco.joining.layout_group import LIVING
 from peerdisco.machine import Machine
@@ -151,7 +151,7 @@ class TokensApi:
 
     async def create(
         self, request: web.Request, kind: TokenKind, wish: NewToken
-    ) -> tuple[str, Entry]:
+    ) -> tuple[str, TokenEntry]:
         """A new grant for the caller of a request, and its entry in the list."""
         grant, entry = self._access.issue(
             kind, wish.ttl_s or LIFE_S[kind], read_only=wish.read_only, strict=wish != _PLAIN
@@ -173,7 +173,7 @@ class TokensApi:
             logger.info("token_created id=%s kind=%s name=%r", entry.id, kind, entry.name)
         return grant, entry
 
-    def _find(self, which: str, entries: Sequence[Entry]) -> Entry:
+    def _find(self, which: str, entries: Sequence[TokenEntry]) -> TokenEntry:
         if given := self._access.identify(which):
             return next((one for one in entries if one.id == given.id), given)
         found = [one for one in entries if one.id == which]
@@ -189,7 +189,7 @@ class TokensApi:
             )
         return (valid or found)[-1]
 
-    def _older(self, new: Entry | None = None) -> tuple[str, ...]:
+    def _older(self, new: TokenEntry | None = None) -> tuple[str, ...]:
         """A warning about nodes that know no list, if it matters."""
         living = [one for one in self._members() if one.state in LIVING]
         facts = [(name_of(one), facts_of(one.metadata.get(FACTS_KEY))) for one in living]
@@ -219,7 +219,7 @@ async def _wish(request: web.Request) -> NewToken:
     return wish
 
 
-def _remains(entry: Entry, entries: Sequence[Entry]) -> list[str]:
+def _remains(entry: TokenEntry, entries: Sequence[TokenEntry]) -> list[str]:
     """What the holder of a token with full access keeps."""
     deed = "joined" if entry.kind == TokenKind.JOIN else "joined or run a job"
     warning = (
@@ -232,5 +232,5 @@ def _remains(entry: Entry, entries: Sequence[Entry]) -> list[str]:
     return notices
 
 
-def _view(entry: Entry) -> TokenView:
+def _view(entry: TokenEntry) -> TokenView:
     return msgspec.convert(entry, TokenView, from_attributes=True)

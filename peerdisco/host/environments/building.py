@@ -1,4 +1,4 @@
-"""`Build`: makes one environment with uv, and checks that this node's workers can run in it.
+"""Makes one environment with uv, and checks that this node's workers can run in it.
 
 It is a virtual environment with the packages of the lock, and a `.pth` file that names the copy of
 the running peerdisco. So its programs find that, too, and it serves a later release as it is.
@@ -62,7 +62,7 @@ print("\\n" + json.dumps({
 """
 
 
-class Contents(msgspec.Struct, frozen=True):
+class EnvironmentFacts(msgspec.Struct, frozen=True):
     """What an environment has, as its interpreter has reported it.
 
     Attributes:
@@ -86,7 +86,7 @@ def name_of(environment: Environment) -> str:
     return f"{environment.python}-{hashlib.sha256(content.encode()).hexdigest()[:32]}"
 
 
-class Build:
+class EnvironmentBuild:
     """The steps for one environment. They raise NoEnvironment, and OSError."""
 
     def __init__(
@@ -103,7 +103,7 @@ class Build:
         self._downloads = folders.pythons / environment.python
         self._read_blob = read_blob
 
-    async def reuse(self) -> Contents | None:
+    async def reuse(self) -> EnvironmentFacts | None:
         """The finished environment, if there is one and it still works."""
         if self._folders.touch(self.name):
             with suppress(NoEnvironment, TimeoutError):
@@ -111,7 +111,7 @@ class Build:
                     return await self._check()
         return None
 
-    async def run(self) -> Contents:
+    async def run(self) -> EnvironmentFacts:
         """Build it from nothing."""
         pins = self._pins()
         if uv.find_uv() is None:
@@ -216,7 +216,7 @@ class Build:
             where = "from the node's package index; with wheels=True the job brings them"
         raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{ended.last_words}")
 
-    async def _check(self) -> Contents:
+    async def _check(self) -> EnvironmentFacts:
         """Import what a worker imports; that also compiles it for this Python."""
         variables = worker_variables(self.folder) | mark_of(self._folders.root, "build")
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -228,7 +228,7 @@ class Build:
         if ended.status or not reports:
             problem = Ended(ended.status, ended.lines[-1:]).last_words
             raise NoEnvironment(f"workers cannot start in the environment: {problem}. {advice}")
-        contents = msgspec.json.decode(reports[-1], type=Contents)
+        contents = msgspec.json.decode(reports[-1], type=EnvironmentFacts)
         if not (self._folders.own / "peerdisco/__init__.py").samefile(contents.peerdisco):
             raise NoEnvironment("one of the job's packages has a module peerdisco; leave it out")
         needed = {name: one for name, one in contents.versions.items() if name in contents.loaded}

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from peerdisco.execution.config import EnvironmentsConfig
-from peerdisco.host.environments.building import Build, Contents, name_of
+from peerdisco.host.environments.building import EnvironmentBuild, EnvironmentFacts, name_of
 from peerdisco.host.environments.folders import Folders
 from peerdisco.host.processes.task_processes import HostProcesses, kill_leftovers, mark_of
 from peerdisco.machine import EnvironmentState, NoEnvironment, OnProgress, Prepared, ReadBlob
@@ -145,11 +145,13 @@ class HostEnvironments:
     def _begin(self, entry: _Entry, environment: Environment, read_blob: ReadBlob) -> _Preparation:
         assert self._spawn is not None
         preparation = entry.preparation = _Preparation(environment)
-        build = Build(environment, self._folders, read_blob, entry.report)
+        build = EnvironmentBuild(environment, self._folders, read_blob, entry.report)
         preparation.task = self._spawn(self._prepare(entry, preparation, build))
         return preparation
 
-    async def _prepare(self, entry: _Entry, preparation: _Preparation, build: Build) -> None:
+    async def _prepare(
+        self, entry: _Entry, preparation: _Preparation, build: EnvironmentBuild
+    ) -> None:
         try:
             async with entry.lock:
                 await asyncio.to_thread(self._folders.set_up)
@@ -170,7 +172,7 @@ class HostEnvironments:
             entry.preparation = None
         preparation.ended.set()
 
-    async def _build(self, preparation: _Preparation, build: Build) -> Contents:
+    async def _build(self, preparation: _Preparation, build: EnvironmentBuild) -> EnvironmentFacts:
         preparation.is_build = True
         self._make_way()
         if self._places.locked():

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.access import token_list
-from peerdisco.access.token_list import PLAIN_MAX, Entry, ListFull, TokenList, Unconfirmed
+from peerdisco.access.token_list import PLAIN_MAX, ListFull, TokenEntry, TokenList, Unconfirmed
 from peerdisco.security.tokens import BadToken, Grant
 from tests.dht_storage.conftest import in_cluster
 
@@ -37,7 +37,7 @@ async def running(cluster, number, files=None):
 
 
 def entry(grant, **more):
-    return Entry(grant.id, "client", grant.expires_at, strict=grant.is_strict, **more)
+    return TokenEntry(grant.id, "client", grant.expires_at, strict=grant.is_strict, **more)
 
 
 def now():

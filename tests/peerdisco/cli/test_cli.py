@@ -20,7 +20,7 @@ import peerdisco as package
 from peerdisco import __version__
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.cli.lazy import LazyGroup
-from peerdisco.cli.output import Output
+from peerdisco.cli.output import Printer
 from peerdisco.cli.start import COMMANDS, peerdisco
 from peerdisco.foreign.packs import build_disco
 from peerdisco_common.rest.jobs import EventView
@@ -61,7 +61,7 @@ def test_a_table_keeps_names_and_addresses_whole_on_a_narrow_terminal(monkeypatc
     monkeypatch.delenv("NO_COLOR", raising=False)
     job, node, address = "words@705:ca4e1:1dfbdd4402666", "2qx" * 10, "192.168.100.200:8990"
     headers = ("Job", "Submitted (UTC)", "Peers", "HTTP", "Id")
-    Output(json=False).table(headers, [(job, "2026-12-21 04:50:41", address, address, node)], None)
+    Printer(json=False).table(headers, [(job, "2026-12-21 04:50:41", address, address, node)], None)
     shown = capsys.readouterr().out
     assert job in shown
     assert 2 == shown.count(address)

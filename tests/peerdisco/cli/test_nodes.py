@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from peerdisco import __version__
 from peerdisco.cli.cluster import version
-from peerdisco.cli.output import Output
+from peerdisco.cli.output import Printer
 from peerdisco.status.facts import NodeUse
 from tests.whole_node import two_nodes
 
@@ -55,7 +55,7 @@ def test_a_node_that_does_not_exist_is_named(run_there):
 
 def test_both_tables_of_a_terminal_have_the_ids_since_names_may_be_alike(run_there, monkeypatch):
     ids = [node["id"] for node in json.loads(run_there("nodes", "--json").output)]
-    monkeypatch.setattr(Output, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
+    monkeypatch.setattr(Printer, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
     shown = run_there("nodes").output
     assert [2, 2] == [shown.count(one[:7]) for one in ids]
 
@@ -64,5 +64,5 @@ def test_all_nodes_name_the_build_that_the_command_prints(run_there, monkeypatch
     build = json.loads(CliRunner().invoke(version, ["--json"]).output)["build"]
     assert f"peerdisco {__version__} (build {build})" in CliRunner().invoke(version).output
     assert 2 * [build] == [one["build"] for one in json.loads(run_there("nodes", "--json").output)]
-    monkeypatch.setattr(Output, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
+    monkeypatch.setattr(Printer, "__init__", lambda self, json: vars(self).update(json=0, fancy=1))
     assert f"Version {__version__} (build {build}): all nodes" in run_there("nodes").output

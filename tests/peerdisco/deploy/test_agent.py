@@ -2,13 +2,13 @@
 
 import pytest
 
-from peerdisco.deploy.agent import Agent, Failed, parse_variables
+from peerdisco.deploy.agent import HostAgent, StepFailed, parse_variables
 
 
 def survey(root, file):
     (root / file).parent.mkdir(exist_ok=True)
     (root / file).touch()
-    agent = Agent()
+    agent = HostAgent()
     facts = agent.survey("process", str(root))
     agent._lock.close()
     return facts
@@ -21,7 +21,7 @@ def test_kept_data_and_a_new_disk_are_no_obstacle(file, tmp_path):
 
 @pytest.mark.parametrize("file", ["thesis", "data/thesis"])
 def test_a_directory_with_other_files_is_refused(file, tmp_path):
-    with pytest.raises(Failed, match="files that no deployment made"):
+    with pytest.raises(StepFailed, match="files that no deployment made"):
         survey(tmp_path, file)
 
 
@@ -32,6 +32,6 @@ def test_variables_are_read_as_a_shell_reads_them():
 
 @pytest.mark.parametrize("line", ["hush", "A=hush b", "A=$hush", "A='hush", 'A="hush\\n"'])
 def test_a_line_with_several_readings_is_refused_and_not_shown(line):
-    with pytest.raises(Failed, match="line 2 of f is not NAME=VALUE") as caught:
+    with pytest.raises(StepFailed, match="line 2 of f is not NAME=VALUE") as caught:
         parse_variables(f"B=1\n{line}", "f")
     assert "hush" not in str(caught.value)

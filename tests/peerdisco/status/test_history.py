@@ -8,7 +8,7 @@ import pytest
 from peerdisco.peers import NotServed
 from peerdisco.status import agreement, feed
 from peerdisco.status.facts import FACTS_KEY, LOAD_KEY, NodeFacts, NodeLoad
-from peerdisco.status.history import STEP_S, STEPS_MAX, Sample, Sampler, SamplesWanted, Sum
+from peerdisco.status.history import STEP_S, STEPS_MAX, Sampler, SamplesWanted, Sum, UsageSample
 from peerdisco.status.lookout import OLDER, Lookout
 from peerdisco.status.pauses import PAUSE_KEY, Pause
 from peerdisco.status.reports import Outlook
@@ -122,7 +122,7 @@ async def test_the_time_in_which_a_node_was_down_stays_a_gap(cluster):
 
 def test_a_sum_starts_anew_when_the_clock_is_set_back():
     total = Sum()
-    total.add("a", [Sample(1000, (1.0,) * 8)])
+    total.add("a", [UsageSample(1000, (1.0,) * 8)])
     total.keep(900)
     assert (total.points(), total.reached("a", 900)) == ((), 900 - STEPS_MAX)
 

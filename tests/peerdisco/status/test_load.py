@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse
-from peerdisco.status.load import CHANNEL, Loads, Report
+from peerdisco.status.load import CHANNEL, Loads, PolledLoad
 from peerdisco_common.codec import encode
 from peerdisco_gossip import Member, MemberState
 
@@ -55,7 +55,7 @@ def loads(network, members):
 
 
 async def test_a_node_shows_how_busy_the_others_are_now(loads):
-    loads["bob"]._reports["bob"] = Report(NodeUse(slots_busy=2), None)
+    loads["bob"]._reports["bob"] = PolledLoad(NodeUse(slots_busy=2), None)
     await loads["ada"].refresh()
     shown = {member.id: loads["ada"].of(member) for member in loads["ada"].members()}
     assert {"ada": 7, "bob": 2, "eve": 0, "old": 7} == {
@@ -65,7 +65,7 @@ async def test_a_node_shows_how_busy_the_others_are_now(loads):
 
 
 async def test_what_a_node_announces_after_its_last_answer_is_shown(loads, members):
-    loads["bob"]._reports["bob"] = Report(NodeUse(ended=(3, 1, 0)), None)
+    loads["bob"]._reports["bob"] = PolledLoad(NodeUse(ended=(3, 1, 0)), None)
     await loads["ada"].refresh()
     assert loads["ada"].of(members[1]).slots_busy == 0
     members[1] = replace(members[1], metadata=announced(9))
