@@ -39,7 +39,7 @@ from peerdisco.dataflow.values.own_modules import own_modules
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
 
 MAGIC = b"\x89PDREC\n\x01"
-"""Not text in any encoding, damaged by any newline translation; ends with the version."""
+"""A stream's first bytes: no text, damaged by any newline translation, with the version last."""
 
 TABLES_MAGIC = MAGIC[:-1] + b"\x02"
 """The start of a stream with tables, which readers of version 1 reject."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 FIRST_READ_BYTES = 256 << 10
-"""Enough for most previews. Reads double from there while they follow each other."""
+"""The size of the first read, enough for most previews. Sequential reads double from there."""
 
 
 class Link:

@@ -22,7 +22,7 @@ ERROR_HEAD_CHARACTERS, ERROR_TAIL_CHARACTERS = 120, 300
 TEXT_MESSAGES = ("MSG", "ERROR", "FATAL")
 """Messages whose payload is human-readable text."""
 MESSAGES_UNDELAYED_MAX = 5
-"""Per second; the response to each further MSG is delayed."""
+"""How many MSG frames a second are answered at once; further responses are delayed."""
 MESSAGES_FATAL = 10
 DELAY_S = 0.2
 MESSAGES_PER_INPUT = 3

@@ -29,16 +29,15 @@ from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import Unpicklable, culprit_in
 from peerdisco.spec.job_options import Destination, sent_to
 from peerdisco.spec.limits import OverLimit
+from peerdisco.spec.wire_versions import Feature
 
 STAGES = (Stage("map", Grouping.SPLIT),)
 
-SNAPSHOTS_WIRE = 4
-"""From this version on, workers know shared values and the versions of variables."""
 
 GROUP_ITEMS_MAX = 2048
 GROUP_BYTES_MAX = 64 << 10
 BLOCK_BYTES_MAX = 2 << 20
-"""Before compression. Its last group may exceed it, and its first item's parcels do not count."""
+"""A block's uncompressed size. Its last group may exceed it; its first item's parcels are extra."""
 
 BLOCK_BLOBS_MAX = 64
 BLOCK_BLOB_BYTES_MAX = 32 << 20
@@ -61,7 +60,7 @@ RUN = -1
 """In a `Plan`, the place of an item that takes over no value."""
 
 _NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
-"""In the pickle of a group that has numbers of numpy."""
+"""Bytes that occur in the pickle of a group that has numbers of numpy."""
 
 _COLLECTIONS: tuple[Any, ...] = (
     [],
@@ -250,7 +249,7 @@ class BlockMaker:
 
     @property
     def is_open(self) -> bool:
-        """Whether it is for calls."""
+        """Whether the job is for the calls of an Executor."""
         return self._function is None
 
     def imports(self) -> Imports:
@@ -312,7 +311,7 @@ class BlockMaker:
             values,
             blocks=tuple(blocks),
             is_open=is_open,
-            wire=SNAPSHOTS_WIRE,
+            wire=Feature.SNAPSHOTS.since,
             **fields,
         )
         options = sent_to(Destination.WORKER, values)
@@ -325,7 +324,7 @@ class BlockMaker:
 
     @property
     def setup(self) -> Setup:
-        """What all its items need."""
+        """What all items of the job need."""
         retries = self.values.get("retries")
         return Setup(self._function, self._preparation, self._common, retries, self._named)
 
@@ -384,7 +383,7 @@ class BlockMaker:
         return parcel.key in self._table or parcel.key in self._common
 
     def _add_parcels(self, parcels: Sequence[Parcel]) -> None:
-        """Put those of the next item into the table, of a new block if they are too much."""
+        """Put the next item's parcels into the table, of a new block if they do not fit."""
         new = {one.key: one.size for one in parcels if one.key not in self._table}
         sizes = [size for size in new.values() if size >= BLOB_BYTES_MIN]
         if sizes and (self._groups or self._group):
@@ -458,7 +457,7 @@ class _PlainItems:
         self._pickler = PlainPickler(self)
 
     def pickled(self, item: object) -> bytearray | None:
-        """None if the item is large, or has other objects."""
+        """The pickle of a small item of plain data; None for any other item."""
         if self._skipped < self._pause:
             self._skipped += 1
             return None

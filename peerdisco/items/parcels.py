@@ -42,7 +42,7 @@ Member = tuple[tuple[Reference, ...], int]
 """An object within a parcel: the way to that parcel, and its index in the pickle's memo."""
 
 ROOT = -1
-"""In place of such an index: the parcel's value itself."""
+"""The index that stands for a parcel's value itself."""
 
 Alias = list[Any]
 """A persistent id for an object that is also a variable of the program, as a default may be: the

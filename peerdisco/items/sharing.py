@@ -27,7 +27,7 @@ from peerdisco.program.survey import DEFINITIONS, Findings, Survey, code_digest,
 from peerdisco_common.bounded import BoundedDict
 
 GUESSES_MAX = 64
-"""For each item: how many of the objects that an earlier one had may turn out to be small."""
+"""How many objects of earlier items may turn out to be small, for each item."""
 
 GUESS_DEPTH_MAX = 3
 """Parcels within each other, below which nothing is guessed: each link of a chain would be one."""

@@ -77,7 +77,7 @@ class Taken:
 
     @property
     def reference(self) -> Reference:
-        """In a pickle that has no equal value before it."""
+        """The reference to this value in a pickle that has no equal value before it."""
         return self.parcel.key, int(self.role), self.number or 0
 
 
@@ -110,7 +110,7 @@ class Dumped:
         return [one.parcel for _, one in self.used.values()]
 
     def all_objects(self) -> dict[int, object]:
-        """With those that are taken out, but for definitions."""
+        """All objects, including those that are taken out, except for definitions."""
         taken = (one for _, one in self.used.values() if not one.role & Role.DEFINITION)
         return self.objects | self.others | {id(one.value): one.value for one in taken}
 
@@ -130,7 +130,7 @@ class Dumped:
         return [one for key, (_, one) in used if one.members and key == id(one.value)]
 
     def touches(self, taken: Taken) -> bool:
-        """Whether it has an object in common with a value."""
+        """Whether this pickle has an object in common with a value."""
         if not (members := taken.members.keys()):
             return False
         return any(not members.isdisjoint(ids) for ids in self._objects_beside(taken))

@@ -61,7 +61,7 @@ class ByValue:
         return merged(self._imports, named_imports(self._named.copy()))
 
     def contents(self, *, of_data: bool = False) -> Contents:
-        """For a new pickler; `of_data` for one that takes out all definitions."""
+        """Empty `Contents` for a new pickler; `of_data` for one that takes out all definitions."""
         imports = self._named if of_data else {}
         return Contents(imports=imports, claims_classes=self._resumes, namespaces=self.namespaces)
 
@@ -84,7 +84,7 @@ class ByValue:
     def dumped(
         self, named: Mapping[str, Any], contents: Contents, dump: Callable[[object], T]
     ) -> tuple[T, tuple[Package, ...]]:
-        """Within `active`: what a `dump` that adds to `contents` gives, and the packages for it."""
+        """Pickle with `dump`, within `active`; returns its result and the packages needed."""
         dumped = dumped_with_extras(named, contents, self.warnings.setdefault, dump)
         if contents.generators:
             self.warnings[contents.about_generators()] = None

@@ -77,7 +77,7 @@ def known_class(class_id: str) -> Any:
 
 
 def is_sent(value: object) -> bool:
-    """Whether it is a class that has been pickled by value."""
+    """Whether a value is a class that has been pickled by value."""
     return isinstance(value, type) and bool(id_of(value))
 
 
@@ -159,7 +159,7 @@ def _made_with(kind: type) -> Iterator[object]:
 
 
 def _shown(value: object) -> str:
-    """Without addresses, and without running code of the program."""
+    """A value as text without addresses, and without running code of the program."""
     kinds = (str, bytes, int, float, bool)
     if type(value) in kinds or (type(value) is tuple and all(type(x) in kinds for x in value)):
         with suppress(ValueError):  # too many digits

@@ -28,7 +28,7 @@ MAKE_TYPES = (MAKE_CLASS, MAKE_ENUM)
 """The functions that rebuild a class. Their last argument but one is its id."""
 
 SUBMODULES = "_cloudpickle_submodules"
-"""In the state of a function."""
+"""The key of the imported submodules in the state of a function."""
 
 _CLASSES, _IDS = "_DYNAMIC_CLASS_TRACKER_BY_ID", "_DYNAMIC_CLASS_TRACKER_BY_CLASS"
 _ALL = (

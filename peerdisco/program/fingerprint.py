@@ -49,7 +49,7 @@ _OF_CLASSES = INCIDENTAL | {
     *("__slotnames__", "__classdictcell__"),
     *("__annotations__", "__annotations_cache__", "__annotate__"),
 }
-"""Some appear when a class is used. Its annotations count by their values."""
+"""Attributes of classes that do not count; some appear on use. Annotations count by value."""
 _OF_MODULES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),

@@ -19,7 +19,7 @@ from peerdisco.program.modules import OURS, inner_imports, installed_among, own_
 from peerdisco.program.pickling import Contents
 
 Imports = dict[str, Need]
-"""By the dotted names of modules."""
+"""How much each module is needed, by its dotted name."""
 
 ALWAYS_THERE = frozenset({*sys.stdlib_module_names, *OURS, "__main__", "cloudpickle", "disco"})
 
@@ -50,7 +50,7 @@ def named_imports(found: Mapping[str, bool]) -> Imports:
 
 
 def merged(*parts: Imports) -> Imports:
-    """All of these, each with its highest need."""
+    """The union of imports, each with its highest need."""
     pairs = (pair for part in parts for pair in part.items())
     return dict(sorted(pairs, key=lambda pair: pair[1]))
 

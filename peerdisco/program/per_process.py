@@ -129,7 +129,7 @@ class PerProcess:
 
     @property
     def method(self) -> Any:
-        """The `__call__` that its class defines; None if there is none, or `kind` is no class."""
+        """The `__call__` that the class defines; None if there is none, or `kind` is no class."""
         bases = self._kind.__mro__ if isinstance(self._kind, type) else ()
         return next((vars(one)["__call__"] for one in bases if "__call__" in vars(one)), None)
 
@@ -214,7 +214,7 @@ class Objects:
     @classmethod
     @contextmanager
     def restored(cls) -> Iterator[None]:
-        """For a task in a process that then goes on with something else."""
+        """Put the current objects back after a task, in a process that does other work too."""
         before = cls.current
         try:
             yield

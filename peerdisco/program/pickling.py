@@ -134,7 +134,7 @@ class Contents:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """Unpickling it calls the function."""
+    """An object whose unpickling calls the function."""
 
     function: Callable[..., Any]
     arguments: tuple[Any, ...]
@@ -243,7 +243,7 @@ def shared_generators() -> Iterator[tuple[object, str, str]]:
 
 
 def is_dispatcher(value: object) -> bool:
-    """Whether it is a function that `functools.singledispatch` has made."""
+    """Whether a value is a function that `functools.singledispatch` has made."""
     return isinstance(value, FunctionType) and value.__code__ is _DISPATCHER
 
 

@@ -51,7 +51,7 @@ WHOLE = ""
 DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
 
 Versions = dict[str, dict[str, bytes]]
-"""By the label of a module (`Namespaces`) or the id of a class, and then by name."""
+"""The versions of variables, by the label of a module or the id of a class, and then by name."""
 
 _ATOMS = frozenset({int, float, bool, complex, type(None), str, bytes})
 _INCIDENTAL = frozenset(
@@ -187,7 +187,6 @@ class Survey:
         return self._hash.digest(VERSION_BYTES)
 
     def write(self, data: Any) -> None:
-        """For the pickler."""
         self._hash.update(data if type(data) is bytes else memoryview(data).cast("B"))
 
     def _add_buffer(self, buffer: Any) -> None:
@@ -263,7 +262,7 @@ def code_digest(code: CodeType) -> bytes:
 
 
 def has_data(value: object) -> bool:
-    """Whether it is a function with a closure or with defaults."""
+    """Whether a value is a function with a closure or with defaults."""
     return isinstance(value, FunctionType) and any(
         (value.__closure__, value.__defaults__, value.__kwdefaults__)
     )
@@ -283,7 +282,7 @@ def _is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
 
 
 def has_identity(kind: type) -> bool:
-    """Whether its objects are data that a function could tell from equal copies."""
+    """Whether the objects of a class are data that a function could tell from equal copies."""
     if issubclass(kind, DEFINITIONS):
         return False
     if isinstance(method := kind.__hash__, FunctionType):  # such an object may still be mutable

@@ -18,7 +18,7 @@ from peerdisco.spec.call_warnings import CALL_WARNS, CallWarning
 from peerdisco.worker.messages import escape_surrogates
 
 TASK_WARNINGS_MAX = 20
-"""Further ones of a task are only printed."""
+"""The most warnings that one task reports; further ones are only printed."""
 
 
 class _Current:
@@ -29,7 +29,7 @@ class _Current:
 
 @contextmanager
 def reported_in(reported: dict[str, None]) -> Iterator[None]:
-    """Within this, warnings are added there, if the process has called `intercept`."""
+    """Add the block's warnings to `reported`, if the process has called `intercept`."""
     _Current.reported = reported
     try:
         yield
@@ -66,7 +66,7 @@ def _described(message: str, category: type[Warning], file: str, line: int) -> C
 
 
 def _report(reported: dict[str, None], warning: CallWarning) -> bool:
-    """False if there are too many."""
+    """Add a warning to those that are reported; False if there are too many."""
     text = escape_surrogates(warning.text())
     if text not in reported:
         if len(reported) >= TASK_WARNINGS_MAX:

@@ -46,7 +46,7 @@ _HIDDEN = (*_OURS, f"{Path(cloudpickle.__file__).parent}{os.sep}")
 """Files whose frames are omitted from tracebacks."""
 _LIBRARY = sysconfig.get_paths()["stdlib"]
 _INSTALLED = sysconfig.get_paths()["purelib"]
-"""Without a virtual environment this may be within `_LIBRARY`."""
+"""The folder of installed packages; without a virtual environment it may be within `_LIBRARY`."""
 
 
 def explain(
@@ -96,7 +96,7 @@ def explain(
 
 
 def add_note(error: BaseException, note: str) -> None:
-    """As the method does, but once: the same exception may have been raised before."""
+    """Add a note unless it is there: the same exception may have been raised before."""
     notes = vars(error).setdefault("__notes__", [])  # its class may be frozen
     if isinstance(notes, list) and note not in notes:
         notes.append(note)

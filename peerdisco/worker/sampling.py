@@ -22,7 +22,7 @@ from peerdisco.worker.tasks import Task
 READ_SHARE = 1 / 64
 """How much of an input is read at least, unless the sample is full."""
 KEYS_MIN = 256
-"""Fewer do not show whether keys drift."""
+"""The fewest sampled keys that show whether keys drift."""
 STRIDE_MAX = 32
 """The largest step between the entries that are mapped of a long input."""
 ENTRIES_PER_STEP = 64

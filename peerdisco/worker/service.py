@@ -238,7 +238,7 @@ class _Attempt:
 
     @property
     def lasting(self) -> Lasting | None:
-        """What its process would keep of it."""
+        """What the process would keep of the attempt for the next task."""
         return Lasting.after(self._request, self._loaded) if self._loaded else None
 
     @property

@@ -140,7 +140,7 @@ class Task:
 
     @cached_property
     def parts(self) -> Parts | None:
-        """Takes its records if they are the job's output."""
+        """The writer of the task's records, if they are the job's output."""
         if not (self._options.output and self._assignment.final) or self._assignment.sample_keys:
             return None
         return Parts(self._request, self._options, self._files, self._warn)

@@ -109,7 +109,7 @@ def _kind(value: Any) -> str:
 
 
 def _is_missing(value: Any) -> bool:
-    """Whether it is None, or one of the values that stand for it in pandas."""
+    """Whether a value is None, or one of those that stand for it in pandas."""
     if isinstance(value, float):
         return value != value
     return value is None or type(value).__name__ in ("NAType", "NaTType")

@@ -24,9 +24,9 @@ from peerdisco.spec.column_orders import ORDERS_MAX, order_of
 from peerdisco.spec.limits import check_outputs
 
 PART_BYTES = 1 << 17
-"""Tables are buffered until each partition would get about this many bytes..."""
+"""Tables are buffered until each partition would get about this many bytes."""
 GATHERED_BYTES_MAX = 64 << 20
-"""...but not more than this."""
+"""The most bytes of tables that are buffered, however many partitions there are."""
 TABLE_BYTES = 1 << 12
 """The memory overhead of a table."""
 SHAPES_MAX = 32

@@ -15,7 +15,7 @@ from peerdisco.dataflow.record_stream import Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 
 STORED_BYTES = 4 << 20
-"""The stored size of a part..."""
+"""The stored size of a part."""
 PARTS_MAX = 128
 """Parts get larger rather than exceed this number, unless memory needs more of them."""
 HELD_SHARE = 3 / 4

@@ -42,7 +42,7 @@ _PLAIN_TYPES = frozenset(
 )
 _PLAIN_METADATA = (None, {NULLABLE: b""})
 _LOSSY = ({"decimals", "floats"}, {"text", "bytes"})
-"""Arrow would join these by converting the first to the second."""
+"""Pairs of types that Arrow would join by converting the first to the second."""
 
 
 def as_table(data: Any) -> Any:

@@ -144,7 +144,7 @@ _PART = re.compile(r"(?:lines|records) (?P<first>\d+) to \d+ of (?P<file>.*)", r
 
 
 def origin_of(name: str) -> tuple[str, int]:
-    """From the display name of a chunk: that of its file, and the number of lines before it."""
+    """The name of a chunk's file and the number of lines before it, from its display name."""
     part = _PART.fullmatch(name)
     return (name, 0) if part is None else (part["file"], int(part["first"]) - 1)
 

@@ -36,9 +36,9 @@ SKIPPABLE_START, SKIPPABLE_HEAD, SKIPPABLE_TABLE = 0x184D2A5C, 0x184D2A5D, 0x184
 SEEKABLE = 0x8F92EAB1
 MAGIC = struct.pack("<II", SKIPPABLE_HEAD, 8) + b"pdlines\x01"
 FRAME_BYTES = 1 << 20
-"""A frame ends with the first line that reaches this..."""
+"""A frame ends with the first line that reaches this size."""
 FRAME_BYTES_MAX = 1 << 30
-"""...and no line, so no frame, is longer than this."""
+"""The longest line, and so the largest frame."""
 FRAMES_MAX = 1 << 22
 START_BYTES_MAX = NOTE_BYTES_MAX
 
@@ -155,7 +155,7 @@ class LinesFile(io.RawIOBase):
 
     @property
     def beginning(self) -> bytes:
-        """As given to LinesWriter; empty if the header is repeated in the text."""
+        """The beginning that LinesWriter was given; empty if the header is repeated in the text."""
         return b"" if self._header else self._frames.beginning
 
     def readable(self) -> bool:

@@ -190,7 +190,7 @@ def _set_attributes(value: Any, state: dict[str, Any]) -> None:
 
 
 def _holder(kind: Any, attribute: str) -> Constructor:
-    """For wrapper classes whose whole state is one attribute."""
+    """The constructor of a wrapper class whose whole state is one attribute."""
 
     def fill(value: Any, state: dict[str, Any]) -> None:
         vars(value)[attribute] = state[attribute]

@@ -128,7 +128,7 @@ def _copy_state(blank: Any, made: Any, state: dict[str, Any]) -> None:
 def _as_twin(
     kind: Any, make: Callable[[dict[str, Any]], Any], call: Callable[..., Any] | None = None
 ) -> Constructor:
-    """For objects that have nothing but attributes."""
+    """The constructor of objects that have nothing but attributes."""
 
     def fill(blank: Any, state: dict[str, Any]) -> None:
         vars(blank).update(vars(make(state)))

@@ -47,5 +47,5 @@ class Placeholder:
 
     @property
     def name(self) -> str:
-        """What its class or function is called."""
+        """The name of its class or function."""
         return str(getattr(self.factory, "__name__", self.factory))

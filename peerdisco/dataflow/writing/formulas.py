@@ -38,7 +38,7 @@ class Formulas:
         return cell
 
     def warning(self) -> str:
-        """About those that were written as they are; empty if there are none."""
+        """The warning about cells that were written as they are; empty if there are none."""
         if not self._count:
             return ""
         return (

@@ -14,7 +14,7 @@ from peerdisco.dataflow.columns.tables import joined, pa
 NO_KEYS = "peerdisco: no keys"
 """Parquet has no dictionaries without keys, so they have this one until others are known."""
 INTEGER_DIGITS = 20
-"""For integers that are not at hand."""
+"""The digits that are allowed for integers whose values are not at hand."""
 
 
 def widened(tables: Sequence[Any]) -> Any:

@@ -79,7 +79,7 @@ from peerdisco_common.urls import FILE
 COUNT_MAX = (1 << 63) - 1
 
 DAMAGE_BYTES = 4 * READ_BYTES
-"""More than decompression reads ahead."""
+"""Added to the size of a damaged text; it is more than decompression reads ahead."""
 
 TINY_BYTES = 16 << 10
 """Unlisted outputs of this average size are read as one: errors do not name them anyway."""

@@ -15,7 +15,7 @@ class Gauge:
 
     @property
     def share(self) -> float:
-        """Up to 1, with the block that is read ahead; 0 if it is unknown."""
+        """The share that was read, with the block that is read ahead; 0 if it is unknown."""
         try:
             return min(1.0, self._position() / self._size) if self._size else 0.0
         except (OSError, ValueError):  # a reader may have closed the file

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 HELD_BYTES_MAX = 4 << 20
 """A larger output is not held in memory: it is read once for its check, and again for its use."""
 AHEAD_BYTES = 256 << 10
-"""Smaller outputs are read together with those after them."""
+"""Outputs below this size are read together with those after them."""
 
 Ask = Callable[[ExtentWanted], Extent]
 """Waits for the node's response."""

@@ -21,7 +21,7 @@ from peerdisco.worker.items.snapshot import restored
 SUBCLASS, NEW, INIT = "__init_subclass__", "__new__", "__init__"
 
 _Hooks = dict[tuple[type, str], Any]
-"""By their class and name."""
+"""Hooks by their class and name."""
 
 
 class ClassHooks:

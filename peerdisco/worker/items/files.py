@@ -30,7 +30,7 @@ def files_below(root: Path, directory: str) -> set[str]:
 
 
 def left_warning(path: str) -> str:
-    """For a file that items have written, and not removed."""
+    """The warning about a file that items have written, and not removed."""
     return (
         f"{FILES_LEFT}, such as {path!r:.200}. That is a temporary directory on a node, so they "
         "are lost: return their content, or write to an absolute path on a shared file system"
@@ -38,7 +38,7 @@ def left_warning(path: str) -> str:
 
 
 def missing_note(node: str) -> str:
-    """For a FileNotFoundError of the user's code."""
+    """The note for a FileNotFoundError of the user's code."""
     return (
         f"This ran on node {node}, in a temporary directory and not in your program's. To read a "
         "file there, use an absolute path that all nodes have, as on a shared file system; or "

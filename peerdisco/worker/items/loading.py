@@ -67,7 +67,7 @@ SLOW_COPYING = (
 
 @dataclass(slots=True, eq=False)
 class _Loaded(Loaded):
-    """With the assignments of the parcels in it.
+    """A loaded parcel, with the assignments of the parcels in it.
 
     Attributes:
         stamp: The stamp of the `Variables` when all its assignments were last made.

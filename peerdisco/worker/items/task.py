@@ -44,16 +44,16 @@ from peerdisco.worker.tasks import Task
 
 STEP_ITEMS_MAX = 1 << 15
 STEP_S = 0.25
-"""After this the task pauses, so that its progress can be reported."""
+"""How long the task runs before it pauses, so that its progress can be reported."""
 
 RESULTS_BYTES_MAX = 16 << 20
-"""With more, a task begins no further item: clients read the results of a batch at once."""
+"""A task with more results begins no further item: clients read those of a batch at once."""
 
 RETRIES = 5
 """How often an item is retried if the job has `retry_on` but no `retries`."""
 
 RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
-"""Before the retries of an item; the last one repeats."""
+"""The pauses before the retries of an item; the last one repeats."""
 
 
 class Clock(NamedTuple):

@@ -49,7 +49,7 @@ Assignments = dict[Place, Assignment]
 
 @dataclass(slots=True)
 class _Holder:
-    """By the names of its variables.
+    """The state of a module's or a class's variables, each by its name.
 
     Attributes:
         assigned, initial: The version and the value, as last assigned and after the initializer.

@@ -34,7 +34,7 @@ class Descriptors(NamedTuple):
     status: int
 
     def close(self) -> None:
-        """Close them in this process."""
+        """Close the descriptors in this process."""
         for descriptor in self:
             os.close(descriptor)
 

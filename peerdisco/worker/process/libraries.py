@@ -68,7 +68,7 @@ _NAMES = re.compile(
 _WORDS = re.compile(rb"\x8c.([A-Za-z_]\w*)[\w.]*\x94", re.DOTALL)
 
 Versions = dict[str, tuple[int, ...]]
-"""By the path of a file or folder, numbers that change with it."""
+"""Numbers that change with a file or folder, by its path."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ def _runs_other_code(data: bytes) -> bool:
 
 
 def _is_code(path: Path) -> bool:
-    """Whether it is a module or a package. The node's working directory has other things, too."""
+    """Whether a path is a module or a package. The working directory has other files too."""
     if not path.is_dir():
         return path.suffix in (".py", ".pyc", ".so")
     return path.parent.name.endswith("-packages") or any(path.glob("*.py"))

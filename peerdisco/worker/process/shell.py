@@ -117,7 +117,7 @@ class Shell:
         return {name: value for name, value in found.items() if value is not None}
 
     def _wait(self, process: subprocess.Popen[bytes], stdout: bytearray, stderr: bytearray) -> str:
-        """Collect its output until it ends; or return why it must be stopped."""
+        """Collect a command's output until it ends; or return why it must be stopped."""
         assert process.stdin
         assert process.stdout
         assert process.stderr

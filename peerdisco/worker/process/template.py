@@ -102,7 +102,7 @@ def _preload_imports(functions: Iterable[FunctionType]) -> None:
 
 
 def import_all(modules: Iterable[str]) -> None:
-    """Import those that can be imported."""
+    """Import the modules that can be imported."""
     for name in dict.fromkeys(modules):
         try:
             importlib.import_module(name)

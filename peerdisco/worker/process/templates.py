@@ -37,7 +37,7 @@ KEPT_S = 300.0
 
 @dataclass(frozen=True, slots=True)
 class _Template:
-    """A template as its parent has it.
+    """A template process as its parent sees it.
 
     Attributes:
         versions: For a library template, a nameless file to which it writes what it has loaded.
@@ -109,7 +109,7 @@ class Templates:
         return {*of_jobs, *self._kept.values()}
 
     def close(self) -> None:
-        """For a new child, which must hold no end of another's socket."""
+        """Close the sockets in a new child, which must hold no end of another's."""
         for template in self._all():
             template.close()
 
@@ -158,7 +158,7 @@ class Templates:
 
 
 def _nameless_file(root: Path) -> int:
-    """In memory if possible, since the disk may be full; conda's Python cannot do that."""
+    """Open a file in memory if possible, since the disk may be full; conda's Python cannot."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create("versions")
     with tempfile.TemporaryFile(dir=root, prefix="versions-") as file:
