@@ -81,7 +81,7 @@ class PairKeys:
         return list(zip(keys, weights, strict=True))
 
 
-class Sample:
+class KeySample:
     """Some keys, each weighted by the number of records that it stands for.
 
     Attributes:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from peerdisco.dataflow import formats
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.texts import compression
-from peerdisco.dataflow.texts.csv_rows import Table
+from peerdisco.dataflow.texts.csv_rows import TableParser
 from peerdisco.dataflow.texts.decoding import utf8
 from peerdisco.dataflow.texts.streams import joined, peek
 from peerdisco.dataflow.values import display
@@ -100,7 +100,7 @@ def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
 
 
 def _csv_rows(name: str, lines: Sequence[str]) -> tuple[list[str], list[list[Any]]]:
-    table = Table(name, lines, None)
+    table = TableParser(name, lines, None)
     if not table.begin(0, None):
         return [], []
     header, *rows = islice(table.rows(), ROWS_MAX + 2)

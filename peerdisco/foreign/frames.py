@@ -23,7 +23,7 @@ _HEAD = re.compile(rb"([^ \n]{1,10}) ([0-9]{1,10}) ")
 _HEAD_BYTES_MAX = NAME_BYTES_MAX + LENGTH_DIGITS_MAX + 2
 
 
-class Frame(NamedTuple):
+class WorkerFrame(NamedTuple):
     """One message.
 
     Attributes:
@@ -65,7 +65,7 @@ class FrameReader:
         """Buffer received bytes."""
         self._data += data
 
-    def next(self) -> Frame | None:
+    def next(self) -> WorkerFrame | None:
         """The next frame, once it is complete. Raises BadFrame."""
         if self._head is None:
             self._head = self._read_head()
@@ -82,7 +82,7 @@ class FrameReader:
         del self._data[: size + 1]
         self._head = None
         self.count += 1
-        return Frame(self.count, name, payload)
+        return WorkerFrame(self.count, name, payload)
 
     def rest(self) -> bytes:
         """The buffered bytes that have not been parsed."""
@@ -111,7 +111,7 @@ class FrameReader:
         return BadFrame(f"frame {self.count + 1} of the worker is invalid: {reason}; got {shown!r}")
 
 
-def text_of(frame: Frame) -> Any:
+def text_of(frame: WorkerFrame) -> Any:
     """Like `payload_of`, for human-readable text: allows any encoding and control characters."""
     try:
         value = json.loads(frame.payload.decode(errors="surrogateescape"), strict=False)
@@ -125,7 +125,7 @@ def text_of(frame: Frame) -> Any:
         return value.encode(errors="backslashreplace").decode()
 
 
-def payload_of(frame: Frame) -> Any:
+def payload_of(frame: WorkerFrame) -> Any:
     """The payload of a frame as a value. Raises ValueError."""
     try:
         return msgspec.json.decode(frame.payload)

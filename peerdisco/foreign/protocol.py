@@ -1,7 +1,7 @@
 """The node's side of a conversation with a worker: frames in, responses out. Pure.
 
 Each request has one response, in order, except those that end the conversation. The response to an
-INPUT with nothing to report is withheld until there is something: `Inputs` may grow while the
+INPUT with nothing to report is withheld until there is something: `WorkerInputs` may grow while the
 worker runs.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from peerdisco.foreign.frames import Frame, encode_frame, payload_of, text_of
+from peerdisco.foreign.frames import WorkerFrame, encode_frame, payload_of, text_of
 from peerdisco.spec.limits import OverLimit, check_label, check_outputs
 
 VERSION = "1.1"
@@ -50,7 +50,7 @@ class ForeignInput:
 
 
 @dataclass(slots=True)
-class Inputs:
+class WorkerInputs:
     """The inputs of a task.
 
     Attributes:
@@ -91,7 +91,7 @@ class Conversation:
     def __init__(
         self,
         task: Mapping[str, object],
-        inputs: Inputs,
+        inputs: WorkerInputs,
         report: Callable[[str], object],
         add_output: Callable[[ForeignOutput], object],
     ) -> None:
@@ -115,12 +115,12 @@ class Conversation:
         """Whether a response is withheld."""
         return self._waiting is not None
 
-    def respond(self, frame: Frame) -> bytes:
+    def respond(self, frame: WorkerFrame) -> bytes:
         """The response to a frame; empty when there is none, or none yet.
 
         Raises WorkerError and WorkerFatal.
         """
-        handlers: dict[str, Callable[[Frame, Any], bytes]] = {
+        handlers: dict[str, Callable[[WorkerFrame, Any], bytes]] = {
             "WORKER": self._on_worker,
             "TASK": self._on_task,
             "INPUT": self._on_input,
@@ -143,7 +143,7 @@ class Conversation:
             raise _invalid(frame, '"a string"')
         return handler(frame, payload)
 
-    def delay_s(self, frame: Frame, now: float) -> float:
+    def delay_s(self, frame: WorkerFrame, now: float) -> float:
         """The delay of the response to a frame that arrives now. Raises WorkerFatal for a flood."""
         if frame.name != "MSG":
             return 0.0
@@ -166,7 +166,7 @@ class Conversation:
         """The withheld response, if there is something to report now."""
         return b"" if self._waiting is None else self._respond_with_inputs(self._waiting)
 
-    def _on_worker(self, frame: Frame, payload: Any) -> bytes:
+    def _on_worker(self, frame: WorkerFrame, payload: Any) -> bytes:
         given = payload if isinstance(payload, dict) else {}
         if "version" not in given:
             raise _fatal(frame, "No worker version received")
@@ -177,11 +177,11 @@ class Conversation:
         self.pid = given["pid"]
         return _OK
 
-    def _on_task(self, frame: Frame, payload: Any) -> bytes:
+    def _on_task(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame, payload
         return encode_frame("TASK", self._task)
 
-    def _on_input(self, frame: Frame, payload: Any) -> bytes:
+    def _on_input(self, frame: WorkerFrame, payload: Any) -> bytes:
         match payload:
             case "":
                 return self._respond_with_inputs(set())
@@ -213,7 +213,7 @@ class Conversation:
         replicas = enumerate(known[id_].urls if id_ < len(known) else ())
         return sorted(replicas, key=lambda one: self._failed.get((id_, one[0]), 0))
 
-    def _on_input_error(self, frame: Frame, payload: Any) -> bytes:
+    def _on_input_error(self, frame: WorkerFrame, payload: Any) -> bytes:
         match payload:
             case [id_, [*failed]] if all(map(_is_natural, [id_, *failed])):
                 self._failed.update({(id_, replica): frame.number for replica in failed})
@@ -221,12 +221,12 @@ class Conversation:
                 return encode_frame("RETRY", others) if others else encode_frame("FAIL")
         raise _invalid(frame, "[0,[0]]: the id of an input, and those of its replicas that failed")
 
-    def _on_message(self, frame: Frame, payload: Any) -> bytes:
+    def _on_message(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame
         self._report(payload)
         return _OK
 
-    def _on_output(self, frame: Frame, payload: Any) -> bytes:
+    def _on_output(self, frame: WorkerFrame, payload: Any) -> bytes:
         match payload:
             case [int(label), str(location), int(size)] if location and not isinstance(label, bool):
                 self._outputs += 1
@@ -243,16 +243,16 @@ class Conversation:
                 return _OK
         raise _invalid(frame, '[0,"path",123]: label, location and size')
 
-    def _on_done(self, frame: Frame, payload: Any) -> bytes:
+    def _on_done(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame, payload
         self.done = True
         return b""
 
-    def _on_error(self, frame: Frame, payload: Any) -> bytes:
+    def _on_error(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame
         raise WorkerError(_shortened(payload))
 
-    def _on_fatal(self, frame: Frame, payload: Any) -> bytes:
+    def _on_fatal(self, frame: WorkerFrame, payload: Any) -> bytes:
         del frame
         raise WorkerFatal(_shortened(payload))
 
@@ -272,11 +272,11 @@ def _is_natural(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and value >= 0
 
 
-def _fatal(frame: Frame, reason: str) -> WorkerFatal:
+def _fatal(frame: WorkerFrame, reason: str) -> WorkerFatal:
     shown = frame.payload[:SHOWN_CHARACTERS].decode(errors="backslashreplace")
     named = f"frame {frame.number} of the worker ({frame.name})"
     return WorkerFatal(f"{named} is invalid: {reason}; got {shown}")
 
 
-def _invalid(frame: Frame, expected: str) -> WorkerFatal:
+def _invalid(frame: WorkerFrame, expected: str) -> WorkerFatal:
     return _fatal(frame, f"Invalid message body: the payload must be {expected}")

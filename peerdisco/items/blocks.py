@@ -85,7 +85,7 @@ Store = Callable[[Sequence[Part]], str]
 """Makes a blob of these bytes, which are valid only until it returns; its URL."""
 
 
-class Setup(NamedTuple):
+class ItemSetup(NamedTuple):
     """What a pack has for all items, as a plain tuple under the name `items`.
 
     Attributes:
@@ -180,7 +180,7 @@ def located(place: int) -> tuple[int, int]:
     return divmod(place, jobpack.BLOCK_ITEMS_MAX)
 
 
-class Content(NamedTuple):
+class BlockContent(NamedTuple):
     """What is in a block: its parcels, and each group's number of items and pickle."""
 
     table: Table
@@ -188,7 +188,7 @@ class Content(NamedTuple):
     plan: Plan | None = None
 
     @classmethod
-    def of(cls, data: bytes, loads: Callable[[bytes], Any] = pickle.loads) -> Content:
+    def of(cls, data: bytes, loads: Callable[[bytes], Any] = pickle.loads) -> BlockContent:
         """Decode a block's bytes; by default as a worker. Raises ZstdError if they are damaged."""
         table, groups, *plan = loads(zstandard.decompress(data))
         return cls(table, groups, Plan(*plan) if plan else None)
@@ -323,10 +323,10 @@ class BlockMaker:
         return jobpack.build(spec, {**options, "items": tuple(setup)}, imports=imports)
 
     @property
-    def setup(self) -> Setup:
+    def setup(self) -> ItemSetup:
         """What all items of the job need."""
         retries = self.values.get("retries")
-        return Setup(self._function, self._preparation, self._common, retries, self._named)
+        return ItemSetup(self._function, self._preparation, self._common, retries, self._named)
 
     def _for_all(self, taken: Taken | None) -> Reference | None:
         if taken is None:
@@ -430,7 +430,7 @@ class BlockMaker:
             small = (one for one in self._table.values() if isinstance(one, bytes))
             self._named = b"".join(small)[:NAMED_BYTES_MAX]
         urls = tuple(dict.fromkeys(one for one in places if isinstance(one, str)))
-        data = Content(self._table, self._groups).encoded()
+        data = BlockContent(self._table, self._groups).encoded()
         count = sum(count for count, _ in self._groups)
         if len(data) < BLOCK_LOGGED_BYTES_MAX and self._logged_bytes < LOGGED_BYTES_MAX:
             self._logged_bytes += len(data)

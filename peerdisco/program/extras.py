@@ -20,7 +20,14 @@ from typing import Any, TypeVar
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.bytecode import code_names
 from peerdisco.program.modules import imported_modules, own_names
-from peerdisco.program.pickling import Call, Contents, dumps, is_dispatcher, is_picklable, pickled
+from peerdisco.program.pickling import (
+    CallOnLoad,
+    Contents,
+    dumps,
+    is_dispatcher,
+    is_picklable,
+    pickled,
+)
 
 T = TypeVar("T")
 
@@ -72,7 +79,7 @@ def dumped_with_extras(
             *_registrations(definitions),
             *sent,
             # Setting its bases makes a class the last of their subclasses.
-            *(Call(setattr, (one, "__bases__", one.__bases__)) for one in sent),
+            *(CallOnLoad(setattr, (one, "__bases__", one.__bases__)) for one in sent),
         ]
         if wanted == extras:
             break
@@ -144,14 +151,16 @@ def own_subclasses(contents: Contents) -> list[type]:
     return list(order.static_order())
 
 
-def _registrations(definitions: Iterable[Any]) -> Iterator[Call]:
+def _registrations(definitions: Iterable[Any]) -> Iterator[CallOnLoad]:
     """Calls that register the program's functions with the libraries' dispatchers among these."""
     own = own_names()
     for dispatcher in definitions:
         if is_dispatcher(dispatcher) and dispatcher.__module__ not in own:
             for kind, function in dispatcher.registry.items():
                 if getattr(function, "__module__", "") in own:
-                    yield Call(call, (Call(getattr, (dispatcher, "register")), kind, function))
+                    yield CallOnLoad(
+                        call, (CallOnLoad(getattr, (dispatcher, "register")), kind, function)
+                    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -133,7 +133,7 @@ class Contents:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class CallOnLoad:
     """An object whose unpickling calls the function."""
 
     function: Callable[..., Any]
@@ -298,7 +298,7 @@ def _with_cache(by_value: tuple[str, ...], function: Any) -> str | tuple[Any, tu
     if is_named:
         return name
     given = function.cache_parameters()
-    decorator = Call(lru_cache, (given["maxsize"], given["typed"]))
+    decorator = CallOnLoad(lru_cache, (given["maxsize"], given["typed"]))
     return operator.call, (decorator, function.__wrapped__)
 
 

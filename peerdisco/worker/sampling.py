@@ -11,7 +11,7 @@ from typing import Any
 
 from peerdisco.dataflow.collect import RunCollector, columns, entry_bytes
 from peerdisco.dataflow.columns import EitherCollector, ManyRecords
-from peerdisco.dataflow.ranges import KeyKind, PairKeys, Sample
+from peerdisco.dataflow.ranges import KeyKind, KeySample, PairKeys
 from peerdisco.dataflow.segments import Segment
 from peerdisco.dataflow.snapshot_records import take_chunk
 from peerdisco.functions import task as current
@@ -31,7 +31,7 @@ ENTRIES_PER_STEP = 64
 class SamplingTask(Task):
     """A map that writes a sample of its keys, or the reduce that makes ranges of all samples."""
 
-    _sample: Sample | None = None
+    _sample: KeySample | None = None
 
     def _map(self) -> Generator[None, None, list[Segment]]:
         scale = 1.0
@@ -81,7 +81,7 @@ class SamplingTask(Task):
     def _take(self, records: Iterator[Any], weight: int) -> Iterator[None]:
         while chunk := take_chunk(records, self.chunk_records, self.copier.value):
             if self._sample is None:
-                self._sample = Sample(_kind_of(chunk), self._assignment.sample_keys)
+                self._sample = KeySample(_kind_of(chunk), self._assignment.sample_keys)
             self._sample.add(chunk, weight)
             if isinstance(self._sample.kind, PairKeys):
                 self._pace(entry_bytes(*columns(chunk)))
@@ -91,12 +91,12 @@ class SamplingTask(Task):
         if self.entries.are_tables():
             from peerdisco.dataflow.columns.ranges import WEIGHT, TableKeys
 
-            sample = Sample(TableKeys(), 0)
+            sample = KeySample(TableKeys(), 0)
             for one in self.entries.tables():
                 sample.extend(one.table.select(one.keys), one.table[WEIGHT].to_pylist())
                 yield
         else:
-            sample = Sample(PairKeys(), 0)
+            sample = KeySample(PairKeys(), 0)
             for keys, weights, _ in self.entries.batches():
                 sample.extend(keys, weights)
                 self._ticks.add(len(keys))

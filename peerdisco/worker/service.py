@@ -21,7 +21,7 @@ from peerdisco.worker.failure import explain, note_missing_module
 from peerdisco.worker.inputs.input_streams import Ask, InputStreams
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.files import Listing
-from peerdisco.worker.items.task import Clock, ItemsTask
+from peerdisco.worker.items.task import ItemsTask, TaskClock
 from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
@@ -172,7 +172,7 @@ class Service:
     def _task_for(self, request: RunTask, functions: Functions, files: Files) -> Task:
         if request.assignment.batch is not None:
             return ItemsTask(
-                request, functions, files, Clock(self._clock, self._sleep), self._listing
+                request, functions, files, TaskClock(self._clock, self._sleep), self._listing
             )
         return task_for(request, functions, files, self._foreign)
 

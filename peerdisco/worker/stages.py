@@ -187,13 +187,13 @@ class StageTask(Task):
             raise BadRecord(
                 f"add takes a key and a value, or peerdisco.Columns(table, keys=[...]); got {given}"
             )
-        from peerdisco.dataflow.columns.collect import Target
+        from peerdisco.dataflow.columns.collect import RowTarget
 
         if self._tables is None:
             if self.records_out or self._added:
                 raise BadRecord(f"{EITHER}; got {table!r} after pairs")
             self._tables = self._table_collector()
-        self._tables.aim(Target(partitions, label))
+        self._tables.aim(RowTarget(partitions, label))
         self._tables.add(self.named.named([table]))
         self.records_out += len(table)
 

@@ -403,9 +403,9 @@ class Task:
     ) -> TableCollector | TableParts:
         if self._direct is not None:
             return TableParts(self._direct, self._categories.widened)
-        from peerdisco.dataflow.columns.collect import TableCollector, Target
+        from peerdisco.dataflow.columns.collect import RowTarget, TableCollector
 
-        target = Target(partitions, label, bounds=bounds)
+        target = RowTarget(partitions, label, bounds=bounds)
         memory = self._request.memory_bytes_max
         collector = TableCollector(self._segments(), memory, target, self._categories)
         self._orders = collector.orders

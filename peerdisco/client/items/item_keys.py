@@ -17,7 +17,7 @@ from typing import Any
 from blake3 import blake3
 
 from peerdisco.client.items.stand_ins import Built, Named, StandIns
-from peerdisco.items.blocks import Content, Setup
+from peerdisco.items.blocks import BlockContent, ItemSetup
 from peerdisco.items.parcels import KEY_BYTES, VALUE, Loaded, Reference, Role, Table, trailer_of
 from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN
 from peerdisco.program.value_hash import Parts, ValueHash, encoded
@@ -66,9 +66,9 @@ class ItemKeys:
         self._function: Reference | None = None
         self._cache: _Cache = {}
 
-    def of_block(self, data: bytes, setup: Setup) -> list[bytes | None]:
+    def of_block(self, data: bytes, setup: ItemSetup) -> list[bytes | None]:
         """The key of each item; None if it has none. Raises what `read` raises, and ZstdError."""
-        content = Content.of(data, self.plain)
+        content = BlockContent.of(data, self.plain)
         self._table, self._function = setup.table | content.table, setup.function
         self._cache = {at: one for at, one in self._cache.items() if at[0] in self._table}
         try:

@@ -18,7 +18,15 @@ from typing import Any, NamedTuple, Protocol
 
 from peerdisco import jobpack
 from peerdisco.client.items.item_keys import ItemKeys, Read
-from peerdisco.items.blocks import LOGGED_BYTES_MAX, RUN, Content, Plan, Setup, Store, located
+from peerdisco.items.blocks import (
+    LOGGED_BYTES_MAX,
+    RUN,
+    BlockContent,
+    ItemSetup,
+    Plan,
+    Store,
+    located,
+)
 from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block
 
 PIECE_BLOBS = 256
@@ -88,14 +96,16 @@ class Resumption:
         self._sizes: list[int] = []
         parsed = jobpack.parse(pack)
         options = self._item_keys.plain(jobpack.payload(pack, parsed).functions)
-        self._keys, self._places = self._items(parsed.spec.blocks or (), Setup(*options["items"]))
+        self._keys, self._places = self._items(
+            parsed.spec.blocks or (), ItemSetup(*options["items"])
+        )
         for batch in done:
             self._add(batch)
 
     def plan(
         self,
         blocks: Sequence[Block],
-        setup: Setup,
+        setup: ItemSetup,
         store: Store,
         keep: Callable[[list[str]], Collection[str]],
     ) -> tuple[list[Block], Resumed]:
@@ -115,7 +125,7 @@ class Resumption:
         resumed = Resumed(taken, counts[_FAILED], counts[_UNFINISHED], counts[_NEW])
         return self._pieces(blocks, places, store) if taken else list(blocks), resumed
 
-    def _items(self, blocks: Sequence[Block], setup: Setup) -> tuple[list[Any], list[int]]:
+    def _items(self, blocks: Sequence[Block], setup: ItemSetup) -> tuple[list[Any], list[int]]:
         """The key of each item, and the value that its job was to take over for it."""
         keys: list[bytes | None] = []
         places: list[int] = []
@@ -123,7 +133,7 @@ class Resumption:
         source, found = "", list[bytes | None]()
         for block in blocks:
             data = block.data or self._read(block.url)
-            if (plan := Content.of(data, self._item_keys.plain).plan) is None:
+            if (plan := BlockContent.of(data, self._item_keys.plain).plan) is None:
                 keys += keys_of(data, setup)
                 places += [_UNFINISHED] * block.count
                 continue
@@ -194,7 +204,7 @@ class Resumption:
             source = block.url or sources[block.data]
             own = [_within(places[number], blobs) for number in numbers]
             results = [(urls[blob], self._sizes[blob]) for blob in blobs]
-            data = Content({}, [], Plan(source, skip, results, own)).encoded()
+            data = BlockContent({}, [], Plan(source, skip, results, own)).encoded()
             needs = (source, *block.values, *(url for url, _ in results))
             is_logged = len(data) < BLOCK_LOGGED_BYTES_MAX and logged < LOGGED_BYTES_MAX
             logged += len(data) * is_logged

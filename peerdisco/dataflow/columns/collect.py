@@ -36,7 +36,7 @@ _Shape = tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class RowTarget:
     """Where rows go.
 
     Attributes:
@@ -69,7 +69,7 @@ class TableCollector:
         self,
         segments: SegmentWriter,
         memory_bytes_max: int,
-        target: Target,
+        target: RowTarget,
         categories: KeyCategories | None = None,
     ) -> None:
         self._segments = segments
@@ -81,17 +81,17 @@ class TableCollector:
         self._gathered_shape: _Shape = ()
         self._frames: dict[int, list[Framed]] = {}
         self._frames_bytes = 0
-        self._shapes: dict[tuple[Target, str], list[_Shape]] = {}
-        self._without_rows: dict[tuple[Target, str], Columns] = {}
+        self._shapes: dict[tuple[RowTarget, str], list[_Shape]] = {}
+        self._without_rows: dict[tuple[RowTarget, str], Columns] = {}
         self.orders: dict[str, int] = {}
         self.aim(target)
 
-    def aim(self, target: Target) -> None:
+    def aim(self, target: RowTarget) -> None:
         """Send the rows of the following tables there. Raises OverLimit."""
         check_outputs(target.partitions)
         if self._gathered and target != self._target:
             self._cut()
-        self._target: Target = target
+        self._target: RowTarget = target
         self._gathered_max = min(
             GATHERED_BYTES_MAX, max(CHUNK_BYTES, PART_BYTES * target.partitions)
         )

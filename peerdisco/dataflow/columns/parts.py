@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from peerdisco.dataflow.columns.collect import TABLE_BYTES, TableCollector, Target
+from peerdisco.dataflow.columns.collect import TABLE_BYTES, RowTarget, TableCollector
 from peerdisco.dataflow.columns.columns import Columns
 from peerdisco.dataflow.columns.stored import encoded
 from peerdisco.dataflow.record_stream import Framed
@@ -29,7 +29,7 @@ class PartCollector(TableCollector):
         self, segments: SegmentWriter, memory_bytes_max: int, stored_bytes: int, needed: int
     ) -> None:
         count = max(needed, min(PARTS_MAX, stored_bytes // STORED_BYTES))
-        super().__init__(segments, memory_bytes_max, Target(count, salt=1))
+        super().__init__(segments, memory_bytes_max, RowTarget(count, salt=1))
         self._held: dict[int, list[Columns]] = {}
         self._held_bytes = 0
 

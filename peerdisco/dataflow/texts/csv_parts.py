@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import Dialect
-from peerdisco.dataflow.texts.csv_rows import DELIMITERS, SEPARATOR, Table, unquoted
+from peerdisco.dataflow.texts.csv_rows import DELIMITERS, SEPARATOR, TableParser, unquoted
 from peerdisco.dataflow.texts.lines import START_BYTES_MAX
 from peerdisco.dataflow.texts.streams import LongLine, blocks_of_lines
 
@@ -51,7 +51,7 @@ class Layout:
         if skip is None:
             delimiter, skip = _guessed(text, dialect)
         self._quoting = dialect.quoting
-        self._table = Table("", text, dialect.quoting)
+        self._table = TableParser("", text, dialect.quoting)
         with suppress(BadRow):  # the reader reports it
             self._table.begin(skip, delimiter)
         self._notes_end = sum(map(len, lines[: dialect.skip or 0]))
@@ -136,7 +136,7 @@ def header_of(beginning: bytes) -> tuple[bytes, bool]:
     return beginning[: layout.header_end] if has_header else b"", is_sure
 
 
-def _rows(table: Table, text: Sequence[str]) -> Iterator[tuple[list[str], int]]:
+def _rows(table: TableParser, text: Sequence[str]) -> Iterator[tuple[list[str], int]]:
     """The first whole rows that are not blank, each with the number of its last line."""
     parser = table.parser(chain(text, [""]))
     rows = ((fields, parser.line_num) for fields in parser if any(map(str.strip, fields)))
@@ -149,7 +149,7 @@ def _guessed(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
         return dialect.delimiter, 0
     first = unquoted(next(filter(str.strip, text), "")).strip("\r\n")
     own = [each for each in dict.fromkeys(first) if not each.isalnum()][:OWN_DELIMITERS_MAX]
-    table = Table("", (), dialect.quoting)
+    table = TableParser("", (), dialect.quoting)
     best, found = (0.5, 1, 0), (dialect.delimiter or ",", 0)
     for delimiter in dialect.delimiter or dict.fromkeys([*DELIMITERS, *RARE_DELIMITERS, *own]):
         table.delimiter = delimiter

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, unpacked
-from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, reads
+from peerdisco.dataflow.reader_kinds import ColumnHeader, ReaderKind, has_quoting, reads
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
@@ -59,7 +59,7 @@ def csv_reader(
     skip: int = 0,
     encoding: str | None = None,
     quoting: bool | None = None,
-) -> Generator[Any, None, Header | None]:
+) -> Generator[Any, None, ColumnHeader | None]:
     """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
 
     Values are text. Rows whose fields are all blank are left out, except in a job's `output`.
@@ -88,12 +88,12 @@ def csv_reader(
     fd = form.text(fd, ReadOptions(name=name))
     text = lines(fd, encoding, name=name, warn=_warn, stored=stored, exact_ends=True)
     first = list(islice(text, 1))  # a stream knows its beginning after the first read
-    table = top = Table(name, chain(first, text), quoting)
+    table = top = TableParser(name, chain(first, text), quoting)
     beginning = streams.beginning_of(fd)
     file, lines_before = origin_of(name)
     if beginning or lines_before:
         above = list(lines(io.BytesIO(beginning), encoding, stored=stored, exact_ends=True))
-        top = Table(file, above, quoting)
+        top = TableParser(file, above, quoting)
         if top.begin(skip, delimiter):
             table.delimiter, table.spaced = top.delimiter, top.spaced
         elif header is True or skip > max(lines_before, len(above)):
@@ -113,7 +113,7 @@ def csv_reader(
         yield from table.rows()
         return None
     yield from table.records(list(columns))
-    return Header(tuple(columns)) if any(columns) else None
+    return ColumnHeader(tuple(columns)) if any(columns) else None
 
 
 def _without_header(name: str, *, is_table: bool) -> str:
@@ -157,7 +157,7 @@ def _outside_quotes(lines: Sequence[str]) -> list[str]:
     return [unquoted(line) for line in ("".join(lines[:joined]), *lines[joined:])]
 
 
-class Table:
+class TableParser:
     """A parser for the lines of a table; `passed` counts the lines read."""
 
     def __init__(self, name: str, text: Iterable[str], quoting: bool | None) -> None:

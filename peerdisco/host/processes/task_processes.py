@@ -25,7 +25,7 @@ from typing import IO
 from peerdisco.machine import Output
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
-from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, Request, send
+from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, ProcessRequest, send
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame means that the worker is broken."""
@@ -95,7 +95,7 @@ class HostProcesses:
         status, their_status = os.pipe()
         descriptors = Descriptors(theirs.detach(), their_output, their_status)
         try:
-            send(parent.control, Request(pack, path, fresh, variables), descriptors)
+            send(parent.control, ProcessRequest(pack, path, fresh, variables), descriptors)
         except BaseException:
             frames.close()
             os.close(output)
@@ -113,7 +113,7 @@ class HostProcesses:
         self._fresh.pop(pack, None)
         if self._parent is not None:
             with contextlib.suppress(OSError):  # the parent is gone, and all its children
-                send(self._parent.control, Request(pack))
+                send(self._parent.control, ProcessRequest(pack))
 
     async def close(self) -> None:
         self._is_closed = True

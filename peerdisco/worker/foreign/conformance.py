@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from peerdisco.foreign.frames import Frame
+from peerdisco.foreign.frames import WorkerFrame
 from peerdisco.foreign.packs import build_disco
 from peerdisco.foreign.protocol import (
     Conversation,
     ForeignInput,
     ForeignOutput,
-    Inputs,
     WorkerError,
     WorkerFatal,
+    WorkerInputs,
 )
 from peerdisco.worker.foreign.input_server import file_url, serving
 from peerdisco.worker.foreign.outputs import OutputLocations
@@ -131,7 +131,7 @@ class _CaseRun:
                 )
                 for replicas in self._case.inputs
             ]
-            inputs = Inputs([] if self._case.later else given, complete=not self._case.later)
+            inputs = WorkerInputs([] if self._case.later else given, complete=not self._case.later)
             master, outputs = f"127.0.0.1:{server.port}", list[ForeignOutput]()
             facts = {**common_task_fields(self._data, self._home, master), **task}
             conversation = _Recorded(facts, inputs, lambda _: None, outputs.append)
@@ -183,7 +183,7 @@ class _Recorded(Conversation):
         super().__init__(*arguments)
         self.transcript: list[str] = []
 
-    def respond(self, frame: Frame) -> bytes:
+    def respond(self, frame: WorkerFrame) -> bytes:
 
         text = frame.payload.decode(errors="backslashreplace")
         self._write("> ", f"{frame.name} {len(frame.payload)} {text}")

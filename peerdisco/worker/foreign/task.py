@@ -33,9 +33,9 @@ from peerdisco.foreign.protocol import (
     Conversation,
     ForeignInput,
     ForeignOutput,
-    Inputs,
     WorkerError,
     WorkerFatal,
+    WorkerInputs,
 )
 from peerdisco.messages import Grouping
 from peerdisco.spec.disk_space import check_space
@@ -107,7 +107,7 @@ class ForeignTask(Task):
             self._locations = OutputLocations(
                 self._data, self._home, self._host, self._master(), self._server.address, self._user
             )
-            known, segments = Inputs(complete=False), list[Segment]()
+            known, segments = WorkerInputs(complete=False), list[Segment]()
             yield from self._announce_inputs(known)
             conversation = Conversation(self._facts(), known, _print_as_events, self._record_output)
             os.chdir(self._home)
@@ -138,7 +138,7 @@ class ForeignTask(Task):
             self.entries.warnings[UNREAD] = None
         return sorted(segments, key=lambda segment: segment.label)
 
-    def _announce_inputs(self, inputs: Inputs) -> Iterator[None]:
+    def _announce_inputs(self, inputs: WorkerInputs) -> Iterator[None]:
         """Make the inputs that have arrived available to the worker."""
         for label, local in self.arrived:
             inputs.known.append(ForeignInput(label, self._replicas(local, len(inputs.known))))

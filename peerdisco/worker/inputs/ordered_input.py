@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from peerdisco.dataflow.columns import ColumnOrder
 from peerdisco.dataflow.errors import BadRecord
-from peerdisco.dataflow.ranges import Sample
+from peerdisco.dataflow.ranges import KeySample
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 from peerdisco.worker.inputs.entries import Entries
@@ -58,14 +58,14 @@ class OrderedInput(ReduceInput):
         if count < 2:
             yield self
             return
-        from peerdisco.dataflow.columns.collect import Target
+        from peerdisco.dataflow.columns.collect import RowTarget
         from peerdisco.dataflow.columns.ranges import TableKeys
 
         # An input is read only once, and its ranges are known only at its end.
-        sample = Sample(TableKeys(), KEYS_PER_PART * count)
-        (whole,) = self._stored(self._sampled(sample), Target(), "whole")
+        sample = KeySample(TableKeys(), KEYS_PER_PART * count)
+        (whole,) = self._stored(self._sampled(sample), RowTarget(), "whole")
         bounds = sample.bounds(count)
-        target = Target(1 if bounds is None else len(bounds) + 1, bounds=bounds)
+        target = RowTarget(1 if bounds is None else len(bounds) + 1, bounds=bounds)
         parts = self._stored(self._read(whole).tables(counted=False), target, "parts")
         reading.files.remove(whole.path)
         for part in parts:
@@ -73,7 +73,7 @@ class OrderedInput(ReduceInput):
             yield OrderedInput(self._read(part), within)
             reading.files.remove(part.path)
 
-    def _sampled(self, sample: Sample) -> Iterator[Columns]:
+    def _sampled(self, sample: KeySample) -> Iterator[Columns]:
         for table in self._entries.tables(counted=False):
             sample.add([table])
             yield table

@@ -19,7 +19,7 @@ from typing import Any
 from zstandard import ZstdError
 
 from peerdisco.dataflow.files import Files
-from peerdisco.items.blocks import Content, Entry, Setup
+from peerdisco.items.blocks import BlockContent, Entry, ItemSetup
 from peerdisco.items.parcels import (
     VALUE,
     Loaded,
@@ -38,8 +38,14 @@ from peerdisco.program.pickling import LABEL
 from peerdisco.spec.library_notes import UNLOADABLE
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.definitions import Definitions, ProgramUnpickler
-from peerdisco.worker.items.taking import OldResults, Taken
-from peerdisco.worker.items.variables import MISSING, Assignment, Assignments, Variables, absences
+from peerdisco.worker.items.taking import KeptResult, OldResults
+from peerdisco.worker.items.variables import (
+    MISSING,
+    Assignments,
+    Variables,
+    VariableValue,
+    absences,
+)
 from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
 from peerdisco_common.bounded import BoundedDict
@@ -94,7 +100,7 @@ class ItemLoader:
     """
 
     def __init__(self, functions: Functions, clock: Callable[[], float]) -> None:
-        self.setup = Setup(*functions.options.items)
+        self.setup = ItemSetup(*functions.options.items)
         loader = functions.loader
         self._definitions = loader if isinstance(loader, Definitions) else None
         self._clock = clock
@@ -112,14 +118,14 @@ class ItemLoader:
         self.warning = ""
         self._function: _Loaded | None = None
         self._preparation: _Loaded | None = None
-        self._blocks: BoundedDict[bytes | str, Content] = BoundedDict(1)
+        self._blocks: BoundedDict[bytes | str, BlockContent] = BoundedDict(1)
         self._table: Table = {}
         self._open: Callable[[str], Any] = lambda _: None
         self.sources: BoundedDict[bytes, bytes] = BoundedDict(DEFINITIONS_MAX)
         self.loading_s = 0.0
         self.has_left_files = False
 
-    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry | Taken]:
+    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry | KeptResult]:
         """The items of a task. Raises InputError."""
         self._open = partial(_content_of, files, request)
         self.loading_s = 0.0
@@ -134,11 +140,11 @@ class ItemLoader:
             lambda: self._content(plan.source).entries(plan.skip + batch.skip, batch.count),
         )
 
-    def _content(self, place: bytes | str) -> Content:
+    def _content(self, place: bytes | str) -> BlockContent:
         """Read a block, whose parcels are used from now on."""
         if (content := self._blocks.use(place)) is None:
             try:
-                content = Content.of(
+                content = BlockContent.of(
                     place if isinstance(place, bytes) else bytes(self._open(place))
                 )
             except ZstdError as error:
@@ -330,7 +336,7 @@ class ItemLoader:
             label = vars(holder).get(LABEL) or holder.__name__
         version = (trailer.versions or {}).get(label, {}).get(name)
         place, is_tied = (id(holder), name), (label, name) in trailer.tied
-        one = loaded.assignments[place] = Assignment(
+        one = loaded.assignments[place] = VariableValue(
             holder, name, value, version, is_tied, self._variables.now
         )
         is_held = self._leader is not None and place in self._leader.assignments

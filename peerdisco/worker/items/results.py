@@ -28,7 +28,7 @@ from peerdisco.dataflow.values.item_results import Raised
 from peerdisco.dataflow.values.program_values import find_loaded
 from peerdisco.items.splitting import SCALARS
 from peerdisco.program import cloudpickle_internals as internals
-from peerdisco.program.pickling import Call
+from peerdisco.program.pickling import CallOnLoad
 from peerdisco.worker.failure import LimitedBuffer, as_data, last_line
 
 RESULT_BYTES_MAX = BATCH_BYTES_MAX - (16 << 20)
@@ -110,8 +110,8 @@ class ResultWriter:
         arguments, _ = _content(error)
         for form in (
             error,
-            Call(rebuilt, (type(error), arguments, {})),
-            Call(rebuilt, (type(error), (line.partition(": ")[2],), {})),
+            CallOnLoad(rebuilt, (type(error), arguments, {})),
+            CallOnLoad(rebuilt, (type(error), (line.partition(": ")[2],), {})),
         ):
             with suppress(BaseException):
                 pickled = self._dumps(form)

@@ -25,7 +25,7 @@ HELD_BYTES_MAX = 32 << 20
 
 
 @dataclass(slots=True)
-class Taken:
+class KeptResult:
     """Stands for an item that has a value: a plain one, or a pickle with the classes it needs."""
 
     value: Any
@@ -45,7 +45,7 @@ class OldResults:
 
     def entries(
         self, skip: int, count: int, source: Callable[[], Iterator[Entry]]
-    ) -> Iterator[Entry | Taken]:
+    ) -> Iterator[Entry | KeptResult]:
         """Items of the plan; `source` is called only if any of them runs. Raises InputError."""
         places = self._plan.places[skip : skip + count]
         entries: Iterator[Entry] = source() if RUN in places else repeat(())
@@ -61,7 +61,7 @@ class OldResults:
                 end = start + len(values)
             if place >= end or place - start in raised:
                 raise InputError("the map that is resumed lacks a value that it has reported")
-            yield Taken(values[place - start], pickles.get(place - start), classes)
+            yield KeptResult(values[place - start], pickles.get(place - start), classes)
 
     def _frame(self, blob: int, position: int) -> tuple[int, Results]:
         """The frame that has a position, and its first one."""

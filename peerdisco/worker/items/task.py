@@ -37,7 +37,7 @@ from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.files import Listing, left_warning, missing_note
 from peerdisco.worker.items.loading import ItemLoader
 from peerdisco.worker.items.results import ResultWriter
-from peerdisco.worker.items.taking import Taken
+from peerdisco.worker.items.taking import KeptResult
 from peerdisco.worker.loading import Function, Functions
 from peerdisco.worker.messages import RunTask, escape_surrogates
 from peerdisco.worker.tasks import Task
@@ -56,7 +56,7 @@ RETRY_PAUSES_S = (0.0, 0.1, 0.5, 2.0, 5.0)
 """The pauses before the retries of an item; the last one repeats."""
 
 
-class Clock(NamedTuple):
+class TaskClock(NamedTuple):
     """The time of a task: monotonic seconds, and a way to wait."""
 
     now: Callable[[], float]
@@ -67,7 +67,12 @@ class ItemsTask(Task):
     """One attempt of a batch."""
 
     def __init__(
-        self, request: RunTask, functions: Functions, files: Files, clock: Clock, listing: Listing
+        self,
+        request: RunTask,
+        functions: Functions,
+        files: Files,
+        clock: TaskClock,
+        listing: Listing,
     ) -> None:
         super().__init__(request, functions, files)
         assert request.assignment.batch is not None
@@ -157,12 +162,12 @@ class ItemsTask(Task):
             if now() >= until:
                 return
 
-    def _call(self, entry: Entry | Taken) -> Any:
+    def _call(self, entry: Entry | KeptResult) -> Any:
         if isinstance(entry, tuple):
             return self._function(*entry)
         if isinstance(entry, bytearray):
             return self._function(*pickle.loads(entry))  # noqa: S301 - it runs the job's code anyway
-        if isinstance(entry, Taken):
+        if isinstance(entry, KeptResult):
             return entry.value if entry.pickled is None else entry
         try:
             function, arguments, keywords = self._loader.call_in(entry)
@@ -193,7 +198,7 @@ class ItemsTask(Task):
             if value.fails_task:
                 raise value.error
             return self._add_failure(value.error, results)
-        if type(value) is Taken and value.pickled is not None:
+        if type(value) is KeptResult and value.pickled is not None:
             return results.add_pickled(value.pickled, value.classes)
         try:
             is_full = results.add(value)

@@ -25,7 +25,7 @@ Place = tuple[int, str]
 """The id of a module or a class, and a name."""
 
 
-class Assignment(NamedTuple):
+class VariableValue(NamedTuple):
     """What a parcel has for a variable.
 
     Attributes:
@@ -44,7 +44,7 @@ class Assignment(NamedTuple):
     made: int = 0
 
 
-Assignments = dict[Place, Assignment]
+Assignments = dict[Place, VariableValue]
 
 
 @dataclass(slots=True)
@@ -92,11 +92,11 @@ class Variables:
                 gone = [name for name, (version, _) in assigned.items() if version]
                 for name in gone:
                     if name not in one.value and (place[0], name) not in held:
-                        self._set(Assignment(one.holder, name, MISSING, ABSENT))
+                        self._set(VariableValue(one.holder, name, MISSING, ABSENT))
             else:
                 self._set(one, since)
 
-    def admits(self, one: Assignment) -> bool:
+    def admits(self, one: VariableValue) -> bool:
         """While a parcel is unpickled: whether that is to assign its value."""
         value = self._wanted(one)
         if value is not one.value:
@@ -133,10 +133,10 @@ class Variables:
                 elif not (_is_definition(value) or name.startswith("__")):
                     known.initial[name] = None, value
 
-    def _set(self, one: Assignment, since: int = 0) -> None:
+    def _set(self, one: VariableValue, since: int = 0) -> None:
         _put(one.holder, one.name, self._wanted(one, since))
 
-    def _wanted(self, one: Assignment, since: int = 0) -> Any:
+    def _wanted(self, one: VariableValue, since: int = 0) -> Any:
         """The value that the variable is to have. One that was made before `since` is replaced."""
         known, name, value = self._of(one.holder), one.name, one.value
         if (initial := known.initial.get(name)) is not None:
@@ -177,7 +177,7 @@ def absences(
         if (holder := holder_of(label)) is not None:
             for name in (name for name, version in names.items() if version == ABSENT):
                 value = names if name == WHOLE else MISSING
-                found[id(holder), name] = Assignment(holder, name, value, ABSENT)
+                found[id(holder), name] = VariableValue(holder, name, value, ABSENT)
     return found
 
 

@@ -16,7 +16,7 @@ from peerdisco.dataflow.segments import Segment
 from peerdisco.spec.written_output import MANIFEST, PARQUET, part_names
 from peerdisco.worker.messages import LocalInput
 from peerdisco.worker.output.folder import Folder
-from peerdisco.worker.output.parts import Manifest, Parts, check_same_columns
+from peerdisco.worker.output.parts import Parts, PartsManifest, check_same_columns
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode
 
@@ -62,7 +62,7 @@ class CommitTask(Task):
             raise BadRecord("tasks have written columns of different types: yield the same types")
         return [self._listing(names, [count for _, count in parts]), *outputs]
 
-    def _common_shape(self, manifests: Sequence[Manifest]) -> tuple[Any, set[str]]:
+    def _common_shape(self, manifests: Sequence[PartsManifest]) -> tuple[Any, set[str]]:
         """The shape of the whole table, and the parts that have another; None if none has."""
         from peerdisco.dataflow.writing.parquet import check_keys, common_shape, decoded, encoded
 
@@ -88,9 +88,9 @@ class CommitTask(Task):
         self._warn(REWRITTEN)
         return shape, {path for one in manifests if one.shape != data for path, _ in one.parts}
 
-    def _manifest(self, local: LocalInput) -> Manifest:
+    def _manifest(self, local: LocalInput) -> PartsManifest:
         with self._opened(local) as file:
-            return decode(file.read(), Manifest)
+            return decode(file.read(), PartsManifest)
 
     def _opened(self, local: LocalInput) -> BinaryIO:
         return self._files.open_read(local.path) if local.path else io.BytesIO(local.data)
@@ -105,7 +105,7 @@ class CommitTask(Task):
         return Segment(MANIFEST, path, writer.size, len(names))
 
 
-def _empty_part(own: Parts, manifests: Sequence[Manifest]) -> list[tuple[str, int]]:
+def _empty_part(own: Parts, manifests: Sequence[PartsManifest]) -> list[tuple[str, int]]:
     """A part without records, so that readers find the columns."""
     if data := next((one.shape for one in manifests if one.shape), b""):
         from peerdisco.dataflow.writing.parquet import decoded

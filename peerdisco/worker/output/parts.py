@@ -48,7 +48,7 @@ FORMULAS = (
 )
 
 
-class Manifest(Message, frozen=True, array_like=True):
+class PartsManifest(Message, frozen=True, array_like=True):
     """What a task has written.
 
     Attributes:
@@ -155,13 +155,13 @@ class Parts:
         """Move the parts that a task of a failed job has left in the folder; the task's outputs."""
         assert self.folder is not None
         self.begin()
-        manifest = decode(stored, Manifest)
+        manifest = decode(stored, PartsManifest)
         parts = tuple((self._name(at), count) for at, (_, count) in enumerate(manifest.parts))
         for (old, _), (new, _), size in zip(manifest.parts, parts, manifest.sizes, strict=True):
             self.folder.take_over(manifest.job, old, new, size)
         return [self._saved(replace(manifest, parts=parts, job=self._assignment.job))]
 
-    def _saved(self, manifest: Manifest) -> Segment:
+    def _saved(self, manifest: PartsManifest) -> Segment:
         path, data = f"{self._directory}/manifest", encode(manifest)
         with self._files.open_write(path) as file:
             file.write(data)
@@ -217,24 +217,24 @@ class Parts:
         if self._yielded != tuple(names):
             raise other_columns(self._yielded, names)
 
-    def _manifest(self) -> Manifest:
+    def _manifest(self) -> PartsManifest:
         parts, writer = self.completed(), self.writer
         if isinstance(writer, TextWriter):
-            return Manifest(tuple(parts), self._yielded)
+            return PartsManifest(tuple(parts), self._yielded)
         from peerdisco.dataflow.writing.parquet import encoded
 
         for place, (name, count) in enumerate(parts[: writer.narrow]):
             parts[place] = self.rewritten(partial(self._reading, name), writer.shape), count
             self._remove(name)
-        return Manifest(tuple(parts), self._yielded, encoded(writer.shape))
+        return PartsManifest(tuple(parts), self._yielded, encoded(writer.shape))
 
-    def _empty_manifest(self) -> Manifest:
+    def _empty_manifest(self) -> PartsManifest:
         if self._without_rows is None:
-            return Manifest((), ())
+            return PartsManifest((), ())
         from peerdisco.dataflow.writing.parquet import encoded, shape_of
 
         shape = shape_of(with_columns(self._without_rows, self.columns))
-        return Manifest((), tuple(self._without_rows.column_names), encoded(shape))
+        return PartsManifest((), tuple(self._without_rows.column_names), encoded(shape))
 
     def _next_file(self) -> BinaryIO:
         self._close()
@@ -300,7 +300,7 @@ class TableParts:
         return []
 
 
-def check_same_columns(manifests: Sequence[Manifest], form: str, named: Sequence[str]) -> None:
+def check_same_columns(manifests: Sequence[PartsManifest], form: str, named: Sequence[str]) -> None:
     """Raises BadRecord unless the parts of these tasks make one table."""
     for one in manifests:
         first = manifests[0].columns

@@ -19,7 +19,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status
+from peerdisco.worker.process.handover import Descriptors, ProcessRequest, receive, report_status
 
 REAP_INTERVAL_S = 1.0
 """Children are also reaped at this interval, since a user's import may have taken over SIGCHLD."""
@@ -69,7 +69,9 @@ class Children:
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(self._waker, warn_on_full_buffer=False)
 
-    def requests(self, idle_s: float | None = None) -> Iterator[tuple[Request, Descriptors | None]]:
+    def requests(
+        self, idle_s: float | None = None
+    ) -> Iterator[tuple[ProcessRequest, Descriptors | None]]:
         """Yields requests until the socket is closed, and reaps children meanwhile.
 
         With `idle_s` it also ends after that time without a request or a child.

@@ -39,7 +39,7 @@ class Descriptors(NamedTuple):
             os.close(descriptor)
 
 
-class Request(Message, frozen=True, array_like=True):
+class ProcessRequest(Message, frozen=True, array_like=True):
     """Requests a process for tasks of one job. Without descriptors, it reports the job's end.
 
     Attributes:
@@ -54,7 +54,9 @@ class Request(Message, frozen=True, array_like=True):
     variables: Variables = ()
 
 
-def send(control: socket.socket, request: Request, descriptors: Descriptors | None = None) -> None:
+def send(
+    control: socket.socket, request: ProcessRequest, descriptors: Descriptors | None = None
+) -> None:
     """Hand over a request; the descriptors stay open here. Raises OSError."""
     body = encode(request)
     data = _LENGTH.pack(len(body)) + body
@@ -62,7 +64,7 @@ def send(control: socket.socket, request: Request, descriptors: Descriptors | No
     control.sendall(data[sent:])
 
 
-def receive(control: socket.socket) -> tuple[Request, Descriptors | None] | None:
+def receive(control: socket.socket) -> tuple[ProcessRequest, Descriptors | None] | None:
     """The next request; None when there will be no more."""
     # The descriptors arrive with the first byte; read no more than the length with them.
     head, descriptors, _, _ = socket.recv_fds(control, _LENGTH.size, len(Descriptors._fields))
@@ -70,7 +72,7 @@ def receive(control: socket.socket) -> tuple[Request, Descriptors | None] | None
         return None
     (size,) = _LENGTH.unpack(head + _exactly(control, _LENGTH.size - len(head)))
     assert size <= REQUEST_BYTES_MAX
-    request = decode(_exactly(control, size), Request)
+    request = decode(_exactly(control, size), ProcessRequest)
     return request, Descriptors(*descriptors) if descriptors else None
 
 

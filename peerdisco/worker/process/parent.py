@@ -35,7 +35,7 @@ from peerdisco.worker.messages import (
     decode_request,
 )
 from peerdisco.worker.process.children import Children
-from peerdisco.worker.process.handover import Descriptors, Request
+from peerdisco.worker.process.handover import Descriptors, ProcessRequest
 from peerdisco.worker.process.libraries import libraries_of
 from peerdisco.worker.process.search_path import SearchPath
 from peerdisco.worker.process.template import run_alone
@@ -83,13 +83,13 @@ class Parent:
                 self._started_jobs[request.pack] = None
                 self._start_first(request, descriptors)
 
-    def _needs_template(self, request: Request) -> bool:
+    def _needs_template(self, request: ProcessRequest) -> bool:
         """Whether a job has had a process, or names libraries that should be loaded only once."""
         if request.pack in self._started_jobs or request.pack in self._templates:
             return True
         return bool(libraries_of(self._root / request.path).modules)
 
-    def _start_first(self, request: Request, descriptors: Descriptors) -> None:
+    def _start_first(self, request: ProcessRequest, descriptors: Descriptors) -> None:
         if self._children.fork(descriptors.status) is None:
             self._templates.close()
             os.environ.update(request.variables)
@@ -97,7 +97,7 @@ class Parent:
         os.close(descriptors.frames)
         os.close(descriptors.output)
 
-    def _start_fresh(self, request: Request, descriptors: Descriptors) -> None:
+    def _start_fresh(self, request: ProcessRequest, descriptors: Descriptors) -> None:
         if self._children.fork(descriptors.status) is not None:
             os.close(descriptors.frames)
             os.close(descriptors.output)

@@ -24,7 +24,7 @@ from peerdisco.program.bytecode import codes, import_statements
 from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.process.children import Children
-from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status
+from peerdisco.worker.process.handover import Descriptors, ProcessRequest, receive, report_status
 from peerdisco.worker.process.program import ProgramCache
 from peerdisco.worker.process.task import redirect_output, run_tasks
 
@@ -44,7 +44,7 @@ IMPORTED_AT_FIRST_USE = {"pyarrow.compute": "pyarrow.acero"}
 """Libraries whose first use imports another one, which is slow to load."""
 
 
-def run_template(root: Path, control: socket.socket, request: Request) -> NoReturn:
+def run_template(root: Path, control: socket.socket, request: ProcessRequest) -> NoReturn:
     """Load the functions of the request's job and fork a task process for each that comes."""
     first = receive(control)
     if first is None or first[1] is None:

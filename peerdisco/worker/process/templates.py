@@ -23,7 +23,13 @@ from typing import NoReturn
 
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.process.children import Children
-from peerdisco.worker.process.handover import Descriptors, Request, receive, report_status, send
+from peerdisco.worker.process.handover import (
+    Descriptors,
+    ProcessRequest,
+    receive,
+    report_status,
+    send,
+)
 from peerdisco.worker.process.libraries import are_current, libraries_of, load
 from peerdisco.worker.process.task import beyond_memory_limits, redirect_output
 from peerdisco.worker.process.template import reason_not_to_fork, run_template
@@ -76,7 +82,7 @@ class Templates:
     def __contains__(self, pack: str) -> bool:
         return pack in self._of_jobs
 
-    def forward(self, request: Request, descriptors: Descriptors) -> None:
+    def forward(self, request: ProcessRequest, descriptors: Descriptors) -> None:
         """Send a request to the job's template, starting a new one if the last has ended."""
         for _ in range(2):
             own = self._of_jobs.setdefault(request.pack, {})
@@ -101,7 +107,7 @@ class Templates:
         template = self._of_jobs[pack].pop(variables)
         if template.versions is not None:
             with suppress(OSError):  # it has ended, and with it the job's
-                send(template.control, Request(pack))
+                send(template.control, ProcessRequest(pack))
         self._release(template)
 
     def _all(self) -> set[_Template]:
@@ -113,7 +119,7 @@ class Templates:
         for template in self._all():
             template.close()
 
-    def _template(self, request: Request, descriptors: Descriptors) -> _Template:
+    def _template(self, request: ProcessRequest, descriptors: Descriptors) -> _Template:
         shares = self._shares and not request.variables
         libraries = libraries_of(self._root / request.path) if shares else None
         if libraries is None or not (libraries.modules and libraries.are_shared):

@@ -20,7 +20,7 @@ from peerdisco.foreign.protocol import (
     Conversation,
     ForeignInput,
     ForeignOutput,
-    Inputs,
+    WorkerInputs,
 )
 from peerdisco.messages import Grouping, Stage
 from peerdisco.worker.inputs.entries import open_input
@@ -49,7 +49,7 @@ class SimForeignTask(Task):
         def take(output: ForeignOutput) -> None:
             segments.append(Segment(output.label, output.location, output.size, 0, opaque=True))
 
-        facts, inputs = {"stage": assignment.stage_name}, Inputs()
+        facts, inputs = {"stage": assignment.stage_name}, WorkerInputs()
         self._give(inputs)
         conversation = Conversation(facts, inputs, print, take)
         frames, worker = FrameReader(), self._worker()
@@ -71,7 +71,7 @@ class SimForeignTask(Task):
             yield
             written = worker.send(payload_of(received))
 
-    def _give(self, inputs: Inputs) -> None:
+    def _give(self, inputs: WorkerInputs) -> None:
         """Pass the inputs that have arrived to the worker."""
         for label, local in self.arrived:
             inputs.known.append(ForeignInput(label, (str(len(self._given)),)))

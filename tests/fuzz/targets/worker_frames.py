@@ -11,8 +11,14 @@ from contextlib import suppress
 
 import cbor2
 
-from peerdisco.foreign.frames import BadFrame, Frame, FrameReader, encode_frame, payload_of
-from peerdisco.foreign.protocol import Conversation, ForeignInput, Inputs, WorkerError, WorkerFatal
+from peerdisco.foreign.frames import BadFrame, FrameReader, WorkerFrame, encode_frame, payload_of
+from peerdisco.foreign.protocol import (
+    Conversation,
+    ForeignInput,
+    WorkerError,
+    WorkerFatal,
+    WorkerInputs,
+)
 from peerdisco.messages import ErrorKind, Failed, Finished, TaskError
 from peerdisco.worker import messages
 from tests.fuzz.inputs import Choices, noise, pieces, until_error
@@ -114,7 +120,7 @@ def by_definition(data):
         if data[end : end + 1] != b"\n":
             break
         name = head[1].decode("ascii", "backslashreplace")
-        frames.append(Frame(len(frames) + 1, name, data[head.end() : end]))
+        frames.append(WorkerFrame(len(frames) + 1, name, data[head.end() : end]))
         data = data[end + 1 :]
     return frames, data
 
@@ -127,7 +133,9 @@ def frames_of(reader, received):
 
 def converse(frames):
     """Each response is one frame of JSON, and each text for users can be sent to the node."""
-    inputs = Inputs([ForeignInput(0, ("http://a/1", "http://b/1")), ForeignInput(1, ("raw://x",))])
+    inputs = WorkerInputs(
+        [ForeignInput(0, ("http://a/1", "http://b/1")), ForeignInput(1, ("raw://x",))]
+    )
     conversation = Conversation({"taskid": 0}, inputs, messages.encode, lambda _: None)
     for frame in frames:
         try:

@@ -2,13 +2,13 @@
 
 import pytest
 
-from peerdisco.foreign.frames import BadFrame, Frame, FrameReader, encode_frame
+from peerdisco.foreign.frames import BadFrame, FrameReader, WorkerFrame, encode_frame
 from peerdisco.foreign.protocol import (
     Conversation,
     ForeignInput,
-    Inputs,
     WorkerError,
     WorkerFatal,
+    WorkerInputs,
 )
 from peerdisco.worker.failure import MESSAGE_CHARACTERS_MAX
 
@@ -56,7 +56,7 @@ class Worker:
 
     def __init__(self, *inputs, complete=True):
         self.frames = FrameReader()
-        self.inputs = Inputs(list(inputs), complete)
+        self.inputs = WorkerInputs(list(inputs), complete)
         self.told: list[str] = []
         self.wrote: list[tuple[object, ...]] = []
         self.node = Conversation(TASK, self.inputs, self.told.append, self._write)
@@ -186,18 +186,18 @@ def test_other_failures_end_only_the_attempt(said):
 
 
 def test_messages_are_delayed_after_five_in_a_second_and_fatal_at_ten():
-    conversation = Conversation(TASK, Inputs([REPLICAS]), print, print)
-    message = Frame(1, "MSG", b'"hello"')
+    conversation = Conversation(TASK, WorkerInputs([REPLICAS]), print, print)
+    message = WorkerFrame(1, "MSG", b'"hello"')
     assert {0} == {conversation.delay_s(message, now / 4) for now in range(40)}
     assert 5 * [0] + 4 * [0.2] == [conversation.delay_s(message, 20.0) for _ in range(9)]
-    assert conversation.delay_s(Frame(2, "PING", b'""'), 20.0) == 0
+    assert conversation.delay_s(WorkerFrame(2, "PING", b'""'), 20.0) == 0
     with pytest.raises(WorkerFatal, match="behaving badly: Sent 10 events in a second"):
         conversation.delay_s(message, 20.9)
 
 
 def test_a_worker_may_tell_of_each_of_many_inputs():
-    conversation = Conversation(TASK, Inputs(100 * [REPLICAS]), print, print)
-    assert {0} == {conversation.delay_s(Frame(1, "MSG", b'""'), 0.0) for _ in range(300)}
+    conversation = Conversation(TASK, WorkerInputs(100 * [REPLICAS]), print, print)
+    assert {0} == {conversation.delay_s(WorkerFrame(1, "MSG", b'""'), 0.0) for _ in range(300)}
 
 
 @pytest.mark.parametrize(("name", "kind"), [("ERROR", WorkerError), ("FATAL", WorkerFatal)])

@@ -18,7 +18,7 @@ from peerdisco.dataflow.record_stream import item_results
 from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, sharing
-from peerdisco.items.blocks import BlockMaker, Content
+from peerdisco.items.blocks import BlockContent, BlockMaker
 from peerdisco.messages import Assignment, Batch
 from peerdisco.worker.items.loading import VALUES_MAX
 from peerdisco.worker.messages import RunTask
@@ -226,7 +226,7 @@ def test_a_flipped_bit_in_a_block_never_changes_an_item():
         damaged = bytearray(block.data)
         damaged[position] ^= 1
         with suppress(ZstdError):
-            assert Content.of(block.data) == Content.of(bytes(damaged))
+            assert BlockContent.of(block.data) == BlockContent.of(bytes(damaged))
 
 
 def test_the_numbers_of_an_array_keep_their_types_and_are_pickled_together():
@@ -235,7 +235,7 @@ def test_the_numbers_of_an_array_keep_their_types_and_are_pickled_together():
     (block,), run_batch = mapped(repr, zip(items))
     _, results = run_batch(Batch(0, len(items), 0, 1.0, block))
     assert item_results(results, trusted=True) == [*map(repr, items)]
-    assert [*blocks.Content.of(block.data).entries(0, len(items))] == [*zip(items)]
+    assert [*blocks.BlockContent.of(block.data).entries(0, len(items))] == [*zip(items)]
 
 
 def test_a_flipped_bit_in_a_large_value_fails_the_task_and_not_the_item():

@@ -11,9 +11,9 @@ from peerdisco import Job, Stage, connect, jobpack, result_iterator
 from peerdisco.client import BadJob, JobError, Refused
 from peerdisco.dataflow.record_stream import Batch
 from peerdisco.dataflow.segments import SegmentWriter
-from peerdisco.foreign.frames import Frame
+from peerdisco.foreign.frames import WorkerFrame
 from peerdisco.foreign.packs import BadDiscoPack, parse_disco
-from peerdisco.foreign.protocol import Conversation, Inputs, WorkerFatal
+from peerdisco.foreign.protocol import Conversation, WorkerFatal, WorkerInputs
 from peerdisco.messages import Grouping
 from peerdisco.messages import Stage as Described
 from peerdisco.spec import limits
@@ -160,8 +160,8 @@ def test_a_map_of_tables_is_refused_before_it_makes_a_table_for_each_partition()
 )
 def test_a_worker_in_another_language_has_the_same_limits(monkeypatch, labels, reason):
     monkeypatch.setattr(limits, "OUTPUTS_MAX", 2)
-    conversation = Conversation({}, Inputs(), print, id)
-    *good, bad = (Frame(1, "OUTPUT", b'[%d,"file",1]' % label) for label in labels)
+    conversation = Conversation({}, WorkerInputs(), print, id)
+    *good, bad = (WorkerFrame(1, "OUTPUT", b'[%d,"file",1]' % label) for label in labels)
     for frame in good:
         conversation.respond(frame)
     with pytest.raises(WorkerFatal, match=reason):
