@@ -43,6 +43,7 @@ from peerdisco.spec import limits
 from peerdisco.spec.job_options import AUTO, DISCO_PACK, Destination, sent_to, wire_version
 from peerdisco.spec.resources import check_resources, resources_of, wire_of_stages
 from peerdisco.spec.splits import SPLITS_MAX
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import shown
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import BLOB, split_token
@@ -50,10 +51,6 @@ from peerdisco_common.urls import BLOB, split_token
 MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding. Its last byte is the lowest wire version that can run the pack."""
 
-AUTO_WIRE = 3
-"""From this version on, coordinators size the reduces by the data."""
-ITEMS_WIRE = 3
-"""From this version on, a job may have items in place of inputs."""
 BLOCK_ITEMS_MAX = 1 << 32
 """So the numbers of a job's items fit into 64 bits, and into JSON."""
 PACK_BYTES_MAX = 256 << 20
@@ -78,13 +75,9 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The `major.minor` of this interpreter."""
 
 READY_MADE_MODULE = "peerdisco.functions"
-"""Nodes of the first release do not have this module."""
-
 PER_PROCESS_MODULE = "peerdisco.program.per_process"
-"""Nodes have this module from wire version 3 on."""
-
 _TABLE_WRITERS = re.compile(rb"\x8c\x07Columns|\x8c\x12partitioned_output")
-"""Pickled names that the stages of a pipeline can use from wire version 3 on."""
+"""The pickled names by which the stages of a pipeline write tables."""
 
 _BLOB_URL = re.compile(rf"{BLOB}b3-[0-9a-f]{{64}}")
 _HEAD = struct.Struct(">8sI")
@@ -174,7 +167,7 @@ def new_spec(
             "partitions": AUTO_LABELS_MIN if is_shuffled else 1,
             "auto_partitions": is_shuffled,
         }
-        wire = max(wire, AUTO_WIRE if is_shuffled else 1)
+        wire = max(wire, Feature.AUTO_PARTITIONS.since if is_shuffled else 1)
     return JobSpec(name=name, stages=stages, python=PYTHON, wire=wire, **(derived | fields))
 
 
@@ -212,11 +205,14 @@ def build(
             warn(contents.about_generators())
         if libraries := libraries_of(merged(imports or {}, imports_of(contents)), functions):
             spec = msgspec.structs.replace(spec, libraries=libraries)
-    if is_named(READY_MADE_MODULE, pickles):
-        spec = msgspec.structs.replace(spec, wire=max(2, spec.wire))
-    writes_tables = STAGES in functions and any(map(_TABLE_WRITERS.search, pickles))
-    if writes_tables or spec.environment is not None or is_named(PER_PROCESS_MODULE, pickles):
-        spec = msgspec.structs.replace(spec, wire=max(3, spec.wire))
+    used = {
+        Feature.READY_MADE: is_named(READY_MADE_MODULE, pickles),
+        Feature.PER_PROCESS: is_named(PER_PROCESS_MODULE, pickles),
+        Feature.TABLES: STAGES in functions and any(map(_TABLE_WRITERS.search, pickles)),
+        Feature.ENVIRONMENTS: spec.environment is not None,
+    }
+    needed = [feature.since for feature, is_used in used.items() if is_used]
+    spec = msgspec.structs.replace(spec, wire=max([spec.wire, *needed]))
     header = encode(Header(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
 
@@ -314,7 +310,7 @@ def check_new(spec: JobSpec) -> None:
 def _check_items(spec: JobSpec) -> None:
     is_one_map = [stage.grouping for stage in spec.stages] == [Grouping.SPLIT]
     has_more = spec.inputs or spec.temporary or spec.output or spec.by_ranges
-    if not is_one_map or has_more or spec.auto_partitions or spec.wire < ITEMS_WIRE:
+    if not is_one_map or has_more or spec.auto_partitions or not supports(spec.wire, Feature.ITEMS):
         raise BadPack("a job over items has one stage, and no other inputs or outputs")
     if len(spec.function) > FUNCTION_CHARACTERS_MAX:
         raise BadPack(f"the name of a function has at most {FUNCTION_CHARACTERS_MAX} characters")

@@ -12,6 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 
 from peerdisco.spec.error_groups import ErrorGroup
+from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.codec import Message
 
 INPUTS_MAX = 100_000
@@ -26,7 +27,7 @@ BLOCK_LOGGED_BYTES_MAX = 8 << 10
 AUTO_LABELS_MIN = 64
 """The `partitions` of a job with `auto_partitions`; its coordinator may choose more."""
 
-WIRE = 4
+WIRE = max(feature.since for feature in Feature)
 """The highest wire version of this release, which supports all since 1; see `wire_versions.py`."""
 
 

@@ -40,6 +40,7 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.messages import BundleContents, MoreInputs
 from peerdisco.peers import Peers
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.status.pauses import FAULT_METHOD, Fault
 from peerdisco_dht.calls import A, Method, Nothing, Q, pack, unpack
 
@@ -80,7 +81,7 @@ HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)
 
 def form_method(wire: int) -> Method[Form, Response]:
     """The method that asks a node to join the group of a job of this wire version."""
-    return FORM if wire == 1 else JOIN
+    return JOIN if supports(wire, Feature.VERSIONED_GROUPS) else FORM
 
 
 async def call(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> A:

@@ -56,9 +56,10 @@ from peerdisco.jobpack import PACK_BYTES_MAX
 from peerdisco.messages import LOGGED_BYTES_MAX, JobSpec
 from peerdisco.reuse.names import resume_tag
 from peerdisco.spec.wire_versions import (
-    SMALL_JOBS_WIRE,
+    Feature,
     common_wire,
     supporting_nodes,
+    supports,
     wire_of_new_job,
 )
 from peerdisco_common.background import Spawn, background, both, outliving
@@ -122,12 +123,12 @@ class Jobs:
                 # A job record without a group could never be removed, so the group is formed in any
                 # case.
                 form = partial(self._formed, spec, hashlib.sha256(pack).digest())
-                may_log = common_wire(self._ports.members.wires()) >= SMALL_JOBS_WIRE
+                may_log = supports(common_wire(self._ports.members.wires()), Feature.SMALL_JOBS)
                 start, record = await both(
                     partial(self._with_pack, spec, pack, may_log=may_log),
                     partial(outliving, self._spawn, form),
                 )
-                if start.logged_pack and record.wire < SMALL_JOBS_WIRE:
+                if start.logged_pack and not supports(record.wire, Feature.SMALL_JOBS):
                     start = await self._with_pack(spec, pack, may_log=False)
                 if record.state is RecordState.DONE:
                     return await self._handle_of_ended(spec.name)
@@ -213,7 +214,8 @@ class Jobs:
             known = members.without_ephemeral(one for one in members.known() if one not in unable)
             zones, size = members.zones(), self._config.voters
             voters = choose_voters(me, able, known, zones, size, self._ports.rng)
-            if voters and (wire == 1 or 2 * sum(node in able for node in voters) > len(voters)):
+            has_majority = 2 * sum(node in able for node in voters) > len(voters)
+            if voters and (has_majority or not supports(wire, Feature.VERSIONED_GROUPS)):
                 now = self._ports.wall_time()
                 return JobRecord(RecordState.ACTIVE, voters, digest, (), wire, spec.owner, now)
             await asyncio.sleep(backoff.next())
@@ -230,7 +232,7 @@ class Jobs:
         first = msgspec.structs.replace(form, campaign=True)
         if voters[0] == self._ports.me:
             followers = msgspec.structs.replace(form, candidate=voters[0])
-            if wire > 1:  # the first release only votes on request
+            if supports(wire, Feature.VERSIONED_GROUPS):
                 first = msgspec.structs.replace(first, candidate=voters[0])
             is_led, formed = await both(
                 partial(self._form_on, voters[0], first),

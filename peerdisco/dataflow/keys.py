@@ -29,12 +29,11 @@ from zlib import crc32
 from peerdisco import native
 from peerdisco.dataflow import keys_v1
 from peerdisco.dataflow.errors import BadRecord, shown
+from peerdisco.messages import WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 
 PartitionFunction = Callable[[Any, int, Any], int]
 """`partition(key, partitions, params) -> label`, as in Disco."""
-
-WIRE = 2
-"""Jobs of this wire version and of later ones have the partitioning of this module."""
 
 _wire = ContextVar("wire", default=WIRE)
 
@@ -44,7 +43,7 @@ def default_partition(key: Any, partitions: int, params: Any = None) -> int:  # 
 
     A job's own partition function may call it: all nodes of the job get the same result.
     """
-    encode = key_bytes if _wire.get() >= WIRE else keys_v1.key_bytes
+    encode = key_bytes if supports(_wire.get(), Feature.EQUAL_KEYS) else keys_v1.key_bytes
     return crc32(encode(key)) % partitions
 
 
@@ -70,7 +69,7 @@ def labels_of(keys: Sequence[Any], partitions: int, wire: int = WIRE) -> list[in
             pass  # A lone surrogate among them: the general way encodes it.
     if kinds == {int}:
         return [crc32(b"\x00n%d" % number) % partitions for number in map(hash, keys)]
-    encode = _Encoder().encode if wire >= WIRE else keys_v1.key_bytes
+    encode = _Encoder().encode if supports(wire, Feature.EQUAL_KEYS) else keys_v1.key_bytes
     return [crc32(encode(key)) % partitions for key in keys]
 
 

@@ -41,6 +41,7 @@ from peerdisco.messages import (
     Outcome,
     Stored,
 )
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import COMMIT
 from peerdisco.worker.messages import IN_FOLDER, Check
 from peerdisco_common.background import each
@@ -50,7 +51,6 @@ from peerdisco_dht import StorageFull, Unavailable
 
 logger = logging.getLogger(__name__)
 
-STAMPED_WIRE = 3
 JOBS_MAX = 1000
 BUILD = "the build of peerdisco"
 """Stands among the names of libraries."""
@@ -259,7 +259,7 @@ class Reuser:
 def _may_reuse(assignment: Assignment) -> bool:
     """Whether a task is stamped. Batches differ from run to run, and a commit has effects."""
     is_commit = assignment.writes_output and assignment.stage_name == COMMIT
-    return assignment.wire >= STAMPED_WIRE and assignment.batch is None and not is_commit
+    return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
 
 
 def _reading(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from peerdisco.messages import GPU, Capacity, JobSpec, Resources, Stage
+from peerdisco.spec.wire_versions import Feature
 
-RESOURCES_WIRE = 3
 GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
 CPUS_MAX = 1024
 GPUS_MAX = 128
@@ -110,7 +110,7 @@ def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
 def wire_of_stages(stages: Iterable[Stage]) -> int:
     """The lowest wire version whose nodes give these stages their own resources."""
     own = (value for one in stages for value in (one.cpus, one.memory_bytes, one.gpus, one.labels))
-    return RESOURCES_WIRE if any(value is not None for value in own) else 1
+    return Feature.RESOURCES.since if any(value is not None for value in own) else 1
 
 
 def check_resources(asked: Resources) -> None:

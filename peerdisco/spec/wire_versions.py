@@ -1,4 +1,4 @@
-"""Which wire version a job uses, and which nodes support it. Pure.
+"""What each wire version can do, which one a job uses, and which nodes support it. Pure.
 
 While a cluster is upgraded node by node, it runs releases that read inputs, partition keys, log and
 report in different ways. A release is known by its highest wire version. A job gets that of the
@@ -6,14 +6,8 @@ oldest release in the cluster that understands it. All nodes that support this v
 job's log, but only nodes of that very release run its tasks, so that its result is no mixture. When
 none of them is left, the job starts again with its coordinator's version (`JobRestarted`).
 
-- 1: the first release.
-- 2: equal keys go to the same partition, whatever their zone and type; lines are reported while a
-  task runs; a job's inputs are listed in pieces, and there may be millions; small packs and
-  results are in the log.
-- 3: outputs have checksums, and what has read one version of an output runs again when its task
-  makes another; a job whose results cannot be stored can be killed.
-- 4: a call of a map or an Executor gets its own copy of its arguments, and the variables that were
-  sent with it.
+`Feature` is the table of what each version has brought; version 1 is the first release. The options
+of jobs have their versions in their own table, in `job_options.py`.
 
 A node that has not announced its versions yet is excluded from jobs above version 1. The first
 release announces none, and knows no version 2. So above version 1 a group is formed by another
@@ -23,31 +17,47 @@ what it cannot decode.
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterable, Mapping
 
-PRINTING_WIRE = 2
-"""From this version on, nodes report lines of tasks that still run."""
 
-RETRYING_WIRE = 2
-"""From this version on, workers report which failures of the user's code are transient."""
+class Feature(enum.Enum):
+    """What nodes and jobs can do from a wire version on; `since` is that version."""
 
-LISTING_WIRE = 2
-"""From this version on, a job's inputs are committed in pieces."""
+    VERSIONED_GROUPS = 2, "Job records and groups name a version; new voters vote as they join."
+    EQUAL_KEYS = 2, "Equal keys go to the same partition, whatever their type and time zone."
+    LIVE_EVENTS = 2, "A job reports what its running tasks print, and why it waits for nodes."
+    RETRIES = 2, "Workers report which failures are transient, and a job may skip failed inputs."
+    LONG_INPUT_LISTS = 2, "A job's inputs are committed in pieces, so there may be millions."
+    SMALL_JOBS = 2, "Small packs and results are in the log, and a new job runs ahead of it."
+    FOREIGN_CODE = 2, "Tasks run commands and Disco's job packs, and open other schemes of URLs."
+    READY_MADE = 2, "Nodes have the module `peerdisco.functions`."
 
-SMALL_JOBS_WIRE = 2
-"""From this version on, small packs and results are in the log, and a new job runs ahead of it."""
+    CHECKSUMS = 3, "Outputs have checksums, and all results come from one version of each."
+    BUNDLES = 3, "The outputs of a large stage are not listed one by one."
+    WITHHELD_RESULTS = 3, "A job whose results cannot be stored can be killed."
+    FORECASTS = 3, "A job warns of trouble ahead, and releases outputs when disks run short."
+    REUSE = 3, "Tasks are stamped, so that their outputs can be cached and resumed."
+    CURRENT_OUTPUTS = 3, "Tasks partition and order their outputs as this release does."
+    SPLITS = 3, "A task may read a part of a file."
+    RESOURCES = 3, "Nodes reserve resources, and return attempts that they cannot begin."
+    ENVIRONMENTS = 3, "Nodes build a job's environment, and say whether they have its libraries."
+    AUTO_PARTITIONS = 3, "Coordinators size the reduces by the data."
+    ITEMS = 3, "A job may have items in place of inputs."
+    PER_PROCESS = 3, "Nodes have `per_process`, and learn which stages need no process any more."
+    FUNCTION_OPTIONS = 3, "Functions may have options."
+    TABLES = 3, "Parquet files have partition columns, and the stages of pipelines write tables."
 
-EXACT_WIRE = 3
-"""From this version on, all results of a job come from one version of each task's outputs."""
+    SNAPSHOTS = 4, "A call gets its own copy of its arguments and of the variables sent with it."
 
-SPLITTING_WIRE = 3
-"""From this version on, a task may read a part of a file."""
+    def __init__(self, since: int, _description: str) -> None:
+        self.since = since
 
-PLACING_WIRE = 3
-"""From this version on, nodes reserve resources, and return attempts that they cannot begin."""
 
-READINESS_WIRE = 3
-"""From this version on, nodes say whether they have a job's libraries or its environment."""
+def supports(wire: int, feature: Feature) -> bool:
+    """Whether nodes and jobs of a wire version have a feature."""
+    return wire >= feature.since
+
 
 Wires = Mapping[str, tuple[int, int]]
 """The lowest and the highest version of each node that has announced them."""
@@ -64,11 +74,11 @@ def wire_of_new_job(wires: Wires, needed: int) -> int:
 
 
 def nodes_of_release(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """Those of the nodes whose highest version is this one."""
+    """The nodes whose highest version is this one."""
     return [node for node in nodes if wires.get(node, (1, 1))[1] == wire]
 
 
 def supporting_nodes(nodes: Iterable[str], wires: Wires, wire: int) -> list[str]:
-    """Those of the nodes that are known to support a version."""
+    """The nodes that are known to support a version."""
     ranges = ((node, wires.get(node, (1, 1))) for node in nodes)
     return [node for node, (lowest, highest) in ranges if lowest <= wire <= highest]

@@ -17,6 +17,7 @@ from peerdisco.functions.commands import Command, command_functions
 from peerdisco.messages import INPUTS_MAX, Input, JobSpec, RunOptions
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX, job_name
 from peerdisco.spec.job_options import Destination, sent_to
+from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.rest.errors import BadRequest
 from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, split_token, tag_name, tag_url
@@ -27,8 +28,6 @@ from peerdisco_webui.http.wire import Caller, checked_json
 FILES_MAX = 10_000
 URLS_MAX = 5 * INPUTS_MAX
 """Counts all replicas of all inputs of a job."""
-WIRE = 2
-"""Nodes of the first release can run neither commands nor Disco job packs."""
 
 
 class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -102,7 +101,7 @@ class Submissions:
             inputs=tuple(readable(one.urls) for one in inputs),
             labels=tuple(one.label for one in inputs),
             submitted_at=self._wall_time(),
-            wire=WIRE,
+            wire=Feature.FOREIGN_CODE.since,
             options=options,
             worker=pack.worker,
         )
@@ -139,7 +138,7 @@ class Submissions:
             origins=tuple(one.origin for one in inputs) if protected else (),
             protected_tags=tuple(protected),
             submitted_at=self._wall_time(),
-            wire=WIRE,
+            wire=Feature.FOREIGN_CODE.since,
         )
         try:
             return jobpack.build(spec, sent_to(Destination.WORKER, values))

@@ -18,11 +18,9 @@ from peerdisco.functions.params import Params
 from peerdisco.program.bytecode import compares_with_none
 from peerdisco.spec.job_options import is_total
 from peerdisco.spec.table_folders import PARQUET, is_marker, partition_values
+from peerdisco.spec.wire_versions import Feature
 from peerdisco.util import argument_count, fourth_option, optional_params, takes_out
 from peerdisco_common.urls import is_foreign
-
-CALLS_WIRE = 3
-"""From this version on, functions may have options, and Parquet files have partition columns."""
 
 _NEW_OPTIONS = {"csv_reader": "quoting", "parquet_reader": "text_partitions"}
 _PARAMS_PLACES = {"map": 1, "map_init": 1, "reduce_init": 1, "partition": 2, "combiner": 4}
@@ -96,17 +94,17 @@ def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
 def wire_of_calls(functions: Mapping[str, Any]) -> int:
     """The lowest wire version whose nodes call these functions as this release does."""
     if is_total(functions.get("sort")):
-        return CALLS_WIRE
+        return Feature.FUNCTION_OPTIONS.since
     with suppress(TypeError):  # without a signature, it fails on any node
         reduce = functions.get("reduce")
         if reduce is not None and takes_out(reduce) != (argument_count(reduce) > 2):
-            return CALLS_WIRE
+            return Feature.FUNCTION_OPTIONS.since
     for stream in _streams(functions):
         if _NEW_OPTIONS.get(_name(stream)) in getattr(stream, "keywords", ()):
-            return CALLS_WIRE
+            return Feature.FUNCTION_OPTIONS.since
         with suppress(TypeError):
             if bool(optional_params(stream, Params())) != (argument_count(stream) == 4):
-                return CALLS_WIRE
+                return Feature.FUNCTION_OPTIONS.since
     return 1
 
 

@@ -18,7 +18,6 @@ import msgspec
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob
 from peerdisco.client.jobs.calls import (
-    CALLS_WIRE,
     reads_partitions,
     reads_row_groups,
     wire_of_calls,
@@ -43,6 +42,7 @@ from peerdisco.client.transport.forking import ModuleLock
 from peerdisco.client.warnings import warn
 from peerdisco.messages import INPUTS_MAX, Cut, Grouping, JobSpec, Split
 from peerdisco.spec.table_folders import name_in_table
+from peerdisco.spec.wire_versions import Feature
 from peerdisco.spec.written_output import is_tag
 from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.urls import JOB, is_foreign
@@ -195,7 +195,7 @@ def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) ->
     typed, types = with_partition_types(plan.reader, chain(names, stored))
     if typed is not plan.reader:
         plan.set_reader(typed)  # an inline job runs these functions, not the pack's
-    wire = CALLS_WIRE if reads_partitions(plan.functions, names, stored_again) else 1
+    wire = Feature.TABLES.since if reads_partitions(plan.functions, names, stored_again) else 1
     return _Source(name, plan, found, in_tables, wire, types)
 
 
@@ -238,7 +238,7 @@ def _with_inputs(
     return msgspec.structs.replace(
         spec,
         inputs=inputs,
-        wire=max(2, spec.wire) if has_foreign_input else spec.wire,
+        wire=max(Feature.FOREIGN_CODE.since, spec.wire) if has_foreign_input else spec.wire,
         origins=tuple(origins) if any(origins) else (),
         input_names=tuple(names) if any(names) else (),
         labels=_labels(inputs) if "pipeline" in plan.values else (),

@@ -22,12 +22,10 @@ from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
 from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, Stage
 from peerdisco.spec.auto_labels import label_count
+from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.display import moment
 from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import blob_id
-
-RESUMABLE_WIRE = 3
-"""From this version on, tasks partition and order their outputs as they do today."""
 
 AFRESH = "Run it without resume"
 
@@ -96,7 +94,7 @@ class Resumed:
 def _check_kept(view: JobView, spec: JobSpec) -> None:
     if spec.blocks is not None:
         why = "it is a job over items. Pass it as resume to peerdisco.map"
-    elif not RESUMABLE_WIRE <= view.wire <= WIRE:
+    elif not Feature.CURRENT_OUTPUTS.since <= view.wire <= WIRE:
         theirs = f"wire version {view.wire}" if view.wire else "an earlier wire version"
         why = f"it ran with {theirs}, and this job needs version {WIRE}. {AFRESH}"
         if view.wire < WIRE:

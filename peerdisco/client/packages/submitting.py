@@ -27,13 +27,13 @@ from peerdisco.client.warnings import warn
 from peerdisco.messages import JobSpec, Library, Need
 from peerdisco.spec.library_notes import described
 from peerdisco.spec.option_checks import SAME
+from peerdisco.spec.wire_versions import Feature
 from peerdisco.worker.process.main_shim import PACK_VARIABLE, is_in_task
 from peerdisco_common.urls import blob_id, split_chain
 
 if TYPE_CHECKING:
     from peerdisco.client.packages.cache import Resolution
 
-ENVIRONMENT_WIRE = 3
 PACK_HEAD_BYTES = 64
 NODES_KNOWN_S = 60.0
 """For so long the platforms of a cluster's nodes are not requested again."""
@@ -148,7 +148,7 @@ class Packages:
         spec = msgspec.structs.replace(
             pack.spec,
             environment=environment,
-            wire=max(ENVIRONMENT_WIRE, pack.spec.wire),
+            wire=max(Feature.ENVIRONMENTS.since, pack.spec.wire),
             temporary_tag=input_tag(name) if environment.wheels else pack.spec.temporary_tag,
         )
         if environment.wheels:

@@ -55,7 +55,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.disk_space import says_no_space
-from peerdisco.spec.wire_versions import PRINTING_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.background import Spawn, background
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage
@@ -392,7 +392,7 @@ class Agent:
                 return slots
             interval = self._interval(job)
             due = job.heard_at + interval
-            if job.wire >= PRINTING_WIRE and (job.running or job.printed):
+            if supports(job.wire, Feature.LIVE_EVENTS) and (job.running or job.printed):
                 due = min(due, job.listened_at + self._config.listen_s)
             try:
                 async with asyncio.timeout_at(due):
@@ -419,7 +419,8 @@ class Agent:
         one says how many were omitted.
         """
         now = asyncio.get_running_loop().time()
-        if job.wire < PRINTING_WIRE or now < job.listened_at + self._config.listen_s:
+        is_early = now < job.listened_at + self._config.listen_s
+        if is_early or not supports(job.wire, Feature.LIVE_EVENTS):
             return False
         job.listened_at = now
         for number, new in self._ports.execution.printed(job.name).items():

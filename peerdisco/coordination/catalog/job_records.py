@@ -19,6 +19,7 @@ import msgspec
 from peerdisco.coordination.ports import STORAGE_ERRORS
 from peerdisco.coordination.state.messages import JobRecord, Keeper, RecordState
 from peerdisco.messages import WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht import Registers
@@ -183,9 +184,9 @@ def active_record(value: bytes) -> JobRecord | None:
 
 
 def _encoded(record: JobRecord) -> bytes:
-    if record.wire == 1 or record.state is not RecordState.ACTIVE:
-        return encode(record)
-    return encode(_Guarded(record.wire, record))
+    if record.state is RecordState.ACTIVE and supports(record.wire, Feature.VERSIONED_GROUPS):
+        return encode(_Guarded(record.wire, record))
+    return encode(record)
 
 
 def decode_record(value: bytes) -> JobRecord:

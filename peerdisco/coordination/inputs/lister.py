@@ -23,7 +23,7 @@ from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import PIECE_INPUTS
 from peerdisco.messages import ErrorKind, Input, JobSpec, TaskError
 from peerdisco.spec.splits import split_inputs
-from peerdisco.spec.wire_versions import LISTING_WIRE, SPLITTING_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 
 logger = logging.getLogger(__name__)
 
@@ -58,9 +58,9 @@ class InputLister:
         while True:
             try:
                 inputs = await resolve(named_inputs(spec), self._ports.tags.get)
-                if self._wire < LISTING_WIRE:
+                if not supports(self._wire, Feature.LONG_INPUT_LISTS):
                     inputs = iter(in_one_entry(list(inputs)))
-                if self._wire >= SPLITTING_WIRE and spec.splits:
+                if supports(self._wire, Feature.SPLITS) and spec.splits:
                     inputs = split_inputs(inputs, spec)
                 break
             except Unresolvable as unresolvable:
@@ -70,7 +70,7 @@ class InputLister:
                     return TaskError(ErrorKind.INPUT, f"reading tags failed: {error}")
                 logger.info("event=tags_unavailable job=%s error=%s", self._job, error)
                 await asyncio.sleep(backoff.next())
-        if self._wire < LISTING_WIRE:
+        if not supports(self._wire, Feature.LONG_INPUT_LISTS):
             self.list_some(core, list(inputs), is_last=True)
             await commit()
         else:
@@ -93,7 +93,7 @@ class InputLister:
     def list_some(self, core: CoordinatorCore, inputs: Sequence[Input], *, is_last: bool) -> None:
         """Hand some inputs to the core, whose next turn commits them."""
         wall = self._ports.wall_time()
-        if self._wire < LISTING_WIRE:
+        if not supports(self._wire, Feature.LONG_INPUT_LISTS):
             core.resolved(inputs, places(inputs, self._locate), wall)
             return
         readable = [one for one in inputs if one.urls]

@@ -33,7 +33,7 @@ from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import JobEnded, JobPhase, LogEvent, ResultsWithheld
 from peerdisco.coordination.state.messages import ArchivedJob, Event, JobStatus, RecordState
 from peerdisco.coordination.state.view import before_ready
-from peerdisco.spec.wire_versions import EXACT_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_tag
 from peerdisco_common.background import Spawn, each
 from peerdisco_dht import OverQuota, StorageFull
@@ -234,7 +234,7 @@ class Finalizer:
         is_unseen = self.is_saving and not self.is_unknown and not state.ready_at
         # Its output may be in place, whatever the response was, so it must not be killed.
         is_unseen = is_unseen and not (state.spec is not None and state.spec.output)
-        if is_unseen and not state.is_withheld and state.wire >= EXACT_WIRE:
+        if is_unseen and not state.is_withheld and supports(state.wire, Feature.WITHHELD_RESULTS):
             try:
                 await self._commit(ResultsWithheld(self.stall_reason, self._ports.wall_time()))
             except RAFT_ERRORS as error:

@@ -25,7 +25,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import Finished
-from peerdisco.spec.wire_versions import SMALL_JOBS_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 
 AHEAD_MAX = 16
 """Only attempts up to this number run ahead. They may never be committed, so later coordinators
@@ -52,7 +52,7 @@ class CommitBatcher:
     @property
     def next_attempt(self) -> int:
         """A number that no attempt of the job has had."""
-        skips = self._is_successor and self._draft.wire >= SMALL_JOBS_WIRE
+        skips = self._is_successor and supports(self._draft.wire, Feature.SMALL_JOBS)
         return max(self._draft.attempts_given, AHEAD_MAX if skips else 0) + 1
 
     def take_due(self, now: float) -> tuple[LogEvent, ...]:
@@ -79,7 +79,7 @@ class CommitBatcher:
     def _runs_ahead(self) -> bool:
         """Whether only the coordinator's node has had attempts, and none has failed."""
         draft = self._draft
-        if draft.spec is None or draft.wire < SMALL_JOBS_WIRE or not draft.attempts:
+        if draft.spec is None or not supports(draft.wire, Feature.SMALL_JOBS) or not draft.attempts:
             return False
         if any(stage.concurrent for stage in draft.spec.stages):  # they read the committed state
             return False

@@ -6,8 +6,7 @@ replicated state with the events that are not committed yet. So one commit can h
 stage that it completes, and that stage's first assignments. When a commit fails, the draft is
 invalid and with it the core: the driver creates a new one.
 
-Next: `coordinator.py`, the driver; `scheduler.py` for who gets what; `batching.py` for the events
-that need not be committed at once.
+Next: `leader/coordinator.py` (the driver), `scheduler.py` (who gets what) and `batching.py`.
 """
 
 from __future__ import annotations
@@ -90,7 +89,7 @@ from peerdisco.messages import (
     TaskError,
 )
 from peerdisco.spec.resources import memory_limit, resources_of
-from peerdisco.spec.wire_versions import EXACT_WIRE, PLACING_WIRE, PRINTING_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
 
@@ -440,7 +439,7 @@ class CoordinatorCore:
     def _check_disks(self, now: float) -> Collection[str]:
         """Release outputs or warn if disks are short; the nodes to ask for a heartbeat then."""
         draft = self._draft
-        is_exempt = draft.ended or draft.is_sampling or draft.wire < EXACT_WIRE
+        is_exempt = draft.ended or draft.is_sampling or not supports(draft.wire, Feature.FORECASTS)
         if is_exempt or not self._disks.may_matter:
             return ()
         replicas = len(self._locate(ANY_BLOB)) or 1
@@ -452,7 +451,7 @@ class CoordinatorCore:
         return ()
 
     def _warn(self, forecasts: Sequence[str]) -> None:
-        for text in forecasts if self._draft.wire >= EXACT_WIRE else ():
+        for text in forecasts if supports(self._draft.wire, Feature.FORECASTS) else ():
             self._record(ForecastMade(text, self._wall))
 
     def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
@@ -463,7 +462,7 @@ class CoordinatorCore:
             return None
         if fitness.has_paused and not fitness.may_restart and not self._is_paused:
             self._is_paused = True
-            if draft.wire >= PRINTING_WIRE:
+            if supports(draft.wire, Feature.LIVE_EVENTS):
                 self._record(NodesPaused(self._wall))
         for event in self._absences.take_back(self._present, self._wall):
             self._record(event)
@@ -588,7 +587,8 @@ class CoordinatorCore:
         draft, new_lines = self._draft, []
         if now >= self._lines_left_until:
             self._lines_left, self._lines_left_until = PRINTED_MAX, now + 1.0
-        for one in filter(draft.has_new_lines, printed if draft.wire >= PRINTING_WIRE else ()):
+        is_live = supports(draft.wire, Feature.LIVE_EVENTS)
+        for one in filter(draft.has_new_lines, printed if is_live else ()):
             lines = one.lines[max(0, len(one.lines) - self._lines_left) :]
             self._lines_left -= len(lines)
             new_lines.append(Printed(one.attempt, one.first + len(one.lines) - len(lines), lines))
@@ -744,7 +744,7 @@ class CoordinatorCore:
             memory_bytes=memory_limit(draft.spec, stage),
             missing=given.missing,
             logged_bytes_max=draft.logged_bytes_max(stage),
-            indexed=draft.wire >= EXACT_WIRE and not draft.is_final(stage),
+            indexed=supports(draft.wire, Feature.CHECKSUMS) and not draft.is_final(stage),
             sample_keys=draft.sample_keys,
             ranges="" if stage else draft.ranges or "",
             bundled=draft.bundled(key),
@@ -759,7 +759,7 @@ class CoordinatorCore:
         )
 
     def _queued_s_max(self, stage: int) -> float:
-        if self._draft.wire < PLACING_WIRE:
+        if not supports(self._draft.wire, Feature.RESOURCES):
             return 0.0
         is_backed = self._draft.has_backups(stage) and not self._placement.stages
         return self._config.queued_backed_s_max if is_backed else self._config.queued_s_max

@@ -18,7 +18,7 @@ from peerdisco.coordination.scheduling.placement import (
 )
 from peerdisco.coordination.scheduling.readiness import Candidates, NodeReadiness
 from peerdisco.messages import JobSpec, Resources
-from peerdisco.spec.wire_versions import PLACING_WIRE, Wires, nodes_of_release
+from peerdisco.spec.wire_versions import Feature, Wires, nodes_of_release, supports
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def judge_fitness(
     same = [node for node in same if not readiness.is_unable(node)]
     able = [node for node in same if node not in paused]
     stages: tuple[StageFit, ...] = ()
-    if job_wire >= PLACING_WIRE and (needs := needs_of(spec)):
+    if supports(job_wire, Feature.RESOURCES) and (needs := needs_of(spec)):
         has = capacities()
         candidates = tuple(_with_resources(candidates[0], need, has) for need in needs)
         stages = fit_stages(spec, able, has, name_of)

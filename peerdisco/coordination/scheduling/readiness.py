@@ -25,7 +25,7 @@ from peerdisco.spec.library_notes import (
     remedy,
     versions_warning,
 )
-from peerdisco.spec.wire_versions import READINESS_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 
 NOTES_MAX = 100
 """Events about single nodes that a coordinator records; more would displace all others."""
@@ -85,7 +85,7 @@ class NodeReadiness:
     def applies(self) -> bool:
         """Whether the job requires anything, and its nodes can say so."""
         spec = self._draft.spec
-        if spec is None or self._draft.wire < READINESS_WIRE:
+        if spec is None or not supports(self._draft.wire, Feature.ENVIRONMENTS):
             return False
         return bool(spec.libraries) or spec.environment is not None
 

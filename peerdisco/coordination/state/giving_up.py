@@ -13,7 +13,7 @@ import msgspec
 
 from peerdisco.coordination.state.tasks import Task
 from peerdisco.messages import RETURNED, ErrorKind, Failed, JobSpec, Outcome, TaskError
-from peerdisco.spec.wire_versions import RETRYING_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 
 RETRIES = 5
 """How often a task is retried, unless the job or the configuration has another limit."""
@@ -81,9 +81,7 @@ def is_permanent(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool
     count = task.failures[error.kind]
     if error.kind is ErrorKind.NODE:
         return count >= NODE_FAILURES_MAX
-    if (
-        wire < RETRYING_WIRE
-    ):  # workers do not report which errors are transient; a repeated one is not
+    if not supports(wire, Feature.RETRIES):  # an error that repeats counts as permanent
         is_known = error.kind is ErrorKind.USER and error.message in task.user_errors
         return is_known or count >= spec.attempts_max
     if error.kind is ErrorKind.USER and not error.is_transient:

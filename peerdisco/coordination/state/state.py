@@ -53,7 +53,7 @@ from peerdisco.messages import (
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.resources import memory_limit, resources_of
 from peerdisco.spec.sampling import STAGE_NAMES, keys_per_task
-from peerdisco.spec.wire_versions import EXACT_WIRE, RETRYING_WIRE, SMALL_JOBS_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is_writing
 from peerdisco_common.codec import decode, encode
 
@@ -174,7 +174,7 @@ class JobState:
     @property
     def reuse(self) -> Reuse | None:
         """What the job may reuse, if anything."""
-        return self.spec.reuse if self.spec is not None and self.wire >= EXACT_WIRE else None
+        return self.spec.reuse if self.spec and supports(self.wire, Feature.REUSE) else None
 
     @property
     def sampled_ranges(self) -> str | None:
@@ -210,7 +210,8 @@ class JobState:
     @property
     def stages_over(self) -> tuple[int, ...]:
         """The stages that need no process any more, unless outputs are lost."""
-        if self.wire < EXACT_WIRE or (self.is_sampling and not self.ended):  # the maps follow
+        maps_follow = self.is_sampling and not self.ended
+        if maps_follow or not supports(self.wire, Feature.PER_PROCESS):
             return ()
         return tuple(n for n, stage in enumerate(self.stages) if self.ended or stage.is_done)
 
@@ -261,10 +262,11 @@ class JobState:
 
     def may_lack(self, attempt: Attempt) -> bool:
         """Whether the job may succeed without this task's input."""
-        if attempt.stage or self.spec is None or self.wire < RETRYING_WIRE or self.items:
+        may_skip = supports(self.wire, Feature.RETRIES) and not self.items
+        if attempt.stage or self.spec is None or not may_skip:
             return False
-        if self.ready_at and self.wire >= EXACT_WIRE:  # results that were ready never shrink
-            return False
+        if self.ready_at and supports(self.wire, Feature.CHECKSUMS):
+            return False  # results that were ready never shrink
         return self.grouping(0) is Grouping.SPLIT and bool(self.spec.options.max_failed_inputs)
 
     def task(self, key: TaskKey) -> Task:
@@ -349,7 +351,8 @@ class JobState:
     def may_bundle(self, stage: int) -> bool:
         """Whether the stage after this one can do without a list of its outputs."""
         assert self.spec is not None
-        if self.wire < EXACT_WIRE or stage + 1 == len(self.spec.stages) or self.is_final(stage):
+        is_last = stage + 1 == len(self.spec.stages)
+        if is_last or self.is_final(stage) or not supports(self.wire, Feature.BUNDLES):
             return False
         return self.grouping(stage + 1) in READING_ALL and not self.is_concurrent(stage + 1)
 
@@ -432,7 +435,7 @@ class JobState:
         """Each task's share of what the log takes of results."""
         known = self.stages[stage]
         is_small = not known.is_growing and len(known.tasks) <= LOGGING_TASKS_MAX
-        may_log = is_small and self.is_final(stage) and self.wire >= SMALL_JOBS_WIRE
+        may_log = is_small and self.is_final(stage) and supports(self.wire, Feature.SMALL_JOBS)
         if self.spec is not None and is_writing(self.spec, stage):  # the commit reads them at once
             return 0
         return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
@@ -464,7 +467,8 @@ class JobState:
     def resumable_until(self) -> float:
         """The wall time until which another job can take over finished tasks; 0 if none can."""
         spec, has_failed = self.spec, self.phase in (JobPhase.DEAD, JobPhase.KILLED)
-        if not has_failed or spec is None or not spec.resumable_s or self.wire < EXACT_WIRE:
+        may_resume = has_failed and supports(self.wire, Feature.REUSE)
+        if not may_resume or spec is None or not spec.resumable_s:
             return 0.0
         inherits = spec.reuse is not None and spec.reuse.resumed_stages > 0
         tasks = (task for stage in self.stages if stage.done for task in stage.tasks)
@@ -478,7 +482,7 @@ class JobState:
         """
         is_past = self.keeps_results and stage < len(self.stages) - 1
         is_past |= is_committing(self.spec, self.stages)
-        return self.wire >= EXACT_WIRE and not self.ended and not is_past
+        return supports(self.wire, Feature.CHECKSUMS) and not self.ended and not is_past
 
     def kept_outputs(self, stage: int, tasks: Sequence[int]) -> KeptOutputs:
         """The outputs of some tasks of a stage that can be read now.

@@ -18,7 +18,7 @@ from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import READING_ALL, Task, TaskKey
 from peerdisco.messages import Finished, Input, Stored
 from peerdisco.spec.output_index import NO_OUTPUTS
-from peerdisco.spec.wire_versions import EXACT_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import JOB
@@ -37,7 +37,7 @@ def key_of(state: JobState, task: TaskKey) -> bytes:
 
 def has_keys(state: JobState, stage: int) -> bool:
     """Whether the tasks of a stage can be reused at all."""
-    if state.spec is None or state.wire < EXACT_WIRE or state.items is not None:
+    if state.spec is None or not supports(state.wire, Feature.REUSE) or state.items is not None:
         return False
     return not is_commit(state.spec, stage)
 

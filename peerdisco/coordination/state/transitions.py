@@ -86,7 +86,7 @@ from peerdisco.messages import (
 )
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.sampling import sampled
-from peerdisco.spec.wire_versions import EXACT_WIRE, RETRYING_WIRE
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
 
 LOST_ATTEMPTS_MAX = 1000
@@ -304,8 +304,8 @@ def _add_complete(state: JobState, stage: int, at: float) -> None:
     for number in range(stage, len(state.stages)):
         state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
         if number + 1 == len(state.stages):
-            if state.ready_at and state.wire >= EXACT_WIRE:  # temporary results were recomputed
-                state.results = state.final_results()
+            if state.ready_at and supports(state.wire, Feature.CHECKSUMS):
+                state.results = state.final_results()  # temporary results were recomputed
             break
         following = state.stages[number + 1]
         was_complete = following.complete
@@ -558,7 +558,7 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
         if (is_of_item or state.may_lack(attempt)) and len(places) >= MEMORY_FAILURES:
             _give_up(state, attempt, error, at)
         return
-    if error.kind is ErrorKind.USER and state.wire < RETRYING_WIRE:
+    if error.kind is ErrorKind.USER and not supports(state.wire, Feature.RETRIES):
         errors = (*task.user_errors, error.message)
         state.change_task(attempt.stage, attempt.task, user_errors=errors)
     if is_permanent(task, error, state.spec, state.wire):
@@ -580,7 +580,7 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
         state.failed_inputs + 1,
         state.attributed(attempt, error),
     )
-    digest = NO_OUTPUTS if state.wire >= EXACT_WIRE else ""
+    digest = NO_OUTPUTS if supports(state.wire, Feature.CHECKSUMS) else ""
     _complete(state, attempt, at, digest, None, outputs=(), holder="", made_by="")
     _check_failed_inputs(state)
 
@@ -685,7 +685,8 @@ def _node_lost(state: JobState, event: NodeLost) -> None:
 
 def _job_ended(state: JobState, event: JobEnded) -> None:
     # A job that cannot recompute its temporary results has failed; a killed one has not.
-    was_ready = state.keeps_results and (event.error is None or state.wire < EXACT_WIRE)
+    has_failed = event.error is not None and supports(state.wire, Feature.CHECKSUMS)
+    was_ready = state.keeps_results and not has_failed
     state.phase = JobPhase.DEAD if event.phase is JobPhase.ACTIVE else event.phase
     state.error, state.ended_at = event.error, event.at
     for number in list(state.attempts):

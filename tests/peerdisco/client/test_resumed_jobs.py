@@ -28,6 +28,7 @@ from peerdisco.functions import parquet_reader, sum_combiner, sum_reduce
 from peerdisco.jobpack import parse
 from peerdisco.messages import WIRE
 from peerdisco.reuse.names import cache_tag, resume_tag
+from peerdisco.spec.wire_versions import Feature
 
 LINES = ["a b", "b c", "c d a", "d e", "e a f", "f g"]
 INPUTS = [f"raw://{line}" for line in LINES]
@@ -254,7 +255,7 @@ def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, mo
     monkeypatch.setattr("peerdisco.jobpack.PYTHON", "3.99")
     with pytest.raises(BadJob, match=r"and this job has Python 3\.99"):
         run(resume=plain, input=[file])
-    monkeypatch.setattr("peerdisco.client.jobs.resuming.RESUMABLE_WIRE", WIRE + 1)
+    monkeypatch.setattr(Feature.CURRENT_OUTPUTS, "since", WIRE + 1)
     with pytest.raises(BadJob, match=f"it ran with wire version {WIRE}"):
         run(resume=plain, input=[file])
     assert not puts.asked
