@@ -71,10 +71,10 @@ class Disk(Protocol):
     async def write(self, path: str, data: bytes) -> None:
         """Replace a small file atomically and durably: temporary file, sync, rename, sync."""
 
-    async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> Writer:
+    async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> Writer:
         """A writer for a new, empty file; an existing file is replaced.
 
-        A `lasting` file will be synced, so syncing may begin while it is still being written. A
+        A `durable` file will be synced, so syncing may begin while it is still being written. A
         `cached` one is likely to be read soon, and should stay in the page cache.
         """
 
@@ -492,7 +492,7 @@ class Machine:
         start_exporter: Starts the processes that make previews and downloads.
         deployer: None unless the operator has given the node a key.
         pack_installer: Yields this build as one file that installs itself. Raises OSError.
-        while_slow: Repeats a step of joining while a seed is slow; see `joining/patience.py`.
+        while_slow: Repeats a step of joining while a seed is slow; see `joining/slow_seeds.py`.
     """
 
     disk: Disk

@@ -29,7 +29,7 @@ from peerdisco.jobpack import PYTHON, read_spec
 from peerdisco.joining.address_watch import stop_if_duplicate, watch
 from peerdisco.joining.clocks import ClockCheck, differing
 from peerdisco.joining.display_names import Names
-from peerdisco.joining.entrance import ClusterMembers, Entrance, LastingMembers, keep_roster
+from peerdisco.joining.entrance import ClusterMembers, Entrance, PermanentMembers, keep_roster
 from peerdisco.joining.ephemeral import Lifetime, check_directory
 from peerdisco.joining.founding import Founding
 from peerdisco.joining.identity import Identity, load_identity
@@ -217,7 +217,7 @@ class Node:
         machine, me, jobs = self._machine, self.identity.node_id, self.coordination.groups
 
         def outlook() -> Outlook:
-            return Outlook(tuple(self.membership.lasting()), self.storage.layout.epoch)
+            return Outlook(tuple(self.membership.permanent()), self.storage.layout.epoch)
 
         self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
         self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
@@ -272,7 +272,7 @@ class Node:
             index=index,
             disk=self._machine.disk,
             rpc=self.peers,
-            members=LastingMembers(self.membership),
+            members=PermanentMembers(self.membership),
             rng=self._machine.rng("storage"),
             entropy=self._machine.entropy,
             config=self._with_overrides("storage", StorageConfig()),
@@ -323,7 +323,7 @@ class Node:
     def _make_retention(self, ports: Ports) -> Retention:
         def wrong_clocks() -> tuple[str, ...]:
             return differing(
-                [*filter(None, map(self.membership.member, self.membership.lasting()))]
+                [*filter(None, map(self.membership.member, self.membership.permanent()))]
             )
 
         config = self._with_overrides("retention", RetentionConfig())
@@ -346,7 +346,7 @@ class Node:
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
             read_spec=lambda pack: read_spec(pack, self._pythons),
-            room_bytes=self.storage.health.room_bytes,
+            room_bytes=self.storage.health.usable_bytes,
             is_ephemeral=self.config.is_ephemeral,
         )
 

@@ -119,7 +119,7 @@ class Crowd:
     async def _run(self, root: Path, port: int) -> None:
         config = NodeConfig(root.name, (HOST, port), HOST, port, slots=SLOTS)
         setting = setting_lookup(SETTINGS)
-        with host_machine(root, setting, lasting=False, has_environments=False) as machine:
+        with host_machine(root, setting, durable=False, has_environments=False) as machine:
             light = replace(machine, installation=SameInstallation(), meter=NoMeter())
             await run_node(light, config, self._ready.put_nowait, observe=self._lighten)
 

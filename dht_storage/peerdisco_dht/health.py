@@ -116,9 +116,9 @@ class Health:
         """How full this node's disk is, as measured a moment ago."""
         return await self._disk_space.measure()
 
-    def room_bytes(self) -> int:
+    def usable_bytes(self) -> int:
         """How much more this node could store, as last measured; -1 before that."""
-        return self._disk_space.room_bytes
+        return self._disk_space.usable_bytes
 
     async def conditions(self) -> Mapping[NodeId, Condition]:
         """The condition of each node of the layout that responds."""
@@ -134,13 +134,13 @@ class Health:
 
     async def scrub(self) -> tuple[NodeId, ...]:
         """Let every node begin to scrub now; returns those that do not respond."""
-        return await self._tell_all(SCRUB)
+        return await self._call_all(SCRUB)
 
     async def repair(self) -> tuple[NodeId, ...]:
         """Let every node look for missing copies now; returns those that do not confirm it."""
-        return await self._tell_all(REPAIR)
+        return await self._call_all(REPAIR)
 
-    async def _tell_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:
+    async def _call_all(self, method: Method[Nothing, Nothing]) -> tuple[NodeId, ...]:
         nodes = [node.id for node in self._site.layouts.layout.nodes]
         responses = await ask_all(nodes, lambda node: self._site.call(node, method, NOTHING))
         return tuple(

@@ -116,10 +116,10 @@ class Disk(Protocol):
     async def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         """Up to `size` bytes from `offset`."""
 
-    async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> Writer:
+    async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> Writer:
         """A writer for a new, empty file.
 
-        One that is `lasting` will be synced; one that is not `cached` need not stay in memory.
+        One that is `durable` will be synced; one that is not `cached` need not stay in memory.
         """
 
     async def sync(self, path: str) -> None:

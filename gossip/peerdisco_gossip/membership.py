@@ -143,7 +143,7 @@ class Membership:
         """The ids of members that are ALIVE or SUSPECT, this node included, sorted."""
         return sorted(record.id for record in self._core.members.present())
 
-    def lasting(self) -> list[str]:
+    def permanent(self) -> list[str]:
         """Those of `alive` that are not known to be ephemeral."""
         return sorted(one.id for one in self._core.members.present() if not one.is_ephemeral)
 

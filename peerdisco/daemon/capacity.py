@@ -83,23 +83,23 @@ def _memory(text: str) -> int:
     return size
 
 
-def _gpus(told: str | None) -> tuple[str, ...]:
+def _gpus(given: str | None) -> tuple[str, ...]:
     found = allowed_gpus(os.environ)[:GPUS_MAX]
-    if told is None:
+    if given is None:
         return found
-    if told not in map(str, range(GPUS_MAX + 1)):
+    if given not in map(str, range(GPUS_MAX + 1)):
         raise ConfigurationError(
-            f"invalid {_option('gpus')} {told!r:.100}: use a number of devices from 0 to "
+            f"invalid {_option('gpus')} {given!r:.100}: use a number of devices from 0 to "
             f"{GPUS_MAX}; {GPU_VARIABLE} chooses which ones"
         )
-    if int(told) <= len(found):
-        return found[: int(told)]
+    if int(given) <= len(found):
+        return found[: int(given)]
     if GPU_VARIABLE in os.environ:  # the others may be somebody else's
         raise ConfigurationError(
-            f"{_option('gpus')} is {told}, but {GPU_VARIABLE}={os.environ[GPU_VARIABLE]!r:.100} "
+            f"{_option('gpus')} is {given}, but {GPU_VARIABLE}={os.environ[GPU_VARIABLE]!r:.100} "
             f"allows {len(found)}: change or unset one of them"
         )
-    return tuple(map(str, range(int(told))))
+    return tuple(map(str, range(int(given))))
 
 
 def _labels(text: str, config: NodeConfig) -> tuple[str, ...]:

@@ -435,7 +435,7 @@ class Embedded:
 
     def _run(self) -> None:
         try:
-            with host_machine(self._directory, lasting=False) as machine:
+            with host_machine(self._directory, durable=False) as machine:
                 asyncio.run(self._main(machine))
         except BaseException as error:
             self._failure = error

@@ -16,8 +16,8 @@ from peerdisco.joining.adoption import adopt, has_joined_by, note_joined_by
 from peerdisco.joining.entrance import UDP_TIMEOUT_S, known_addresses, no_datagrams
 from peerdisco.joining.identity import KEY_BYTES, SECRET_PATH, load_secret
 from peerdisco.joining.joining import is_for, redeem_token
-from peerdisco.joining.patience import while_slow
 from peerdisco.joining.reachability import Reachability
+from peerdisco.joining.slow_seeds import while_slow
 from peerdisco.machine import Disk, Machine
 from peerdisco.node import UDP_PORTS
 from peerdisco.security.secrets import ClusterSecret, node_id_of_private

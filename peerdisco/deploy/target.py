@@ -261,7 +261,7 @@ class TargetHost:
         # Without its token, a node that has lost its disk would found a cluster of its own.
         has_joined = bool(self.cluster) and "--join-file" in wanted.command
         setup = self._completed(wanted, joins=bool(join) or has_joined)
-        answer = self._call(
+        started = self._call(
             "start",
             setup=msgspec.to_builtins(setup),
             host=str(self.host),
@@ -270,7 +270,11 @@ class TargetHost:
             variables=self._wishes.variables,
         )
         self.setup, self.is_running = setup, True
-        self.cluster, self.node, self.client = answer["cluster"], answer["node"], answer["client"]
+        self.cluster, self.node, self.client = (
+            started["cluster"],
+            started["node"],
+            started["client"],
+        )
         self.done("start", f"runs {RUNS_AS[self._facts['service']]}")
 
     def remove(self, *, with_data: bool) -> None:

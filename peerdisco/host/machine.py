@@ -25,7 +25,7 @@ from peerdisco.host.storage.disk import HostDisk, sync_directory
 from peerdisco.host.storage.reserve import Reserve
 from peerdisco.host.storage.store import SqliteStore
 from peerdisco.host.tls import MutualTls
-from peerdisco.joining.patience import while_slow
+from peerdisco.joining.slow_seeds import while_slow
 from peerdisco.machine import (
     Machine,
     NoEnvironments,
@@ -46,18 +46,18 @@ def host_machine(
     root: Path,
     setting: SettingLookup = default_setting,
     *,
-    lasting: bool = True,
+    durable: bool = True,
     worker_user: WorkerUser | None = None,
     has_environments: bool = True,
 ) -> Iterator[Machine]:
     """The machine of a node whose data directory is `root`, while the node runs.
 
-    Without `lasting`, the data is temporary, and no reserve is kept for a full disk. `worker_user`
+    Without `durable`, the data is temporary, and no reserve is kept for a full disk. `worker_user`
     runs workers in other languages, if not the node's own user.
     """
     _close_to_others(root)
-    metadata = _lasting(root / "metadata")
-    wanted_bytes = reserve_of(shutil.disk_usage(metadata).total) if lasting else 0
+    metadata = _make_durably(root / "metadata")
+    wanted_bytes = reserve_of(shutil.disk_usage(metadata).total) if durable else 0
     reserve = Reserve(metadata / "reserve", wanted_bytes)
     disk, owners = HostDisk(root, reserve), SocketOwners()
     limits = with_overrides(setting, "environments", EnvironmentsConfig())
@@ -99,7 +99,7 @@ def _close_to_others(root: Path) -> None:
                 directory.chmod(MODE)
 
 
-def _lasting(directory: Path) -> Path:
+def _make_durably(directory: Path) -> Path:
     """Create a directory that survives a power cut; SQLite syncs its contents."""
     make_private(directory)
     sync_directory(directory.parent)

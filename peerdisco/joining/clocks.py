@@ -66,7 +66,7 @@ class ClockCheck:
 
     def _peers_to_compare(self) -> list[str]:
         """The next lasting nodes by id: always the same, so that connections are reused."""
-        alive = self._membership.lasting()
+        alive = self._membership.permanent()
         return [
             *(node for node in alive if node > self._me),
             *(node for node in alive if node < self._me),

@@ -18,7 +18,7 @@ from peerdisco.joining.names import is_name, resolve_all
 from peerdisco.joining.reachability import Reachability
 from peerdisco.machine import Disk
 from peerdisco.messages import Capacity
-from peerdisco.status.facts import FACTS_KEY, facts_of, has_vanished, is_lasting
+from peerdisco.status.facts import FACTS_KEY, facts_of, has_vanished, is_permanent
 from peerdisco.status.pauses import pause_of
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -199,9 +199,9 @@ class ClusterMembers:
         """Sorted ids of the nodes that are alive or only suspected, this one included."""
         return self._membership.alive()
 
-    def lasting(self) -> list[str]:
+    def permanent(self) -> list[str]:
         """Those of them that are not known to be ephemeral: only they know jobs."""
-        return self._membership.lasting()
+        return self._membership.permanent()
 
     def known(self) -> list[str]:
         """Sorted ids of all nodes of the cluster, including those that are down."""
@@ -212,7 +212,7 @@ class ClusterMembers:
     def without_ephemeral(self, nodes: Iterable[str]) -> list[str]:
         """Those of the nodes that may be voters. Rosters and layouts list no ephemeral ones."""
         layout, found = self._layout(), ((one, self._membership.member(one)) for one in nodes)
-        return [node for node, member in found if member is None or is_lasting(member, layout)]
+        return [node for node, member in found if member is None or is_permanent(member, layout)]
 
     def recent(self, absent_s: float) -> list[str]:
         """Ids of the nodes that were alive within the last `absent_s` seconds."""
@@ -275,7 +275,7 @@ class ClusterMembers:
         self._membership.subscribe(notice)
 
 
-class LastingMembers:
+class PermanentMembers:
     """The members as the storage sees them: it must not count the caches of ephemeral ones."""
 
     def __init__(self, membership: Membership) -> None:
@@ -283,7 +283,7 @@ class LastingMembers:
 
     def alive(self) -> list[str]:
         """Sorted ids of the nodes that are alive or only suspected."""
-        return self._membership.lasting()
+        return self._membership.permanent()
 
     def address_of(self, node: str) -> Address | None:
         """The address of a member, or None if it is unknown."""

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from peerdisco.errors import JoinFailed, JoinRefused
 from peerdisco.joining.names import resolve
-from peerdisco.joining.patience import while_slow
+from peerdisco.joining.slow_seeds import while_slow
 from peerdisco.security.certificates import authority_certificate
 from peerdisco.security.names import ANY_NODE, fingerprint
 from peerdisco.security.secrets import ClusterSecret
@@ -39,7 +39,7 @@ from peerdisco_common.connection_errors import reason_of
 
 JOIN_PURPOSE = "join"
 JOIN_TIMEOUT_S = 15.0
-"""A join succeeds or fails within this time, unless a seed is slow (`patience.py`)."""
+"""A join succeeds or fails within this time, unless a seed is slow (`slow_seeds.py`)."""
 
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0

@@ -22,7 +22,7 @@ from peerdisco.status.facts import (
     facts_of,
     has_left,
     is_drained,
-    is_lasting,
+    is_permanent,
 )
 from peerdisco_common.addresses import format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
@@ -210,7 +210,7 @@ class LayoutGroup:
 
     def _on_member(self, change: MemberChanged) -> None:
         member = change.member
-        is_new = member.id not in self._since and is_lasting(member, self._storage.layout)
+        is_new = member.id not in self._since and is_permanent(member, self._storage.layout)
         if is_new or member.state is not change.previous:
             self._has_changes = True
         if self._epoch_of(change.member) > self._storage.layout.epoch:
@@ -258,7 +258,7 @@ class LayoutGroup:
         if self._is_ephemeral:
             return
         announcers = len(self._announcers(layout.epoch))
-        if announcers * ANNOUNCERS_SHARE < len(self._membership.lasting()):
+        if announcers * ANNOUNCERS_SHARE < len(self._membership.permanent()):
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
     def _announcers(self, epoch: int) -> list[Member]:
@@ -511,7 +511,7 @@ class LayoutGroup:
         views = []
         before, self._since = self._since, {}
         for member in self._membership.members():
-            if not is_lasting(member, self._storage.layout):
+            if not is_permanent(member, self._storage.layout):
                 continue
             alive = member.state in LIVING
             known = before.get(member.id)

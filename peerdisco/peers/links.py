@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 QUEUED_FRAMES_MAX = 1024
 RETRY_FIRST_S = 0.01
 RETRY_LAST_S = 2.0
-LASTING_S = 1.0
+HEALTHY_AFTER_S = 1.0
 """A link that lasted this long was healthy, and is reopened without a pause."""
 CONNECT_TIMEOUT_S = 3.0
 RETRIES_MAX = 20
@@ -80,7 +80,7 @@ class Links:
                 async with self._connect(peer) as socket:
                     made_at = loop.time()
                     await _pump(queue, socket)
-                if loop.time() - made_at >= LASTING_S:
+                if loop.time() - made_at >= HEALTHY_AFTER_S:
                     backoff.reset()
                     failures = 0
                 else:

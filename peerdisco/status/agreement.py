@@ -1,7 +1,7 @@
 """Whether other nodes see the cluster as this one does.
 
 News takes a few seconds to reach all nodes, so only the same difference, with the same node, in
-every comparison of LASTING_S is a disagreement.
+every comparison over DISAGREEMENT_S is a disagreement.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from peerdisco.status.reports import Outlook
 from peerdisco_common.rest.activity import Agreement, Disagreement
 
 WITNESSES = 3
-LASTING_S = 15.0
+DISAGREEMENT_S = 15.0
 PAUSE_S_MAX = 70.0
 """After a longer time without a comparison, a difference may be a new one."""
 _LAYOUT = ""
@@ -51,20 +51,20 @@ class Comparison:
             }
             if other.epoch != own.epoch:
                 differences[_LAYOUT] = min(other.epoch, own.epoch)
-            lasting = set()
+            disputed = set()
             for about, how in differences.items():
                 began = self._began[node, about, how] = before.get((node, about, how), now)
-                if now >= began + LASTING_S:
-                    lasting.add(about)
-            if lasting:
+                if now >= began + DISAGREEMENT_S:
+                    disputed.add(about)
+            if disputed:
                 disagree.append(
                     Disagreement(
                         name=name,
-                        lacks=tuple(sorted(map(self._name_of, sorted(lasting & living)))),
+                        lacks=tuple(sorted(map(self._name_of, sorted(disputed & living)))),
                         adds=tuple(
-                            sorted(map(self._name_of, sorted(lasting - living - {_LAYOUT})))
+                            sorted(map(self._name_of, sorted(disputed - living - {_LAYOUT})))
                         ),
-                        epoch=other.epoch if _LAYOUT in lasting else None,
+                        epoch=other.epoch if _LAYOUT in disputed else None,
                     )
                 )
             else:

@@ -149,7 +149,7 @@ def says_ephemeral(key: str, value: bytes) -> bool:
     return key == FACTS_KEY and facts_of(value).is_ephemeral
 
 
-def is_lasting(member: Member, layout: Layout) -> bool:
+def is_permanent(member: Member, layout: Layout) -> bool:
     """Whether a member is known not to be ephemeral. Its facts arrive a moment after it joins."""
     if FACTS_KEY in member.metadata:
         return not member.is_ephemeral

@@ -56,7 +56,7 @@ OLDER = "it runs an earlier release, which does not report this"
 class _Question:
     """The latest answer to one question."""
 
-    answer: Any = None
+    response: Any = None
     due_at: float = -math.inf
     asking: asyncio.Event | None = None
     total: Sum = field(default_factory=Sum)
@@ -103,12 +103,12 @@ class Lookout:
         """The last hour of a node, or of all without one."""
         question = self._question(reports.SAMPLES, node)
         collect = partial(self._collect, node, question.total)
-        return await self._answer(question, collect, wait_s) or History(step_s=history.STEP_S)
+        return await self._latest(question, collect, wait_s) or History(step_s=history.STEP_S)
 
     async def agreement(self, wait_s: float) -> Agreement:
         """Whether a few other nodes see the cluster as this one does."""
         question = self._question(reports.OUTLOOK, "")
-        return await self._answer(question, self._compare, wait_s) or Agreement()
+        return await self._latest(question, self._compare, wait_s) or Agreement()
 
     def _question(self, method: str, node: str) -> _Question:
         question = self._questions.use((method, node))
@@ -116,7 +116,7 @@ class Lookout:
             question = self._questions[method, node] = _Question()
         return question
 
-    async def _answer(
+    async def _latest(
         self, question: _Question, ask: Callable[[], Awaitable[tuple[T, float]]], wait_s: float
     ) -> T | None:
         """The latest answer; `ask` gives a new one, and for how long it is fresh."""
@@ -124,7 +124,7 @@ class Lookout:
 
         async def renew(done: asyncio.Event) -> None:
             try:
-                question.answer, fresh_s = await ask()
+                question.response, fresh_s = await ask()
                 question.due_at = now() + fresh_s
             except Exception:  # a page must never stop the node
                 logger.exception("lookout_failed")
@@ -134,19 +134,19 @@ class Lookout:
 
         if question.asking is None and now() >= question.due_at and self._spawn is not None:
             if now() >= question.due_at + OUTDATED_S:
-                question.answer = None
+                question.response = None
             question.asking = asyncio.Event()
             self._spawn(renew(question.asking))
         if question.asking is not None:
             await set_within(question.asking, wait_s)
-        return cast("T | None", question.answer)
+        return cast("T | None", question.response)
 
     async def _report(self, node: str, method: str, kind: type[T], wait_s: float) -> T | str:
         async def ask() -> tuple[T | str, float]:
             read = partial(msgspec.msgpack.decode, type=kind)
             return await self._call(node, method, b"", read), FRESH_S
 
-        return await self._answer(self._question(method, node), ask, wait_s) or SILENT
+        return await self._latest(self._question(method, node), ask, wait_s) or SILENT
 
     async def _call(
         self, node: str, method: str, body: bytes, read: Callable[[bytes], T]

@@ -162,8 +162,8 @@ class Pauses:
         now = asyncio.get_running_loop().time()
         self._faults.setdefault(decode(body, Fault).job, now)
         self._faults = {job: at for job, at in self._faults.items() if now - at < FAULTS_S}
-        is_lasting = now - min(self._faults.values()) >= FAULTS_SPAN_S
-        if self.own is None and is_lasting and len(self._faults) >= FAULTY_JOBS:
+        spans_enough = now - min(self._faults.values()) >= FAULTS_SPAN_S
+        if self.own is None and spans_enough and len(self._faults) >= FAULTY_JOBS:
             reason = f"tasks of {len(self._faults)} jobs failed here and succeeded on other nodes"
             self._faults.clear()
             await self._pause_myself(Pause(reason, self._wall_time(), is_own=True))

@@ -142,8 +142,8 @@ class MemoryDisk:
         end = None if size is None else offset + size
         return bytes(self.files[path][offset:end])
 
-    async def create(self, path, *, lasting=False, cached=True):
-        del lasting, cached
+    async def create(self, path, *, durable=False, cached=True):
+        del durable, cached
         self._check()
         self.files[path] = bytearray()
         self.synced.pop(path, None)

@@ -52,8 +52,8 @@ def _reachable(me: MemberView, others: Sequence[MemberView], *, is_here: bool) -
             theirs = host_of(f"//{other.address}")
             if not (is_here and (theirs == machine or is_loopback(theirs))):
                 continue
-        answers = other.version == me.version and _IN_POLICY.fullmatch(other.url)
-        yield Offer(other.name, other.url, other.url + PROBE_PATH if answers else "")
+        can_probe = other.version == me.version and _IN_POLICY.fullmatch(other.url)
+        yield Offer(other.name, other.url, other.url + PROBE_PATH if can_probe else "")
 
 
 def _is_on_this_machine(request: web.Request) -> bool:

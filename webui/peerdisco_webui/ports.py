@@ -164,7 +164,7 @@ class Space(Protocol):
         limit: int = 100,
         wait_s: float = 0.0,
         refresh: bool = False,
-        patience: float = 1.0,
+        fresh_factor: float = 1.0,
     ) -> TreePage:
         """The tags and folders directly below a prefix, as of the latest count."""
 

@@ -32,8 +32,8 @@ READ_ONLY = "read-only"
 
 def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     """The verdict on a cluster, as the responding node sees it."""
-    lasting = [member for member in members if not member.ephemeral]
-    verdict = replace(_of_lasting(facts, lasting), caution=_caution(facts.name, lasting))
+    permanent = [member for member in members if not member.ephemeral]
+    verdict = replace(_of_permanent(facts, permanent), caution=_caution(facts.name, permanent))
     if count := sum(member.ephemeral and member.state is MemberState.ALIVE for member in members):
         what = f"In addition, {plural(count, 'ephemeral node')} may be lost at any time."
         return replace(verdict, detail=f"{verdict.detail} {what}".lstrip())
@@ -53,7 +53,7 @@ def _caution(name: str, members: Sequence[MemberView]) -> str:
     )
 
 
-def _of_lasting(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
+def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
     alive = [member for member in members if member.state is MemberState.ALIVE]
     stores = [member for member in members if member.storage] or alive
     silent = [

@@ -184,7 +184,7 @@ class BlobStore:
     async def spool(self, *, cached: bool = True) -> Spool:
         """A new file to receive into. See Disk.create."""
         path = f"{SPOOL}/{self._site.unique()}"
-        return Spool(path, await self._site.disk.create(path, lasting=True, cached=cached))
+        return Spool(path, await self._site.disk.create(path, durable=True, cached=cached))
 
     async def discard(self, spool: Spool) -> None:
         """Remove a spool that did not become a blob."""

@@ -84,7 +84,7 @@ class DiskSpace:
         self.space = Space()
 
     @property
-    def room_bytes(self) -> int:
+    def usable_bytes(self) -> int:
         """The free space above the low mark, as last measured; -1 before that."""
         free, total = self.space.free, self.space.total
         return max(0, free - _low_mark(total, self._config)) if total else -1

@@ -89,8 +89,8 @@ class _Count:
     error: StorageError | None = None
     expiry: asyncio.TimerHandle | None = None
 
-    def fresh_until(self, patience: float) -> float:
-        return self.ended + max(FRESH_S, patience * self.fresh_s)
+    def fresh_until(self, fresh_factor: float) -> float:
+        return self.ended + max(FRESH_S, fresh_factor * self.fresh_s)
 
 
 class TagTree:
@@ -102,18 +102,20 @@ class TagTree:
         self._counts: dict[str, _Count] = {}
 
     async def level(
-        self, prefix: str, *, wait_s: float, refresh: bool = False, patience: float = 1.0
+        self, prefix: str, *, wait_s: float, refresh: bool = False, fresh_factor: float = 1.0
     ) -> Counted:
         """The level below a prefix; waits so long for a count that is due, or that `refresh` asks.
 
-        With `patience`, for callers that poll, a count stays fresh so many times longer.
+        With `fresh_factor`, for callers that poll, a count stays fresh so many times longer.
         Raises BadName. Without any result, it raises why the count has failed.
         """
         if prefix:
             check_name(prefix)
         loop = asyncio.get_running_loop()
         known, own = self._newest(prefix), self._counts.get(prefix)
-        fresh_until = max((one.fresh_until(patience) for one in (known, own) if one), default=0.0)
+        fresh_until = max(
+            (one.fresh_until(fresh_factor) for one in (known, own) if one), default=0.0
+        )
         if (refresh or loop.time() >= fresh_until) and not (own and own.running):
             own = self._begin(prefix)
         if own is not None and own.running is not None:

@@ -16,7 +16,7 @@ from peerdisco_dht.ports import NodeId
 from peerdisco_dht.repair.missing import CHECK
 from peerdisco_dht.site import Site
 
-ANSWER_TIMEOUT_S = 2.0
+RESPONSE_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ async def count_copies(site: Site, blobs: Sequence[str], attributes: Mapping[str
     async def ask(task: tuple[NodeId, tuple[str, ...]]) -> None:
         node, some = task
         try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await site.call(node, CHECK, CheckRequest(some, report_only=True))
             for blob, has in zip(some, complete(node, response.held, some), strict=True):
                 found[blob] += has

@@ -26,7 +26,7 @@ from peerdisco.status.facts import (
     facts_of,
     facts_of_workers,
     has_left,
-    is_lasting,
+    is_permanent,
 )
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
@@ -148,8 +148,8 @@ class ClusterApi:
         layout = self._layout()
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]
-        lasting = [member for member in living if is_lasting(member, layout)]
-        waiting = joining(layout, lasting)
+        permanent = [member for member in living if is_permanent(member, layout)]
+        waiting = joining(layout, permanent)
         quiet_s = self._now() - self._moved_at
         workers = facts_of_workers(living)
         return ClusterFacts(
@@ -168,15 +168,15 @@ class ClusterApi:
             python=PYTHON,
             pythons=tuple(sorted({one.python for one in workers} - {""})),
             platforms=tuple(sorted({one.platform for one in workers} - {""})),
-            lacking=lacking(layout, lasting, quiet_s),
-            copies=fewest_copies(lasting),
-            single_copies=single_copies(lasting),
+            lacking=lacking(layout, permanent, quiet_s),
+            copies=fewest_copies(permanent),
+            single_copies=single_copies(permanent),
             notices=(
                 *left_open(living),
                 *open_to_network(living),
                 *differing(living),
                 *paused(living),
-                *drained(layout, lasting),
+                *drained(layout, permanent),
             ),
             joining=waiting,
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
@@ -187,7 +187,7 @@ class ClusterApi:
         member = change.member
         if member.id == self._identity.node_id or self._states.get(member.id) == member.state:
             return
-        if is_lasting(member, self._layout()):
+        if is_permanent(member, self._layout()):
             self._states[member.id], self._moved_at = member.state, self._now()
 
     def members(self) -> Sequence[MemberView]:

@@ -94,8 +94,8 @@ def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Met
         "Nodes of the cluster, as this node sees them.",
         {state.value: states[state] for state in MemberState},
     )
-    lasting = sum(not one.ephemeral and one.state is not MemberState.LEFT for one in members)
-    yield _one("lasting_members", "Those that are not ephemeral, and have not left.", lasting)
+    permanent = sum(not one.ephemeral and one.state is not MemberState.LEFT for one in members)
+    yield _one("lasting_members", "Those that are not ephemeral, and have not left.", permanent)
     yield _by(
         "level",
         "verdict",

@@ -87,15 +87,15 @@ class SpaceApi:
         limit: int = 100,
         wait_s: float = PAGE_WAIT_S,
         refresh: bool = False,
-        patience: float = 1.0,
+        fresh_factor: float = 1.0,
     ) -> TreePage:
         """The tags and folders directly below a prefix, as of the latest count.
 
-        `after` is for the order by name; `patience` is that of `TagTree.level`.
+        `after` is for the order by name; `fresh_factor` is that of `TagTree.level`.
         """
         with translated():
             counted = await self._tree.level(
-                prefix, wait_s=wait_s, refresh=refresh, patience=patience
+                prefix, wait_s=wait_s, refresh=refresh, fresh_factor=fresh_factor
             )
         now = asyncio.get_running_loop().time()
         changed = tuple(

@@ -460,12 +460,12 @@ class StorageApi:
         """The replicas of a key."""
         digest = _key_of(request.query.get("key", ""))
         storage = self._storage
-        told_by, nearest = "", tuple[str, ...]()
+        reporter, nearest = "", tuple[str, ...]()
         epoch, replicas = storage.layout.epoch, storage.replica_set(digest)
         if storage.kademlia is not None:
             with contextlib.suppress(Unavailable):
                 found = await storage.kademlia.find(digest)
-                told_by, nearest = self._name_of(found.reported_by), found.nearest
+                reporter, nearest = self._name_of(found.reported_by), found.nearest
                 if found.epoch > epoch:
                     epoch, replicas = found.epoch, found.replicas
         view = FoundView(
@@ -473,7 +473,7 @@ class StorageApi:
             partition=partition_of_key(digest),
             epoch=epoch,
             home=self._places(replicas),
-            told_by=told_by,
+            told_by=reporter,
             nearest=self._places(nearest),
         )
         return json_response(view)

@@ -200,7 +200,7 @@ class Listing:
             except (OSError, BadMessage) as error:
                 logger.debug("event=list_failed node=%s error=%s", node, error)
 
-        nodes = self._ports.members.lasting()
+        nodes = self._ports.members.permanent()
         asked = [node for node in nodes if node not in summaries]
         await each(asked, ask)
         if is_periodic and len(nodes) >= NODES_MIN:

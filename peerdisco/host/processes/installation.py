@@ -21,11 +21,11 @@ from peerdisco.messages import Library
 from peerdisco.program import distributions
 from peerdisco_common.bounded import BoundedDict
 
-ANSWERS_MAX = 256
+LOOKUPS_MAX = 256
 LOOKUP_TIMEOUT_S = 20.0
 
 
-class _Answer(NamedTuple):
+class _Lookup(NamedTuple):
     versions: dict[str, str]
     stamps: dict[str, int]
 
@@ -38,7 +38,7 @@ class HostInstallation:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._answers: BoundedDict[tuple[str, ...], _Answer] = BoundedDict(ANSWERS_MAX)
+        self._lookups: BoundedDict[tuple[str, ...], _Lookup] = BoundedDict(LOOKUPS_MAX)
         self._asking = asyncio.Lock()
         """One process at a time: many tasks may ask the same at once."""
 
@@ -52,16 +52,16 @@ class HostInstallation:
         if not libraries:
             return {}
         key = (question, *(one.module for one in libraries))
-        known = self._answers.use(key)
+        known = self._lookups.use(key)
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             if known is not None and await asyncio.to_thread(known.is_current):
                 return known.versions
             async with self._asking:
-                if (answer := self._answers.get(key)) is None or answer is known:
-                    answer = self._answers[key] = await self._look_up(key)
-                return answer.versions
+                if (lookup := self._lookups.get(key)) is None or lookup is known:
+                    lookup = self._lookups[key] = await self._look_up(key)
+                return lookup.versions
 
-    async def _look_up(self, arguments: Sequence[str]) -> _Answer:
+    async def _look_up(self, arguments: Sequence[str]) -> _Lookup:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", distributions.__file__, *arguments),
             stdin=asyncio.subprocess.DEVNULL,
@@ -81,5 +81,5 @@ class HostInstallation:
         for line in reversed(lines):  # a `sitecustomize` may print, too
             if line.startswith("[{"):
                 with suppress(ValueError, TypeError):
-                    return _Answer(*json.loads(line))
+                    return _Lookup(*json.loads(line))
         raise OSError(f"cannot look up the installed libraries: {lines[-1]}")

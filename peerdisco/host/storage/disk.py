@@ -60,9 +60,9 @@ class HostDisk:
     async def write(self, path: str, data: bytes) -> None:
         await self.begin(self._write, self._resolve(path), data)
 
-    async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> HostWriter:
+    async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> HostWriter:
         file = await self.begin(_create_file, self._resolve(path))
-        return HostWriter(self, file, lasting=lasting, cached=cached)
+        return HostWriter(self, file, durable=durable, cached=cached)
 
     async def sync(self, path: str) -> None:
         await self.begin(_sync_path, self._resolve(path))
@@ -193,10 +193,10 @@ class HostWriter:
     A long file that must last is synced in the background, so that the final sync has little to do.
     """
 
-    def __init__(self, disk: HostDisk, file: _File, *, lasting: bool, cached: bool) -> None:
+    def __init__(self, disk: HostDisk, file: _File, *, durable: bool, cached: bool) -> None:
         self._disk = disk
         self._file: _File | None = file
-        self._lasting = lasting
+        self._durable = durable
         self._cached = cached
         self._unsynced = 0
         self._ahead: asyncio.Future[None] | None = None
@@ -204,7 +204,7 @@ class HostWriter:
     async def write(self, chunks: Sequence[bytes]) -> None:
         await self._disk.begin(_write_bulk, self._open(), chunks)
         self._unsynced += sum(map(len, chunks))
-        due = self._lasting and self._unsynced >= SYNC_AHEAD_BYTES
+        due = self._durable and self._unsynced >= SYNC_AHEAD_BYTES
         if due and (self._ahead is None or self._ahead.done()):
             await self._synced_ahead()
             self._unsynced = 0

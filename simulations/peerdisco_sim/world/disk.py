@@ -92,8 +92,8 @@ class SimDisk:
     async def write(self, path: str, data: bytes) -> None:
         await self.call(self._write(check_path(path), data))
 
-    async def create(self, path: str, *, lasting: bool = False, cached: bool = True) -> SimWriter:
-        del lasting, cached  # performance hints, which the simulated disk ignores
+    async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> SimWriter:
+        del durable, cached  # performance hints, which the simulated disk ignores
         step = ("create", check_path(path), 0)
         return SimWriter(self, path, await self.call(_after(step, lambda: self.files.create(path))))
 

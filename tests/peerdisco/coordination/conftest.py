@@ -464,7 +464,7 @@ class FakeMembers:
     def known(self):
         return sorted({*self.world.seen_alive, *self.world.nodes})
 
-    def lasting(self):
+    def permanent(self):
         return self.alive()
 
     def without_ephemeral(self, nodes):

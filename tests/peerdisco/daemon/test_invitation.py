@@ -17,7 +17,7 @@ def machine(tmp_path, monkeypatch):
     for name, text in {"one": "11" * 32, "two": "22" * 32, "short": "11", "empty": "\n"}.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "data").mkdir()
-    with host_machine(tmp_path / "data", lasting=False) as made:
+    with host_machine(tmp_path / "data", durable=False) as made:
         yield made
 
 

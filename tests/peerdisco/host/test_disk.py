@@ -37,7 +37,7 @@ async def test_a_file_is_written_in_pieces_and_read_in_ranges(disk):
 @pytest.mark.parametrize("cached", [True, False])
 async def test_a_long_file_is_synced_on_the_way(disk, monkeypatch, cached):
     monkeypatch.setattr("peerdisco.host.storage.disk.SYNC_AHEAD_BYTES", 10_000)
-    writer = await disk.create("long", lasting=True, cached=cached)
+    writer = await disk.create("long", durable=True, cached=cached)
     pieces = [bytes([number]) * 4_000 for number in range(50)]
     for piece in pieces:
         await writer.write([piece])
@@ -56,7 +56,7 @@ async def test_a_sync_that_failed_on_the_way_is_told_although_the_next_succeeds(
             raise failure
 
     monkeypatch.setattr(os, "fsync", sync)
-    writer = await disk.create("file", lasting=True)
+    writer = await disk.create("file", durable=True)
     await writer.write([b"bytes"])
     with pytest.raises(OSError, match="lost a page"):
         await writer.sync()

@@ -37,7 +37,7 @@ FILES_PER_PAGE = 50
 FIRST_MAX = 1 << 53
 WAIT_S = 0.1
 """For a count or a preview, when a person opens a page. Open tabs get it at a later refresh."""
-POLLED_PATIENCE = 15
+POLLED_FRESH_FACTOR = 15
 """Open tabs keep a node counting for 1/300 of the time at most."""
 QUICK_COUNT_TAGS = 500
 """So few are counted again at once after a change."""
@@ -124,7 +124,7 @@ class DataPages:
         )
         try:
             if is_polled:
-                return await read(wait_s=0.0, patience=POLLED_PATIENCE)
+                return await read(wait_s=0.0, fresh_factor=POLLED_FRESH_FACTOR)
             tree = await read(wait_s=WAIT_S)
             if tree.changed and tree.age_s is not None and tree.tags <= QUICK_COUNT_TAGS:
                 return await read(wait_s=WAIT_S, refresh=True)
@@ -137,7 +137,7 @@ class DataPages:
     ) -> tuple[list[TreeRow], dict[str, object]]:
         """The largest rows from number `first` on, after those that are not counted yet."""
         sized = await self._views.space.tree(
-            tree.prefix, first=first, limit=ROWS, wait_s=0.0, patience=POLLED_PATIENCE
+            tree.prefix, first=first, limit=ROWS, wait_s=0.0, fresh_factor=POLLED_FRESH_FACTOR
         )
         rows = [row for row in sized.rows if exists.get(row.name, True)]
         changed = (tag_levels.row_name(tree.prefix, one.name) for one in reversed(tree.changed))

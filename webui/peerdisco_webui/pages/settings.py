@@ -71,11 +71,11 @@ class SettingsPages:
         return self._views.settings.list().settings
 
 
-async def _briefly(answer: Awaitable[T]) -> T | None:
+async def _briefly(response: Awaitable[T]) -> T | None:
     """None if the nodes that have it do not respond."""
     try:
         async with asyncio.timeout(WAIT_S):
-            return await answer
+            return await response
     except (ApiError, OSError):
         return None
 

@@ -18,7 +18,7 @@ from peerdisco.errors import JoinFailed
 from peerdisco_common.addresses import Address, format_address
 from peerdisco_common.background import background
 
-PATIENCE_S = 120.0
+SLOW_SEED_TIMEOUT_S = 120.0
 """No further try begins after this time."""
 PROMPT_S = 1.0
 """A seed that takes longer for a TLS handshake is slow."""
@@ -44,7 +44,7 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
         if not slow or type(failure) is not JoinFailed:
             raise failure
         names, waited_s = ", ".join(map(format_address, slow)), loop.time() - started_at
-        if waited_s > PATIENCE_S:
+        if waited_s > SLOW_SEED_TIMEOUT_S:
             raise JoinFailed(
                 f"could not join: {names} accepts connections, but has not responded in time for "
                 f"{waited_s:.0f} s. That machine or this one is overloaded: start "
