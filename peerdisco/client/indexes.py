@@ -36,14 +36,14 @@ def expand_indexes(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[l
 
 def read_index(cluster: Cluster, url: str) -> list[tuple[int, str, int]]:
     """The label, URL and size of each output that a `dir://` URL lists. Raises BadInput."""
-    from peerdisco.client.transport.web import open_web  # slow to import, and rarely needed
+    from peerdisco.client.transport import web  # slow to import, and rarely needed
 
     try:
         if _is_own(cluster, url):
             with cluster.session.stream("GET", urlsplit(url).path) as response:
                 text = response.read()
         else:
-            with open_web(_disco_http_url(url), INDEX_TIMEOUT_S) as response:
+            with web.get(_disco_http_url(url), INDEX_TIMEOUT_S) as response:
                 text = response.read()
         lines = (line.split() for line in text.decode().splitlines() if line)
         return [(int(label), location, int(size)) for label, location, size in lines]

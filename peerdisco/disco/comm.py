@@ -49,7 +49,9 @@ def request(
 ) -> HTTPResponse:
     """Send one HTTP request, without the cluster's token. Raises CommError unless it succeeds."""
     from urllib.error import HTTPError  # slow to import, and rarely needed
-    from urllib.request import ProxyHandler, Request, build_opener
+    from urllib.request import Request
+
+    from peerdisco_common.web import open_web
 
     url = urlresolve(url)
     if not url.startswith(WEB):
@@ -57,13 +59,12 @@ def request(
     body = None if data is None else str_to_bytes(data)
     sent = Request(url, body, dict(headers), method=method)  # noqa: S310 - checked above
     try:
-        response: HTTPResponse = build_opener(ProxyHandler({})).open(sent, timeout=TIMEOUT_S)
+        return open_web(sent, TIMEOUT_S, proxies={})  # it is usually for a node
     except HTTPError as error:
         with error:
             raise CommError(error.read().decode(errors="replace"), url, error.code) from None
     except (OSError, HTTPException) as error:
         raise CommError(str(error), url) from error
-    return response
 
 
 def download(url: str) -> bytes:

@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from peerdisco.client.transport.web import open_web
+from peerdisco.client.transport import web as client_web
 from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.http import NoDocument, fetch_http
 from peerdisco_common.proxies import proxy_for
@@ -66,7 +66,7 @@ async def of_a_program(url):
     """Read a document as a program does, in a thread beside the test's servers."""
 
     def read():
-        with open_web(url, 30) as answer:
+        with client_web.get(url, 30) as answer:
             return answer.read()
 
     return await asyncio.to_thread(read)

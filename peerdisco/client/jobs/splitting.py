@@ -134,13 +134,13 @@ def _blob(cluster: Cluster, blob: str) -> _File:
 
 def _document(url: str) -> _File:
     """Of size 0 unless its server has ranges and a validator: each task would fetch all of it."""
-    from peerdisco.client.transport.web import open_web  # a job's environment may lack yarl
+    from peerdisco.client.transport import web  # a job's environment may lack yarl
 
     def read_at(offset: int, size: int) -> bytes:
-        with open_web(url, TIMEOUT_S, {"Range": f"bytes={offset}-{offset + size - 1}"}) as response:
+        with web.get(url, TIMEOUT_S, {"Range": f"bytes={offset}-{offset + size - 1}"}) as response:
             return response.read(size) if response.status == PARTIAL_CONTENT else b""
 
-    with open_web(url, TIMEOUT_S, {"Range": "bytes=0-0"}) as response:
+    with web.get(url, TIMEOUT_S, {"Range": "bytes=0-0"}) as response:
         stamp = splits.stamp_of_headers(response.headers.get)
         size = response.headers.get("Content-Range", "").rpartition("/")[2]
         has_ranges = response.status == PARTIAL_CONTENT and size.isdecimal()

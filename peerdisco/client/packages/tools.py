@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import ipaddress
 import netrc
 import os
 import re
@@ -15,7 +14,7 @@ import tomllib
 import urllib.request
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from http.client import HTTPException, HTTPResponse, HTTPSConnection
+from http.client import HTTPException
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -23,6 +22,7 @@ from peerdisco.client.errors import BadJob
 from peerdisco.client.packages import cache
 from peerdisco.client.packages.requests import Request, expanded, variables_in
 from peerdisco.host import uv
+from peerdisco_common.web import open_web
 
 RUN_TIMEOUT_S = 3600.0
 """Of one program; building a project may take long."""
@@ -112,11 +112,13 @@ class Tools:
         request = urllib.request.Request(_LOGIN.sub(r"\1\3", url))  # noqa: S310 - as uv has found it
         if login := self._authorization(url):
             request.add_unredirected_header("Authorization", login)
+        proxies = {name: self._variables.get(f"{name}_proxy", "") for name in ("http", "https")}
+        exempt = self._variables.get("no_proxy", "").replace(",", " ").split()  # as uv reads it
+        proxies["no"] = "*" if "*" in exempt else ",".join(exempt)
         for _ in range(DOWNLOAD_TRIES):
             try:
-                handlers = urllib.request.ProxyHandler({}), _Route(self._variables)
-                opener = urllib.request.build_opener(*handlers)
-                with opener.open(request, timeout=SILENCE_S) as source, target.open("wb") as file:
+                source = open_web(request, SILENCE_S, proxies, self._tls_context)
+                with source, target.open("wb") as file:
                     shutil.copyfileobj(source, file)
                 return
             except (OSError, ValueError, HTTPException) as error:
@@ -130,6 +132,19 @@ class Tools:
         for secret in sorted(self._secrets, key=len, reverse=True):
             text = text.replace(secret, "****")
         return text
+
+    def _tls_context(self, url: str) -> ssl.SSLContext:
+        """Trusts the servers that uv trusts, and has its client certificate."""
+        context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than pip and uv
+        if certificate := self._variables.get("SSL_CLIENT_CERT"):
+            context.load_cert_chain(certificate)
+        parts = urlsplit(url)
+        trusted = self._variables.get("UV_INSECURE_HOST", "").split()
+        names = {parts.hostname, f"{parts.hostname}:{parts.port or 443}"}
+        if names & {one.lower().rpartition("://")[2] for one in trusted}:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return context
 
     def _run(self, words: list[str | Path], stdin: str, variables: Mapping[str, str]) -> str:
         try:
@@ -179,50 +194,6 @@ class Tools:
                 login = [os.environ.get(prefix + part, "") for part in ("USERNAME", "PASSWORD")]
                 if any(login):
                     yield _site(url), ":".join(one.replace("%", "%25") for one in login)
-
-
-class _Route(urllib.request.HTTPSHandler):
-    """Reaches each host, also after a redirection, as uv does with these variables."""
-
-    def __init__(self, variables: Mapping[str, str]) -> None:
-        super().__init__()
-        self._variables = variables
-
-    def http_request(self, request: urllib.request.Request) -> urllib.request.Request:
-        request = self.do_request_(request)
-        proxy = self._variables.get(f"{request.type}_proxy")
-        if proxy and not self._is_direct(urlsplit(request.full_url).hostname or ""):
-            parts = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
-            login, _, site = parts.netloc.rpartition("@")
-            if login:
-                pair = base64.b64encode(unquote(login).encode()).decode()
-                request.add_unredirected_header("Proxy-Authorization", f"Basic {pair}")
-            request.set_proxy(site, parts.scheme)
-        return request
-
-    def https_request(self, request: urllib.request.Request) -> urllib.request.Request:
-        return self.http_request(request)
-
-    def https_open(self, request: urllib.request.Request) -> HTTPResponse:
-        context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # of Python 3.13; pip and uv are not
-        if certificate := self._variables.get("SSL_CLIENT_CERT"):
-            context.load_cert_chain(certificate)
-        url = urlsplit(request.full_url)
-        trusted = self._variables.get("UV_INSECURE_HOST", "").split()
-        names = {url.hostname, f"{url.hostname}:{url.port or 443}"}
-        if names & {one.lower().rpartition("://")[2] for one in trusted}:
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        return self.do_open(HTTPSConnection, request, context=context)
-
-    def _is_direct(self, host: str) -> bool:
-        for one in self._variables.get("no_proxy", "").lower().replace(",", " ").split():
-            with suppress(ValueError):
-                if ipaddress.ip_address(host) in ipaddress.ip_network(one, strict=False):
-                    return True
-            if one == "*" or f".{host}".endswith(f".{one.lstrip('.')}"):
-                return True
-        return False
 
 
 def _named_indexes(text: str) -> Iterator[tuple[str, str]]:

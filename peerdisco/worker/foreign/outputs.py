@@ -13,10 +13,11 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
-from urllib.request import urlopen
+from urllib.request import getproxies_environment
 
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco_common.urls import DISCO, FILE, RAW, WEB
+from peerdisco_common.web import open_web
 
 FETCH_S = 60.0
 """Read timeout for an output on another host."""
@@ -73,7 +74,8 @@ class OutputLocations:
             if place.startswith(RAW):
                 return BytesIO(unquote_to_bytes(place.removeprefix(RAW)))
             with self.user.connecting() if self.user else nullcontext():
-                return urlopen(place, timeout=FETCH_S)  # noqa: S310 - http or https
+                # It may be at a node or a server of the worker, which `all_proxy` cannot reach.
+                return open_web(place, FETCH_S, getproxies_environment() | {"all": ""})
         real = Path(os.path.realpath(place))
         if real.is_relative_to(self.data.resolve()) and os.path.isfile(real):
             # The worker may replace it with a pipe, or with a link to a file that it cannot read.

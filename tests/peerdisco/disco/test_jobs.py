@@ -3,6 +3,7 @@
 import io
 import json
 import pickle
+import socket
 import struct
 import zlib
 from types import SimpleNamespace
@@ -135,6 +136,15 @@ def test_a_plain_request_returns_its_response_or_raises_with_the_status(master):
     with pytest.raises(CommError) as raised:
         comm.request("GET", f"{master.master}/ddfs/tag/missing")
     assert 404 == raised.value.code
+
+
+def test_a_plain_request_bypasses_proxies(master, monkeypatch):
+    with socket.socket() as proxy:
+        proxy.bind(("127.0.0.1", 0))  # it refuses connections
+        monkeypatch.setenv("http_proxy", f"127.0.0.1:{proxy.getsockname()[1]}")
+        monkeypatch.setenv("no_proxy", "")
+        with comm.request("GET", f"{master.master}/disco/version") as response:
+            assert 200 == response.status
 
 
 def test_a_request_takes_and_returns_text(master):

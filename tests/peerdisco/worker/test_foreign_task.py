@@ -399,9 +399,13 @@ def test_a_worker_that_does_not_wait_for_its_last_inputs_gets_a_warning(bench, w
 
 
 @pytest.mark.parametrize("promised", [b"9", b"3"])
-def test_an_output_elsewhere_is_kept_whole_or_not_at_all(workers, promised):
-    """Its server may die amid the answer."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+def test_an_output_elsewhere_is_kept_whole_or_not_at_all(workers, promised, monkeypatch):
+    """Its server may die amid the answer. It may be a node, so `all_proxy` does not apply."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as proxy:
+        proxy.bind(("127.0.0.1", 0))  # it refuses connections
+        monkeypatch.setenv("all_proxy", f"127.0.0.1:{proxy.getsockname()[1]}")
+        monkeypatch.setenv("no_proxy", "")
+        listener.settimeout(60)
 
         def answer():
             connection = listener.accept()[0]

@@ -1,0 +1,70 @@
+"""Opens `http(s)://` URLs with the standard library alone: a job's environment may lack yarl.
+
+The proxy comes from `http_proxy`, `https_proxy` and `no_proxy`, lower case before upper case.
+`all_proxy` is the default for the first two, and `no_proxy` may name networks. `.netrc` is not
+read: jobs would log in with the passwords of the user that runs the node.
+"""
+
+from __future__ import annotations
+
+import base64
+import ipaddress
+import urllib.request
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from http.client import HTTPResponse, HTTPSConnection
+from ssl import SSLContext
+from typing import cast
+from urllib.parse import unquote, urlsplit
+from urllib.request import Request
+
+Tls = Callable[[str], SSLContext]
+
+
+def open_web(
+    request: Request | str, timeout_s: float, proxies: Mapping[str, str], tls: Tls | None = None
+) -> HTTPResponse:
+    """Send a request; `tls` makes the context for a URL. Raises what `urlopen` raises."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), _Route(proxies, tls))
+    return cast("HTTPResponse", opener.open(request, timeout=timeout_s))
+
+
+def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
+    """The proxy for a URL, or "" for none. `proxies` has the variables without `_proxy`."""
+    parts, exempt = urlsplit(url), proxies.get("no", "")
+    if not (proxy := proxies.get(parts.scheme) or proxies.get("all")):
+        return ""
+    site = f"{parts.hostname}:{parts.port or (443 if parts.scheme == 'https' else 80)}"
+    if urllib.request.proxy_bypass_environment(site, {"no": exempt}):  # type: ignore[attr-defined]
+        return ""
+    for name in exempt.split(","):
+        with suppress(ValueError):  # a host name
+            network = ipaddress.ip_network(name.strip().strip("[]"), strict=False)
+            if ipaddress.ip_address(parts.hostname or "") in network:
+                return ""
+    return proxy if "://" in proxy else f"http://{proxy}"
+
+
+class _Route(urllib.request.HTTPSHandler):
+    """Chooses the proxy and the TLS context for each URL, including the targets of redirects."""
+
+    def __init__(self, proxies: Mapping[str, str], tls: Tls | None) -> None:
+        super().__init__()
+        self._proxies, self._tls = proxies, tls
+
+    def http_request(self, request: Request) -> Request:
+        request = self.do_request_(request)
+        if proxy := choose_proxy(request.full_url, self._proxies):
+            parts = urlsplit(proxy)
+            login, _, site = parts.netloc.rpartition("@")
+            if login:
+                pair = base64.b64encode(unquote(login).encode()).decode()
+                request.add_unredirected_header("Proxy-Authorization", f"Basic {pair}")
+            request.set_proxy(site, parts.scheme)
+        return request
+
+    https_request = http_request
+
+    def https_open(self, request: Request) -> HTTPResponse:
+        context = self._tls(request.full_url) if self._tls else None
+        return self.do_open(HTTPSConnection, request, context=context)
