@@ -1,6 +1,7 @@
-"""The recipes of `docs/jobs.md` print what the guide says."""
+"""The recipes of the guides in `docs/` print what the guides say."""
 
 import json
+import random
 import re
 import subprocess
 import sys
@@ -74,6 +75,49 @@ def test_the_recipe_for_joblib_prints_what_its_page_shows(run):
     page = GUIDE.with_name("functions.md").read_text(encoding="utf-8")
     (section,) = (one for one in page.split("\n## ") if one.startswith("joblib\n"))
     assert blocks(section, "text") == run("-", stdin=blocks(section, "python"))
+
+
+def test_the_recipe_for_near_duplicates_drops_what_comparing_all_pairs_does(run, tmp_path):
+    page = GUIDE.with_name("reuse.md").read_text(encoding="utf-8")
+    (section,) = (one for one in page.split("\n## ") if one.startswith("Remove near-duplicates"))
+    program = f"""
+from peerdisco import DDFS
+DDFS().chunk("texts", ["new.jsonl"])
+{blocks(section, "python")}
+print(found.name)
+print(b"".join(file.read() for file in DDFS().pull("unique")).decode(), end="")
+"""
+    rng = random.Random(1)
+    originals = [[f"w{rng.randrange(1000)}" for _ in range(100)] for _ in range(20)]
+    documents = []
+    for reused in ([False], [False, True]):
+        new = []
+        for number in range(len(documents), len(documents) + 20):
+            words = list(rng.choice(originals))
+            start, changed = rng.randrange(30), rng.choice([0, 1, 70])
+            words[start : start + changed] = (f"x{number}-{n}" for n in range(changed))
+            new.append({"id": number, "text": " ".join(words)})
+        (tmp_path / "new.jsonl").write_text("".join(f"{json.dumps(one)}\n" for one in new))
+        documents += new
+        kept = [
+            one
+            for one in documents
+            if all(similarity(one, earlier) < 0.7 for earlier in documents[: one["id"]])
+        ]
+        assert len(documents) / 2 < len(kept) < len(documents)
+
+        summary, job, *lines = run("-", stdin=program).splitlines()
+        assert f"{len(documents) - len(kept)} dropped" == summary
+        assert kept == sorted(map(json.loads, lines), key=lambda one: one["id"])
+        maps = run("-m", "peerdisco", "job", "tasks", job).splitlines()
+        assert reused == sorted("reused" in task for task in maps)
+
+
+def similarity(*documents):
+    """The share of their triples of words that two documents have in common."""
+    texts = (document["text"].split() for document in documents)
+    one, other = (set(zip(words, words[1:], words[2:], strict=False)) for words in texts)
+    return len(one & other) / len(one | other)
 
 
 def test_the_web_service_returns_results_by_the_name_of_the_job(environment, folder):
