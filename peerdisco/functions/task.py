@@ -25,15 +25,15 @@ class TaskFacts:
         jobname: The name of the job.
         host: The name of the node.
         stage: The name of the stage.
-        taskid: Number of the task within it.
+        taskid: Number of the task within its stage.
         attempt: Number of the attempt within the job.
         group_label: The label that a grouped task works on, else 0.
         inputs: The display name of each input, which for a chunk says which lines it has.
-        urls: Where each of them is, for clients.
+        urls: The URL of each input, for clients.
         side_results: What `put` has kept so far.
         input_name: Returns the name of the input being read; empty if there is none.
-        asked: Which of these the functions have used, so that outputs are reused only where the
-            answers are the same.
+        asked: Which of these attributes the functions have used, so that outputs are reused only
+            where the answers are the same.
         programs: The command lines of the programs that were told about the task.
     """
 
