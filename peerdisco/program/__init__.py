@@ -5,5 +5,5 @@ and `pickling.py` pickles that. `extras.py` adds what they find by other means, 
 source lines and data files. `per_process.py` stands for what is built on the nodes instead of being
 sent. `libraries.py` lists what is not sent, and `distributions.py` finds its versions.
 `fingerprint.py` hashes all that with `value_hash.py`, for the keys of the cache. Next:
-`peerdisco/worker/items/definitions.py`, which loads it all.
+`peerdisco/worker/program/definitions.py`, which loads it all.
 """

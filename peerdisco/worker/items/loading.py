@@ -37,7 +37,6 @@ from peerdisco.program.per_process import built
 from peerdisco.program.pickling import LABEL
 from peerdisco.spec.library_notes import UNLOADABLE
 from peerdisco.worker.inputs.ranged_file import InputError
-from peerdisco.worker.items.definitions import Definitions, ProgramUnpickler
 from peerdisco.worker.items.taking import KeptResult, OldResults
 from peerdisco.worker.items.variables import (
     MISSING,
@@ -48,6 +47,7 @@ from peerdisco.worker.items.variables import (
 )
 from peerdisco.worker.loading import CLASSES, Function, Functions, MissingHere
 from peerdisco.worker.messages import RunTask
+from peerdisco.worker.program.definitions import Definitions, ProgramUnpickler
 from peerdisco_common.bounded import BoundedDict
 
 DEFINITIONS_MAX = 256

@@ -20,8 +20,8 @@ def is_in_task() -> bool:
 
 
 if __name__ == "__mp_main__":
-    from peerdisco.worker.items.definitions import MAIN
     from peerdisco.worker.process.program import ProgramCache
+    from peerdisco.worker.program.definitions import MAIN
 
     ProgramCache(Path("/")).load("", os.environ[PACK_VARIABLE])
     globals().update(

@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 
 from peerdisco.program.files import Package
-from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache, Functions, MissingHere
 from peerdisco.worker.local_files import LocalFiles
+from peerdisco.worker.program.definitions import Definitions
 
 
 class ProgramCache(FunctionCache):

@@ -21,12 +21,12 @@ from types import FunctionType
 from typing import NoReturn
 
 from peerdisco.program.bytecode import codes, import_statements
-from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import FunctionCache
 from peerdisco.worker.process.children import Children
 from peerdisco.worker.process.handover import Descriptors, ProcessRequest, receive, report_status
 from peerdisco.worker.process.program import ProgramCache
 from peerdisco.worker.process.task import redirect_output, run_tasks
+from peerdisco.worker.program.definitions import Definitions
 
 IDLE_S = 20.0
 """A template without tasks exits after this time; its job may have ended without notice."""

@@ -24,8 +24,8 @@ import cloudpickle
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco.program.files import Package
 from peerdisco.program.pickling import LABEL
-from peerdisco.worker.items.class_hooks import ClassHooks
 from peerdisco.worker.loading import CLASSES
+from peerdisco.worker.program.class_hooks import ClassHooks
 
 MAIN = "__main__"
 PROGRAM = "peerdisco.worker.process.main_shim"

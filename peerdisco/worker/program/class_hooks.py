@@ -16,7 +16,7 @@ from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, get_origin
 
 from peerdisco.program.bytecode import import_statements, variables
-from peerdisco.worker.items.snapshot import restored
+from peerdisco.worker.program.snapshot import restored
 
 SUBCLASS, NEW, INIT = "__init_subclass__", "__new__", "__init__"
 

@@ -1,0 +1,1 @@
+"""Loads a program's own functions, classes and modules, as `peerdisco/program/` has packed them."""
