@@ -15,8 +15,8 @@ import pytest
 from peerdisco import Job, jobpack
 from peerdisco.messages import Grouping, JobSpec, Stage
 from peerdisco.program import files as program_files
-from peerdisco.worker.items.definitions import Definitions
 from peerdisco.worker.loading import CLASSES
+from peerdisco.worker.program.definitions import Definitions
 
 WITH_TASKS = pytest.mark.asyncio(loop_scope="module")
 SPEC = JobSpec("job", "ada", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
