@@ -23,6 +23,7 @@ from types import FunctionType
 from typing import Any
 
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program import submodules
 from peerdisco.program.bytecode import attributes_assigned
 
 MARK = "n"
@@ -105,7 +106,7 @@ def loads(data: bytes) -> Any:
     return Unpickler(data).load()
 
 
-class Unpickler(pickle.Unpickler):
+class Unpickler(submodules.Unpickler):
     """Unpickles records, and gives their classes the definitions of this run."""
 
     def __init__(self, data: bytes) -> None:

@@ -23,6 +23,7 @@ MAKE_ENUM = "_make_skeleton_enum"
 MAKE_TYPE_VARIABLE = "_make_typevar"
 FILL_CLASS = "_class_setstate"
 MAKE_MODULE = "dynamic_subimport"
+IMPORT_MODULE = "subimport"
 FIND_BUILTIN_TYPE = "_builtin_type"
 MAKE_TYPES = (MAKE_CLASS, MAKE_ENUM)
 """The functions that rebuild a class. Their last argument but one is its id."""
@@ -33,7 +34,7 @@ SUBMODULES = "_cloudpickle_submodules"
 _CLASSES, _IDS = "_DYNAMIC_CLASS_TRACKER_BY_ID", "_DYNAMIC_CLASS_TRACKER_BY_CLASS"
 _ALL = (
     *(MAKE_FUNCTION, FILL_FUNCTION, *MAKE_TYPES, MAKE_TYPE_VARIABLE, FILL_CLASS, MAKE_MODULE),
-    *(FIND_BUILTIN_TYPE, _CLASSES, _IDS),
+    *(IMPORT_MODULE, FIND_BUILTIN_TYPE, _CLASSES, _IDS),
 )
 
 

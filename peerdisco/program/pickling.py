@@ -20,6 +20,7 @@ from typing import Any, ClassVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program import submodules
 from peerdisco.program.bytecode import variables
 from peerdisco.program.class_ids import give_id
 from peerdisco.program.memmaps import ARRAY_CLASS, reduced_memmap
@@ -225,6 +226,7 @@ def new_pickler(
                 reduced = super().reducer_override(value)
             if kind is FunctionType and reduced is not NotImplemented:
                 found.namespaces.mark(value.__globals__, reduced[1][1])
+                submodules.drop_internal(reduced[2][1])
             may_be_named = reduced is NotImplemented and (callable(value) or _MODULE in classes)
             if may_be_named and (module := home_of(value)):
                 found.imports[module] = True

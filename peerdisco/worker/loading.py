@@ -7,7 +7,7 @@ lasting process wants that (`lasting.py`). Next: `tasks.py`, which calls the fun
 
 from __future__ import annotations
 
-import pickle
+import io
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -20,6 +20,7 @@ from peerdisco.dataflow.files import Files
 from peerdisco.functions.params import Params
 from peerdisco.messages import JobSpec
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program import submodules
 from peerdisco.program.extras import EXTRAS, STAGES
 from peerdisco.program.per_process import Objects
 from peerdisco.spec.library_notes import UNLOADABLE
@@ -49,7 +50,7 @@ class PlainLoader:
 
     def load(self, data: bytes, modules: tuple[str, ...], /) -> Any:
         del modules
-        return pickle.loads(data)  # noqa: S301 - the worker exists to run the user's code
+        return submodules.Unpickler(io.BytesIO(data)).load()
 
 
 class BadFunctions(ValueError):

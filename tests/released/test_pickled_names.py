@@ -7,9 +7,16 @@ import json
 import os
 import subprocess
 import sys
+from types import ModuleType, SimpleNamespace
 
+import cloudpickle
 import pytest
 
+import peerdisco.spec
+import peerdisco.util
+from peerdisco.program import class_ids
+from peerdisco.program.pickling import dumps
+from peerdisco.worker.loading import PlainLoader
 from tests.released.nodes import RELEASES, ROOT, NoHistory, environment, take_out
 
 PLACES = {
@@ -54,6 +61,24 @@ def test_names_are_pickled_with_the_modules_of_earlier_releases(module):
     """Nodes of these must load new packs, too, so an alias at the old place is not enough."""
     loaded = importlib.import_module(module)
     assert {module} == {getattr(loaded, name).__module__ for name in PLACES[module]}
+
+
+def test_a_pickled_function_names_no_internal_module_for_an_attribute_of_that_name():
+    function = eval("lambda params: (peerdisco.util, params.spec)", {"peerdisco": peerdisco})
+    assert b"peerdisco.spec" in cloudpickle.dumps(function)
+    assert b"peerdisco.spec" not in dumps(function)
+    assert b"peerdisco.util" in dumps(function)
+
+
+@pytest.mark.parametrize("load", [class_ids.loads, lambda data: PlainLoader().load(data, ())])
+def test_a_function_loads_whose_pickle_names_a_module_that_has_moved(load, monkeypatch):
+    function = eval("lambda params: (peerdisco, params.sizes)", {"peerdisco": peerdisco})
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setitem(sys.modules, "peerdisco.sizes", ModuleType("peerdisco.sizes"))
+        data = cloudpickle.dumps(function)
+    with pytest.raises(ModuleNotFoundError):
+        cloudpickle.loads(data)
+    assert (peerdisco, 7) == load(data)(SimpleNamespace(sizes=7))
 
 
 PUBLIC = """

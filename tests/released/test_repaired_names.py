@@ -29,6 +29,9 @@ PLACES = {
         MemberView TagEvent TagHistory TagPage TagTokenKind TagView Verdict View""",
     "peerdisco_webui.raft_messages": """ElectionView GroupDetail GroupMember GroupState GroupView
         Recovery""",
+    "peerdisco_webui.rest.cache": "CachedStage Dropped",
+    "peerdisco_webui.rest.jobs": "ErrorView JobState JobSummary JobView",
+    "peerdisco_webui.rest.messages": "BlobView ClusterView MemberView TagView",
     "peerdisco_webui.tasks.messages": """AttemptRecord AttemptState CoordinatorChange JobTimeline
         SlowTaskView SpanView StageTimes TaskList TaskState TaskView""",
     "peerdisco_webui.upkeep_messages": """CollectionAction CollectionView Doomed FoundView

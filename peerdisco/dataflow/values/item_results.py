@@ -21,7 +21,7 @@ from peerdisco.dataflow.errors import TRUST_HINT, CorruptRecords, UnsafeRecord
 from peerdisco.dataflow.values.exceptions import exception_in
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.errors import PeerdiscoError
-from peerdisco.program import class_ids
+from peerdisco.program import class_ids, submodules
 from peerdisco.program import cloudpickle_internals as internals
 from peerdisco_common.terminal import escape_text
 
@@ -149,7 +149,7 @@ class _ResultUnpickler(class_ids.Unpickler):
         return super().find_class(module, name)
 
 
-class _ClassUnpickler(pickle.Unpickler):
+class _ClassUnpickler(submodules.Unpickler):
     """cloudpickle would replace the methods of known classes by copies with other globals."""
 
     def __init__(self, data: bytes, known: Mapping[str, type]) -> None:

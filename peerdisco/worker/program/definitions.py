@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import io
 import os
-import pickle
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -22,6 +21,7 @@ from typing import Any
 import cloudpickle
 
 from peerdisco.program import cloudpickle_internals as internals
+from peerdisco.program import submodules
 from peerdisco.program.files import Package
 from peerdisco.program.pickling import LABEL
 from peerdisco.worker.loading import CLASSES
@@ -137,7 +137,7 @@ class _DataLoader(SourceFileLoader):
         return super().get_data(os.path.normpath(sent))
 
 
-class ProgramUnpickler(pickle.Unpickler):
+class ProgramUnpickler(submodules.Unpickler):
     """Puts what cloudpickle rebuilds into the modules of its program.
 
     Args:

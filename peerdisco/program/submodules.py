@@ -1,0 +1,48 @@
+"""Keeps the internal modules of one release from breaking its pickles in another.
+
+With a function that uses the module `peerdisco`, cloudpickle sends each loaded submodule whose name
+occurs in the function, even as an unrelated attribute such as `params.sizes`. Loading imports them,
+and another release may lack them.
+"""
+
+from __future__ import annotations
+
+import pickle
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+from peerdisco.program import cloudpickle_internals as internals
+
+PUBLIC = ("client", "dataflow", "disco", "functions", "joblib", "util")
+"""The submodules of `peerdisco` in which programs find public names."""
+
+
+def drop_internal(slots: dict[str, Any]) -> None:
+    """Remove our internal modules from the submodules in the state of a function."""
+    modules = slots[internals.SUBMODULES]
+    modules[:] = [one for one in modules if not _is_internal(one.__name__)]
+
+
+class Unpickler(pickle.Unpickler):
+    """Loads pickles that name modules which peerdisco no longer has."""
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        """What the pickle names; in place of cloudpickle's way to import, ours."""
+        if (module, name) == (internals.MODULE, internals.IMPORT_MODULE):
+            return _imported
+        return super().find_class(module, name)
+
+
+def _is_internal(name: str) -> bool:
+    package, *path = name.split(".")
+    return package == "peerdisco" and path[0] not in PUBLIC
+
+
+def _imported(name: str) -> ModuleType:
+    try:
+        return import_module(name)
+    except ModuleNotFoundError as error:
+        if not (error.name or "").startswith("peerdisco."):
+            raise
+        return ModuleType(name)
