@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import enum
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain, repeat
 
 from peerdisco.spec.error_groups import ErrorGroup
 from peerdisco.spec.wire_versions import Feature
@@ -335,39 +336,43 @@ class Cut(Message, frozen=True, array_like=True):
 class JobSpec(Message, frozen=True, array_like=True):
     """What the cluster must know of a job without unpickling anything.
 
-    Attributes:
+    The wire fixes the order of the fields, which is that of their age. Here they are by subject.
+
+    Identity:
         name: The submission's unique name, made by the client: repeating it is the same job.
         owner: Who submitted it, `user@host`.
-        stages: The pipeline, first to last.
-        inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
-        partitions: How many labels the first stage may write; 0 means unpartitioned.
-        python: The `major.minor` that pickled the functions; only such workers may run it.
-        attempts_max: How often one task may fail before a job of wire 1 fails.
         submitted_at: Wall time at the client, for display.
-        temporary_tag: A tag that the client pushed its own files to, deleted with the job.
-        save_results: Whether the results also get the tag `disco:results:<name>`.
-        origins: For each input its display name, such as a file and a position in it; may be empty.
-        wire: The lowest wire version whose nodes understand all that was asked for.
-        temporary: Whether the results stay on the nodes that made them, until the job is purged.
-        keep_s: How long clients can read the outputs of finished stages if the job dies.
-        labels: Of the inputs, for a first stage that groups them; none means 0 for all.
         worker: The program in another language that runs the tasks, for display.
-        protected_tags: Tags that were read with a token, and whose entries are among the inputs.
-        input_names: For each input its name in `Job.run(inputs=...)`; empty without names.
-        splits: The files that become several inputs, also if a tag lists them, each with the name
-            of its input and its URL. Below wire 3 this is ignored, and each file is one input.
-        by_ranges: Whether its partitions are ranges of keys (`peerdisco/spec/sampling.py`).
-        auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
-        output: The tag or the folder that its tasks write, without credentials; may be empty.
-        output_format: That of the files there.
-        blocks: Its items, if it is a job over items and not over `inputs`.
-        is_open: Whether further items may be added.
-        resumable_s: How long its finished tasks stay if it dies or is killed.
-        traits: The stage, name and value of what a job that resumes it must have too.
-        cuts: Such a job cuts its files in the same way.
-        environment: Where its workers run; None for the node's own installation.
-        libraries: What its functions import, by module. Below wire 3 this is ignored.
         function: The name of a map's function, or of that of an open job's first call, for display.
+    Input, which is either `inputs` (see `listed_inputs`) or `blocks`:
+        inputs: For each input, the URLs of its replicas; `tag://` stands for all blobs of a tag.
+        origins, labels, input_names: The `origin`, `label` and `name` of each Input; may be empty.
+        splits: The files that become several inputs, also if a tag lists them, each with the name
+            of its input and its URL.
+        temporary_tag: A tag that the client pushed its own files to, deleted with the job.
+        protected_tags: Tags that were read with a token, and whose entries are among the inputs.
+        blocks: The items of a job over items.
+        is_open: Whether further items may be added.
+    Stages:
+        partitions: How many labels the first stage may write; 0 means unpartitioned.
+        by_ranges: Whether its partitions are ranges of keys; see `spec/sampling.py`.
+        auto_partitions: Whether the reduces are sized by the data; see `state/partitions.py`.
+        attempts_max: How often one task may fail before a job of wire version 1 fails.
+    What nodes must have:
+        python: The `major.minor` that pickled the functions; only such workers may run it.
+        wire: The lowest wire version whose nodes understand all that was asked for.
+        environment: Where its workers run; None for the node's own installation.
+        libraries: What its functions import, by module.
+    Results:
+        save_results: Whether the results also get the tag `disco:results:<name>`.
+        temporary: Whether the results stay on the nodes that made them, until the job is purged.
+        output: The tag or the folder that its tasks write, without credentials; may be empty.
+        output_format: The format of the files in `output`.
+    After a failure:
+        keep_s: How long clients can read the outputs of finished stages.
+        resumable_s: How long its finished tasks stay, also if it is killed.
+        traits: The stage, name and value of what a job that resumes it must have too.
+        cuts: How it has cut its files, as a job that resumes it must.
     """
 
     name: str
@@ -403,6 +408,12 @@ class JobSpec(Message, frozen=True, array_like=True):
     traits: tuple[tuple[int, str, str], ...] = ()
     cuts: tuple[Cut, ...] = ()
     function: str = ""
+
+    def listed_inputs(self) -> Iterator[Input]:
+        """The inputs as they were submitted: tags are not expanded, and files are not split."""
+        origins, names = chain(self.origins, repeat("")), chain(self.input_names, repeat(""))
+        rows = zip(self.inputs, chain(self.labels, repeat(0)), origins, names, strict=False)
+        return (Input(urls, label, origin=origin, name=name) for urls, label, origin, name in rows)
 
 
 class Input(Message, frozen=True, array_like=True, gc=False):
@@ -521,30 +532,31 @@ class Sums(Message, frozen=True, array_like=True):
 class Assignment(Message, frozen=True, array_like=True):
     """One attempt of one task, handed to one node.
 
-    Attributes:
+    The wire fixes the order of the fields, which is that of their age. Here they are by subject.
+
+    Identity:
         pack: Id of the job pack: that of a blob, unless `Jobs.logged_pack` finds it in the log.
-        stage: Index in the pipeline.
-        task: Number of the task within its stage.
+        stage, task: Their numbers within the pipeline and within the stage.
         attempt: Number of the attempt within the job; unique, so repeats are harmless.
         label: The label that a grouped task works on, else 0.
-        inputs: What to read, in any order.
-        final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
-        wire: The job's wire version, which also says how keys are partitioned.
-        timeout_s: As in the job's RunOptions.
-        memory_bytes: The limit of its process; 0 for none.
+    Input, which is one of `inputs`, `bundled` (after a large stage) and `batch` (of items):
         missing: Tasks of the stage before that still run: their outputs follow as `MoreInputs`.
-        logged_bytes_max: Results whose total size is smaller are reported with their bytes.
-        indexed: Whether the outputs get an index (`output_index.py`). Results need none: they
-            become blobs, which are named by their hash.
-        sample_keys: Unless 0, the job is still sampling, and a map writes only so many keys.
+    Partitioning:
+        wire: The job's wire version, which also says how keys are partitioned.
+        sample_keys: Unless 0, the job is still sampling, and a map writes at most this many keys.
         ranges: The URL of the blob with the ranges by which a map labels its keys, if there is one.
-        bundled: What it reads instead of `inputs`, if the stage before is large.
+    Output:
+        final: Whether outputs go to DDFS (last stage) or stay on the node as segments.
+        indexed: Whether segments get an index (`output_index.py`).
         outputs_listed_max: More outputs are reported as one, with their `count`; 0 for no limit.
-        batch: What it reads instead of `inputs`, in a job over items.
-        queued_s_max: If it cannot begin within this time, its node returns it; 0 for no limit.
+        logged_bytes_max: Results whose total size is smaller are reported with their bytes.
+        writes_output: Whether its stage writes or commits the job's `output`.
+    Limits, each 0 for none:
+        timeout_s, memory_bytes: How long it may run, and what its process may take.
+        queued_s_max: If it cannot begin within this time, its node returns it.
+    Reuse:
         stored: What an earlier task has made of the same inputs. The node restores it if it can.
         cache: Where the node stores what it makes.
-        writes_output: Whether its stage writes or commits the job's `output`.
         partitioned_into: Unless 0, what the resumed tasks of its stage gave `partitioned_output`.
     """
 

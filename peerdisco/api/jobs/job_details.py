@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import chain, repeat
 
 from aiohttp import web
 
@@ -108,16 +107,15 @@ class JobDetailsApi:
 
 
 def _inputs(spec: JobSpec) -> Iterator[InputView]:
-    origins, names = chain(spec.origins, repeat("")), chain(spec.input_names, repeat(""))
-    for urls, origin, name in zip(spec.inputs, origins, names, strict=False):
-        url = urls[0] if urls else ""
+    for one in spec.listed_inputs():
+        url = one.urls[0] if one.urls else ""
         # Whoever knows the id of a blob can read it, also without a right to the tag that lists it.
         is_guarded = bool(spec.protected_tags or spec.temporary_tag) and url.startswith(BLOB)
         yield InputView(
             url="" if is_guarded else _public(url),
-            origin="" if is_guarded and BLOB in origin else _public(origin),
-            name=name,
-            replicas=len(urls),
+            origin="" if is_guarded and BLOB in one.origin else _public(one.origin),
+            name=one.name,
+            replicas=len(one.urls),
         )
 
 

@@ -240,13 +240,10 @@ def _task_inputs(
 
 def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
     """The inputs of the first stage, with tags expanded."""
-    origins = spec.origins or [""] * len(spec.inputs)
-    names = spec.input_names or [""] * len(spec.inputs)
-    for urls, origin, name in zip(spec.inputs, origins, names, strict=True):
-        for replicas in expand(cluster, [urls], token=default_token(write=False)):
-            yield Input(
-                readable(replicas), origin=origin or str(file_name(replicas) or ""), name=name
-            )
+    for one in spec.listed_inputs():
+        for replicas in expand(cluster, [one.urls], token=default_token(write=False)):
+            origin = one.origin or str(file_name(replicas) or "")
+            yield Input(readable(replicas), origin=origin, name=one.name)
 
 
 def _loaded(data: bytes, pack: Pack) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain, repeat
+from itertools import chain
 from urllib.parse import urlsplit
 
 from peerdisco.coordination.ports import STORAGE_ERRORS
@@ -48,14 +48,7 @@ def names_tag(urls: Sequence[str]) -> bool:
 
 def named_inputs(spec: JobSpec) -> list[Input]:
     """A job's inputs as submitted, with the names that users know as their origins."""
-    origins, labels = chain(spec.origins, repeat("")), chain(spec.labels, repeat(0))
-    names = chain(spec.input_names, repeat(""))
-    return _within_size_limit(
-        [
-            Input(urls, label, origin=origin, name=name)
-            for urls, label, origin, name in zip(spec.inputs, labels, origins, names, strict=False)
-        ]
-    )
+    return _within_size_limit(list(spec.listed_inputs()))
 
 
 async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
