@@ -24,6 +24,7 @@ from peerdisco.dataflow.record_text import ReadBatches, RecordTextIndex, record_
 from peerdisco.dataflow.runs import expand
 from peerdisco.dataflow.texts import compression, decoding, disco_hunks, lines
 from peerdisco.dataflow.texts.streams import READ_BYTES, buffered, joined, peek
+from peerdisco_common.range_file import ReadAt
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +88,7 @@ class FileFormat:
     text: Callable[[BinaryIO, ReadOptions], BinaryIO]
     magic: bytes = b""
     check: Callable[[bytes, str], bool] | None = None
-    index: Callable[[OpenFile, lines.ReadAt, int], TextIndex] | None = None
+    index: Callable[[OpenFile, ReadAt, int], TextIndex] | None = None
     has_records: bool = False
     is_compressed: bool = False
 
@@ -165,7 +166,7 @@ def _disco_batches(file: BinaryIO) -> Iterator[Iterator[Any]]:
 
 
 def _record_index(
-    batches: ReadBatches, header_bytes: int, open_file: OpenFile, read_at: lines.ReadAt, _size: int
+    batches: ReadBatches, header_bytes: int, open_file: OpenFile, read_at: ReadAt, _size: int
 ) -> TextIndex:
     with open_file() as file:
         return RecordTextIndex(batches, header_bytes, file, read_at)

@@ -12,8 +12,8 @@ from itertools import islice
 from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import NoText, UnsafeRecord
-from peerdisco.dataflow.texts.lines import ReadAt
 from peerdisco.dataflow.texts.streams import joined, peek
+from peerdisco_common.range_file import ReadAt
 
 ReadBatches = Callable[[BinaryIO], Iterable[Iterator[Any]]]
 """Yields the records of each batch in a file, and reads no further than that batch."""

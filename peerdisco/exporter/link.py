@@ -6,13 +6,11 @@ import io
 import os
 import socket
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, BinaryIO, cast
+from typing import BinaryIO, cast
 
 from peerdisco.spec.export_messages import LENGTH, READ_BYTES_MAX, FromExporter, Open, Opened, Read
 from peerdisco_common.codec import decode, encode
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
+from peerdisco_common.range_file import RangeFile
 
 FIRST_READ_BYTES = 256 << 10
 """The size of the first read, enough for most previews. Sequential reads double from there."""
@@ -68,36 +66,20 @@ class Sources:
         return (file for opened, file in self if opened.size)
 
 
-class _File(io.RawIOBase):
+class _File(RangeFile):
+    stops_at_start = True
+
     def __init__(self, link: Link, number: int, size: int) -> None:
-        self._link = link
-        self._number = number
-        self._size = size
-        self._position = 0
+        self._link, self._number, self.size = link, number, size
         self._start, self._block = 0, memoryview(b"")
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        base = {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self._size}[whence]
-        self._position = max(0, base + offset)
-        return self._position
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        if self._position >= self._size:
-            return 0
+    def read_at(self, offset: int, size: int) -> bytes | memoryview:
+        if offset >= self.size:
+            return b""
         end = self._start + len(self._block)
-        if not self._start <= self._position < end:
-            ahead = 2 * len(self._block) if self._position == end else 0
-            size = min(max(ahead, FIRST_READ_BYTES), READ_BYTES_MAX, self._size - self._position)
-            self._link.send(Read(self._number, self._position, size))
-            self._start, self._block = self._position, memoryview(self._link.receive())
-        view = memoryview(buffer).cast("B")
-        part = self._block[self._position - self._start :][: len(view)]
-        view[: len(part)] = part
-        self._position += len(part)
-        return len(part)
+        if not self._start <= offset < end:
+            ahead = 2 * len(self._block) if offset == end else 0
+            wanted = min(max(ahead, FIRST_READ_BYTES), READ_BYTES_MAX, self.size - offset)
+            self._link.send(Read(self._number, offset, wanted))
+            self._start, self._block = offset, memoryview(self._link.receive())
+        return self._block[offset - self._start :][:size]

@@ -15,16 +15,14 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from glob import has_magic
 from importlib.util import find_spec
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, BinaryIO, Protocol
+from typing import IO, BinaryIO, Protocol
 
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.stores.objects import NoBucket
 from peerdisco.stores.store import NewFile, Store
 from peerdisco.stores.urls import open_store
+from peerdisco_common.range_file import RangeFile
 from peerdisco_common.urls import FILE, file_path
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
 
 PARTIAL = "partial"
 PARTIAL_NAME = re.compile(r"[0-9a-f]{32}\.part(\.upload)?")
@@ -133,30 +131,24 @@ class Target:
             raise kind(f"cannot {verb} {self.name.rstrip('/')}/{path}: {reason}") from error
 
 
-class _Reader(io.RawIOBase):
+class _Reader(RangeFile):
     def __init__(
         self, target: Target, path: str, file: IO[bytes], check: Callable[[], None]
     ) -> None:
         self._target, self._path, self._file, self._check = target, path, file, check
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        self._check()
-        view = memoryview(buffer).cast("B")
+    @property
+    def size(self) -> int:  # type: ignore[override]  # asked only when it is needed
         with self._target.errors("read", self._path):
-            data = self._file.read(len(view))
-        view[: len(data)] = data
-        return len(data)
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        with self._target.errors("read", self._path):
-            self._file.seek(offset, whence)
+            self._file.seek(0, io.SEEK_END)
             return self._file.tell()
+
+    def read_at(self, offset: int, size: int) -> bytes:
+        self._check()
+        with self._target.errors("read", self._path):
+            if self._file.tell() != offset:  # a seek may drop what was read ahead
+                self._file.seek(offset)
+            return self._file.read(size)
 
     def close(self) -> None:
         self._file.close()

@@ -54,6 +54,7 @@ from peerdisco.spec.job_options import OPTIONS, BadOption, checked
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.option_checks import check_not_async
 from peerdisco.worker.process.main_shim import is_in_task
+from peerdisco_common.range_file import RangeFile
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
 ITEM_OPTIONS = (
@@ -413,30 +414,22 @@ def _check_function(what: str, function: object) -> None:
         raise BadJob(str(error)) from None
 
 
-class _PartsFile(io.RawIOBase):
+class _PartsFile(RangeFile):
     """Parts of memory as one file, so that a large array is uploaded without a copy of it."""
 
     def __init__(self, parts: Sequence[Part]) -> None:
         self._parts = [memoryview(part) for part in parts if len(part)]
         self._starts = [0, *accumulate(map(len, self._parts))]
-        self._position = 0
+        self.size = self._starts[-1]
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = 0, /) -> int:
-        self._position = offset + (0, self._position, self._starts[-1])[whence]
-        return self._position
+    def read_at(self, offset: int, size: int) -> bytes | memoryview:
+        if offset >= self.size:
+            return b""
+        number = bisect_right(self._starts, offset) - 1
+        return self._parts[number][offset - self._starts[number] :][:size]
 
     def read(self, size: int = -1, /) -> Any:
         """Up to the end of a part, as a view."""
-        number = bisect_right(self._starts, self._position) - 1
-        if number >= len(self._parts):
-            return b""
-        piece = self._parts[number][self._position - self._starts[number] :]
-        piece = piece[:size] if size >= 0 else piece
-        self._position += len(piece)
+        piece = self.read_at(self.position, size if size >= 0 else self.size)
+        self.position += len(piece)
         return piece

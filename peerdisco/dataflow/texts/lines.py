@@ -19,18 +19,15 @@ import io
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
-from functools import partial
 from itertools import accumulate
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 import zstandard
 
 from peerdisco.dataflow.errors import CorruptRecords
 from peerdisco.dataflow.texts.streams import BlockStream
 from peerdisco.dataflow.texts.zstd_frames import NOTE_BYTES_MAX, read_frames
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
+from peerdisco_common.range_file import RangeFile, ReadAt, reading_at
 
 SKIPPABLE_START, SKIPPABLE_HEAD, SKIPPABLE_TABLE = 0x184D2A5C, 0x184D2A5D, 0x184D2A5E
 SEEKABLE = 0x8F92EAB1
@@ -41,8 +38,6 @@ FRAME_BYTES_MAX = 1 << 30
 """The longest line, and so the largest frame."""
 FRAMES_MAX = 1 << 22
 START_BYTES_MAX = NOTE_BYTES_MAX
-
-ReadAt = Callable[[int, int], bytes]
 
 _START = struct.pack("<I", SKIPPABLE_START)
 _ENTRY = struct.Struct("<II")
@@ -130,7 +125,7 @@ class Frames:
             raise CorruptRecords(f"the compressed text is damaged: {error}") from None
 
 
-class LinesFile(io.RawIOBase):
+class LinesFile(RangeFile):
     """The text of a seekable chunk as a seekable file. Closing it closes the chunk.
 
     Raises CorruptRecords, at once or when the damaged part is read.
@@ -138,8 +133,8 @@ class LinesFile(io.RawIOBase):
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        self._frames = Frames(partial(_read_at, file), file.seek(0, io.SEEK_END))
-        self._position = 0
+        self._frames = Frames(reading_at(file), file.seek(0, io.SEEK_END))
+        self.size = self._frames.size
         self._begin, self._text = 0, b""
         self._header = b""
 
@@ -147,51 +142,25 @@ class LinesFile(io.RawIOBase):
         """Prepend the header of the CSV file, for readers that are unaware of chunks."""
         if self._frames.beginning:
             self._header = header_of(self._frames.beginning)
-
-    @property
-    def size(self) -> int:
-        """Bytes of text."""
-        return len(self._header) + self._frames.size
+            self.size = len(self._header) + self._frames.size
 
     @property
     def beginning(self) -> bytes:
         """The beginning that LinesWriter was given; empty if the header is repeated in the text."""
         return b"" if self._header else self._frames.beginning
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        base = {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self.size}[whence]
-        if base + offset < 0:
-            raise ValueError("negative position")
-        self._position = base + offset
-        return self._position
-
-    def tell(self) -> int:
-        return self._position
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        """Read from the frame at the position; 0 at the end."""
-        view = memoryview(buffer).cast("B")
-        if self._position >= self.size or not view:
-            return 0
-        if not self._begin <= self._position < self._begin + len(self._text):
+    def read_at(self, offset: int, size: int) -> bytes | memoryview:
+        """Bytes of the text, at most to the end of one frame."""
+        if offset >= self.size or not size:
+            return b""
+        if not self._begin <= offset < self._begin + len(self._text):
             header = len(self._header)
-            if self._position < header:
+            if offset < header:
                 self._begin, self._text = 0, self._header
             else:
-                place = self._position - header
-                begin, self._text = self._frames.text(place, place + 1)
+                begin, self._text = self._frames.text(offset - header, offset - header + 1)
                 self._begin = header + begin
-        start = self._position - self._begin
-        part = memoryview(self._text)[start : start + len(view)]
-        view[: len(part)] = part
-        self._position += len(part)
-        return len(part)
+        return memoryview(self._text)[offset - self._begin :][:size]
 
     def close(self) -> None:
         """Close the chunk too."""
@@ -255,8 +224,3 @@ def _read_table(read: ReadAt, end: int) -> tuple[list[int], list[int]]:
     if sum(stored) != start - 8 or text[0] or max(text) > FRAME_BYTES_MAX:
         raise CorruptRecords("the compressed text is damaged: its table is invalid")
     return stored, text
-
-
-def _read_at(file: BinaryIO, start: int, size: int) -> bytes:
-    file.seek(start)
-    return file.read(size)
