@@ -179,6 +179,14 @@ BANNED = {
 }
 RANDOM_CLASSES = ("random.Random",)
 
+REFER_BACK = (
+    "**/__init__.py",
+    "election/peerdisco_election/*.py",
+    "simulations/**/*.py",
+)
+"""Only here may imports for annotations close a cycle: packages that export names lazily, Raft's
+roles with their core, and the parts of the simulated world, which all hold their owners."""
+
 FILE_LINES_MAX = 800
 FUNCTION_LINES_MAX = 70
 
@@ -565,7 +573,7 @@ def test_the_source_keeps_the_rule(rule, modules):
 
 
 def test_no_file_is_in_an_import_cycle(graph):
-    """Imports inside functions count too: they defer a cycle, and do not remove it."""
+    """Imports inside functions and for annotations count too: they only hide a cycle."""
     assert [] == _cycle(graph)
 
 
@@ -588,12 +596,12 @@ def _folder(package, name):
 
 
 def _import_graph(modules):
-    """For each module, those of the product that it may import when it runs."""
+    """For each module, those of the product that it imports."""
     names = {module.name for module in modules}
     graph = {}
     for module in modules:
         imported = []
-        for node in _executed(module.tree):
+        for node in _executed(module.tree) if module.matches(REFER_BACK) else ast.walk(module.tree):
             if isinstance(node, ast.Import):
                 imported += [alias.name for alias in node.names]
             elif isinstance(node, ast.ImportFrom):
@@ -626,7 +634,8 @@ def _cycle(graph):
         ("from peerdisco.a import name", True),
         ("def f():\n    from peerdisco import a", True),
         ("def f():\n    import peerdisco.a", True),
-        ("if TYPE_CHECKING:\n    import peerdisco.a", False),
+        ("if TYPE_CHECKING:\n    import peerdisco.a", True),
+        ("import peerdisco.c", False),
     ],
 )
 def test_a_cycle_is_found(source, is_cycle):
@@ -634,7 +643,7 @@ def test_a_cycle_is_found(source, is_cycle):
     assert is_cycle == bool(_cycle(_import_graph(pair)))
 
 
-@pytest.mark.parametrize("glob", PURE + OUTSIDE_THE_SIMULATOR + DECODING)
+@pytest.mark.parametrize("glob", PURE + OUTSIDE_THE_SIMULATOR + DECODING + REFER_BACK)
 def test_every_glob_names_something(glob, modules):
     assert any(module.matches((glob,)) for module in modules)
 

@@ -162,7 +162,7 @@ class DDFS:
         check_durability(durability)
         ref = parse_tag(tag)
         sources = _sources(files, distinct=update)
-        changes = Update(self, ref, self.write_token(ref, token)) if update else None
+        changes = self._update(ref, token) if update else None
         if changes is not None:
             sources = changes.missing(sources)
         put = partial(upload, self.cluster, replicas=replicas, durability=durability, tag=ref.name)
@@ -172,6 +172,11 @@ class DDFS:
         if changes is not None:
             return Stored(*changes.append(urls, replicas), changes.left_out)
         return Stored(self.tag(tag, urls, token, delayed=delayed, replicas=replicas), urls)
+
+    def _update(self, ref: TagRef, token: str | None) -> Update:
+        token = self.write_token(ref, token)
+        get, tag = partial(self.get, ref.name, token), partial(self.tag, ref.name, token=token)
+        return Update(ref.name, get, tag)
 
     def _push_batch(
         self, sources: Iterator[Source], put: Callable[[list[Piece]], list[BlobView]]
@@ -238,7 +243,7 @@ class DDFS:
         ref = parse_tag(tag)
         chunking = chunking_of(format, reader, chunk_size, max_record_size, encoding)
         sources = rejoined(self._expanded(_listed(files)), chunking.has_rows)
-        changes = Update(self, ref, self.write_token(ref, token)) if update else None
+        changes = self._update(ref, token) if update else None
         if changes is not None:
             former = partial(former_urls, self.cluster, chunking=chunking)
             sources = changes.unchunked(sources, former)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
-from typing import IO, TYPE_CHECKING, Any, BinaryIO, Protocol, cast, runtime_checkable
+from typing import IO, Any, BinaryIO, Protocol, cast, runtime_checkable
 
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.indexes import expand_indexes
@@ -18,12 +18,9 @@ from peerdisco.client.storage.entries import without_second_urls
 from peerdisco.client.tagging.tagnames import default_token
 from peerdisco.client.tagging.walking import expand
 
-if TYPE_CHECKING:
-    from peerdisco.client.job import Job
-
 
 @runtime_checkable
-class _Waitable(Protocol):
+class Waitable(Protocol):
     """A `Job`, which this module cannot import: jobs read their results through it."""
 
     def wait(self) -> ResultUrls:
@@ -54,7 +51,7 @@ class ResultUrls(list[list[str]]):
 
 
 def result_iterator(
-    urls: str | Iterable[str | Sequence[str]] | Job,
+    urls: str | Iterable[str | Sequence[str]] | Waitable,
     *,
     reader: Reader | None = None,
     notifier: Callable[[list[str]], None] | None = None,
@@ -77,7 +74,7 @@ def result_iterator(
             plain data is rebuilt, and objects of the data classes, named tuples and enums that
             this program has imported or defined.
     """
-    if isinstance(urls, _Waitable):
+    if isinstance(urls, Waitable):
         urls = urls.wait()
     read = reader or _record_reader(trusted=trusted)
     for entry in [urls] if isinstance(urls, str | Replicas) else without_second_urls(urls):

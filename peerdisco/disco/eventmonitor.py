@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from peerdisco.client.jobs.progress import Lines
 from peerdisco_common.terminal import escape_line
-
-if TYPE_CHECKING:
-    from peerdisco.disco.job import Job
 
 
 class EventMonitor:
     """Shows each event of a job once.
 
     Args:
+        job: A `Job` of this package.
         format: False or empty for nothing, `json` for a line of JSON for each event on standard
             output; anything else for lines on standard error.
     """
 
-    def __init__(self, job: Job, format: Any = None) -> None:  # noqa: A002 - Disco's name
+    def __init__(self, job: Any, format: Any = None) -> None:  # noqa: A002 - Disco's name
         self.is_enabled = bool(format)
         self._job = job
         self._is_json = format == "json"

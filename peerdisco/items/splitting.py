@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, KeysView, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from types import FunctionType, NoneType, SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from peerdisco.items.parcels import ROOT, Alias, Member, Parcel, Part, Reference, Role
 from peerdisco.items.shared import Snapshot
@@ -25,9 +25,6 @@ from peerdisco.program.modules import installed_among
 from peerdisco.program.pickling import LOCKS, Contents, home_of, new_pickler
 from peerdisco.program.survey import DEFINITIONS, has_identity
 from peerdisco_common.bounded import BoundedDict
-
-if TYPE_CHECKING:
-    from peerdisco.items.sharing import Sharer
 
 SHARED_BYTES_MIN = 16 << 10
 """A smaller value is pickled with each item that has it."""
@@ -171,6 +168,12 @@ class Dumped:
         return taken
 
 
+class _Sharer(Protocol):
+    def constant(self, value: object) -> bytes | None: ...
+    def value(self, value: object, role: Role, *, is_large: bool) -> Taken | None: ...
+    def definition(self, value: Any, *, is_argument: bool, is_copied: bool) -> Taken: ...
+
+
 class Splitter:
     """Pickles items, or the values of parcels.
 
@@ -184,7 +187,7 @@ class Splitter:
 
     def __init__(
         self,
-        sharer: Sharer,
+        sharer: _Sharer,
         contents: Contents,
         *,
         is_item: bool = False,

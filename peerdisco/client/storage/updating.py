@@ -9,17 +9,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.storage.sources import Source
-from peerdisco.client.tagging.tagnames import TagRef
 from peerdisco.client.warnings import warn
 from peerdisco_common.rest.file_names import Part, disco_name, file_name, printable_name
 from peerdisco_common.rest.messages import TagView
-
-if TYPE_CHECKING:
-    from peerdisco.client.ddfs import DDFS
 
 TRIES_MAX = 16
 """Number of lost races with other writers after which the node deduplicates instead."""
@@ -33,10 +28,9 @@ class Update:
         left_out: Display names of the files that the tag already has.
     """
 
-    def __init__(self, ddfs: DDFS, ref: TagRef, token: str | None) -> None:
-        self._ddfs = ddfs
-        self._ref = ref
-        self._token = token
+    def __init__(self, name: str, get: Callable[[], TagView], tag: Callable[..., TagView]) -> None:
+        """`get` and `tag` are the methods of `DDFS`, bound to this tag and its token."""
+        self._name, self._get, self._tag = name, get, tag
         self._known = self._read()
         self._guessed: dict[str, str] = {}
         self.left_out: list[str] = []
@@ -82,9 +76,7 @@ class Update:
                 break
             new, skipped = known.divide(entries)
             try:
-                view = self._ddfs.tag(
-                    self._ref.name, new, self._token, if_version=known.version, replicas=replicas
-                )
+                view = self._tag(new, if_version=known.version, replicas=replicas)
             except Refused as refusal:
                 if refusal.status != HTTPStatus.CONFLICT:
                     raise
@@ -92,7 +84,7 @@ class Update:
                 continue
             self._report(skipped, new, known)
             return view, new
-        view = self._ddfs.tag(self._ref.name, entries, self._token, update=True, replicas=replicas)
+        view = self._tag(entries, update=True, replicas=replicas)
         return view, list(entries)
 
     def _report(
@@ -102,7 +94,7 @@ class Update:
 
         A file of one chunk that has grown shares no chunk with its earlier version, only the name.
         """
-        tag, existing, new = self._ref.name, _names(skipped), _names(added)
+        tag, existing, new = self._name, _names(skipped), _names(added)
         self.left_out += [name for name in existing if name and name not in new]
         twins = known.twins(skipped)
         for name, twin in twins.items():
@@ -134,9 +126,9 @@ class Update:
     def _read(self) -> _TagContents | None:
         """The contents of the tag; None if the token allows only writing."""
         try:
-            return _TagContents(self._ddfs.get(self._ref.name, self._token))
+            return _TagContents(self._get())
         except NotFound:
-            return _TagContents(TagView(name=self._ref.name, version=0))
+            return _TagContents(TagView(name=self._name, version=0))
         except TokenNeeded:
             return None
 
@@ -153,7 +145,7 @@ class Update:
         first = self._guessed.setdefault(former, name)
         if first != name:
             raise BadInput(
-                f"{self._ref.name} has a file that an earlier release named {former}, "
+                f"{self._name} has a file that an earlier release named {former}, "
                 f"which may be {first} or {name}: push them without update, or under "
                 "other names"
             )

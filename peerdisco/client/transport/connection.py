@@ -10,19 +10,31 @@ from __future__ import annotations
 import contextlib
 import http.client
 import io
+import math
 import ssl
+import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from typing import BinaryIO
 
 from peerdisco.client.errors import WrongCluster
-from peerdisco.client.transport.liveness import Check, WatchedSocket, WatchedTlsSocket
+from peerdisco.client.transport.liveness import (
+    CHECK_AFTER_S,
+    DEAD_AFTER_S,
+    Check,
+    WatchedSocket,
+    WatchedTlsSocket,
+)
 from peerdisco.host.local_tokens import token_for
 from peerdisco.security.names import ANY_NODE
 from peerdisco.security.names import fingerprint as fingerprint_of
 from peerdisco_common.addresses import Address, format_address, is_loopback
 
 CONNECT_TIMEOUT_S = 3.0
+CHECK_INTERVAL_S = 2.0
+"""Interval between successful health checks while the call still waits."""
 SEND_BLOCK_BYTES = 1 << 20
 PEM_BYTES_MAX = 64 * 1024
 AUTHORIZATION = "Authorization"
@@ -35,6 +47,29 @@ That file must not raise OSError, which would be mistaken for a network error.
 
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 """What `http.client` raises when the peer or the network fails."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRequest:
+    """A request, which is sent to one node after the other until one responds.
+
+    Attributes:
+        resumable: Whether a node may be sent the rest of the body when the connection broke.
+        streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
+            truncated body counts as a failure of the node.
+        fresh: Whether it needs a new connection, since a pooled one may be dead.
+        total_timeout_s: For all attempts together; can only shorten the session's retries.
+    """
+
+    method: str
+    path: str
+    body: Body
+    headers: Mapping[str, str]
+    timeout_s: float
+    resumable: bool = False
+    streamed: bool = False
+    fresh: bool = False
+    total_timeout_s: float = math.inf
 
 
 class Connection(http.client.HTTPConnection):
@@ -137,6 +172,53 @@ class Connection(http.client.HTTPConnection):
             response.close()
             raise
         return response
+
+
+class HealthCheck:
+    """Probes a node repeatedly, in a thread that ends with the `with` block.
+
+    Args:
+        connection: To the node, not yet open.
+        on_dead: Called when the node is considered dead; returns whether another node is known.
+    """
+
+    def __init__(self, connection: Connection, on_dead: Callable[[], bool]) -> None:
+        self._connection = connection
+        self._on_dead = on_dead
+        self._stopped = threading.Event()
+        self._silent_since = math.inf
+
+    def __enter__(self) -> Callable[[], bool]:
+        # No thread can start during interpreter shutdown; calls then wait for their full timeout.
+        with contextlib.suppress(RuntimeError):
+            threading.Thread(target=self._probe, name="peerdisco-health", daemon=True).start()
+        return self._should_fail_over
+
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
+
+    def _should_fail_over(self) -> bool:
+        return time.monotonic() - self._silent_since > DEAD_AFTER_S and self._on_dead()
+
+    def _probe(self) -> None:
+        pause_s = 0.0
+        while not self._stopped.wait(pause_s):
+            self._silent_since = min(self._silent_since, time.monotonic())
+            try:
+                self._connection.connect()
+                if isinstance(self._connection.sock, ssl.SSLSocket):
+                    # The kernel accepts any connection, but a TLS handshake proves that the node is
+                    # alive. If it is busy, its response needs a full timeout again.
+                    self._silent_since = time.monotonic()
+                self._connection.exchange("GET", "/healthz", b"", {}, DEAD_AFTER_S).read()
+            except NETWORK_ERRORS:
+                pause_s = CHECK_AFTER_S
+            else:
+                self._silent_since = math.inf
+                pause_s = CHECK_INTERVAL_S
+            finally:
+                # Nodes limit the number of unauthenticated connections.
+                self._connection.close()
 
 
 def load(response: http.client.HTTPResponse) -> None:

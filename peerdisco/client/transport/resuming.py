@@ -16,16 +16,13 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from http import HTTPStatus
 from http.client import HTTPResponse
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 import msgspec
 
-from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, length_of
+from peerdisco.client.transport.connection import NETWORK_ERRORS, Connection, NodeRequest, length_of
 from peerdisco.client.transport.liveness import DEAD_AFTER_S, NodeUnresponsive
 from peerdisco_common.rest.messages import UPLOAD_HEADER, UploadView
-
-if TYPE_CHECKING:
-    from peerdisco.client.transport.session import Request
 
 RESUMABLE_BYTES_MIN = 4 << 20
 """Shorter bodies are simply sent again."""
@@ -38,10 +35,10 @@ QUERY_WAIT_S_MAX = 120.0
 _BROKEN = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
 """The node timed out; when resuming also: it dropped the upload, or expects another offset."""
 
-Attempt = Callable[["Request"], tuple[Connection, HTTPResponse]]
+Attempt = Callable[[NodeRequest], tuple[Connection, HTTPResponse]]
 
 
-def send(attempt: Attempt, request: Request) -> tuple[Connection, HTTPResponse]:
+def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
     """Upload a blob and return the node's response. Raises one of NETWORK_ERRORS."""
     body = request.body
     with io.BytesIO(body) if isinstance(body, bytes) else body() as content:
@@ -96,7 +93,7 @@ def send(attempt: Attempt, request: Request) -> tuple[Connection, HTTPResponse]:
             put = replace(upload, method="PUT", path=path, body=body_from(size))
 
 
-def _received_bytes(attempt: Attempt, upload: Request, wait_s: float) -> int | None:
+def _received_bytes(attempt: Attempt, upload: NodeRequest, wait_s: float) -> int | None:
     """How many bytes the node has; None if it does not respond or does not know the upload."""
     query = replace(upload, method="POST", body=b"", timeout_s=QUERY_TIMEOUT_S)
     deadline = time.monotonic() + min(wait_s, QUERY_WAIT_S_MAX)

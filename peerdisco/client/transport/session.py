@@ -17,7 +17,7 @@ import time
 import weakref
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from http.client import HTTPResponse
 from types import NoneType
 from typing import TYPE_CHECKING, TypeVar
@@ -39,11 +39,13 @@ from peerdisco.client.transport.connection import (
     NETWORK_ERRORS,
     Body,
     Connection,
+    HealthCheck,
+    NodeRequest,
     load,
     pinned_context,
 )
 from peerdisco.client.transport.forking import renew_in_children
-from peerdisco.client.transport.liveness import HealthCheck, NodeUnresponsive
+from peerdisco.client.transport.liveness import NodeUnresponsive
 from peerdisco_common.addresses import Address, format_address, is_loopback
 from peerdisco_common.backoff import Backoff
 from peerdisco_common.rest.messages import PROTECTED_TAG, MemberList, MemberState, Problem
@@ -78,29 +80,6 @@ class _OtherCluster(ConnectionError):
 
 class _StaleConnection(TimeoutError):
     """A pooled connection timed out. The node may be fine: this machine may have moved networks."""
-
-
-@dataclass(frozen=True, slots=True)
-class Request:
-    """A request, which is sent to one node after the other until one responds.
-
-    Attributes:
-        resumable: Whether a node may be sent the rest of the body when the connection broke.
-        streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
-            truncated body counts as a failure of the node.
-        fresh: Whether it needs a new connection, since a pooled one may be dead.
-        total_timeout_s: For all attempts together; can only shorten the session's retries.
-    """
-
-    method: str
-    path: str
-    body: Body
-    headers: Mapping[str, str]
-    timeout_s: float
-    resumable: bool = False
-    streamed: bool = False
-    fresh: bool = False
-    total_timeout_s: float = math.inf
 
 
 class Session:
@@ -166,7 +145,7 @@ class Session:
             all_headers["Content-Type"] = "application/json"
         if query:
             path += "?" + urlencode(query)
-        request = Request(
+        request = NodeRequest(
             method, path, body, all_headers, timeout_s, resumable, total_timeout_s=total_timeout_s
         )
         with self._response(request) as response:
@@ -198,7 +177,7 @@ class Session:
     ) -> Iterator[HTTPResponse]:
         """The successful response to a request without a body, to be read inside the block."""
         all_headers = self._headers(headers)
-        request = Request(method, path, b"", all_headers, RESPONSE_TIMEOUT_S, streamed=True)
+        request = NodeRequest(method, path, b"", all_headers, RESPONSE_TIMEOUT_S, streamed=True)
         with self._response(request) as response:
             yield response
 
@@ -217,7 +196,7 @@ class Session:
         }
 
     @contextmanager
-    def _response(self, request: Request) -> Iterator[HTTPResponse]:
+    def _response(self, request: NodeRequest) -> Iterator[HTTPResponse]:
         """The successful response; its connection returns to the pool if it was read to the end."""
         connection, response = self._send(request)
         complete = False
@@ -230,7 +209,7 @@ class Session:
             else:
                 connection.close()
 
-    def _send(self, request: Request) -> tuple[Connection, HTTPResponse]:
+    def _send(self, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
         """Try each node in turn, and repeat with backoff until the timeout."""
         started = time.monotonic()
         deadline = started + request.total_timeout_s
@@ -309,7 +288,7 @@ class Session:
             )
         return f"{format_address(address)}: {reason}"
 
-    def _attempt(self, address: Address, request: Request) -> tuple[Connection, HTTPResponse]:
+    def _attempt(self, address: Address, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
         """One attempt at one node. A pooled connection that was closed is replaced."""
         if request.resumable:
             once = replace(request, resumable=False)
@@ -328,7 +307,7 @@ class Session:
         connection = Connection(address, self._context_for(address))
         return connection, self._exchange(connection, request)
 
-    def _exchange(self, connection: Connection, request: Request) -> HTTPResponse:
+    def _exchange(self, connection: Connection, request: NodeRequest) -> HTTPResponse:
         """A response from our cluster, or its head; closes the connection on any failure."""
         try:
             response = connection.exchange(
@@ -415,7 +394,9 @@ class Session:
 
     def _discover(self, address: Address) -> None:
         """Fetch the list of members. A failure is ignored: a later request tries again."""
-        request = Request("GET", "/api/v1/members", b"", self._authorization(), DISCOVERY_TIMEOUT_S)
+        request = NodeRequest(
+            "GET", "/api/v1/members", b"", self._authorization(), DISCOVERY_TIMEOUT_S
+        )
         try:
             connection, response = self._attempt(address, request)
         except NETWORK_ERRORS:
