@@ -85,7 +85,7 @@ async def _together(works: Sequence[Work[object]]) -> list[object]:
             return await work()
         except Exception as error:
             errors.append(error)
-            for task in tasks:  # as in a TaskGroup, each still takes the step that is due
+            for task in tasks:  # as in a TaskGroup, each child runs its pending step
                 asyncio.get_running_loop().call_soon(task.cancel)
             return None
 
@@ -97,7 +97,7 @@ async def _together(works: Sequence[Work[object]]) -> list[object]:
 
 
 async def outliving(spawn: Spawn, work: Work[A]) -> A:
-    """The result of a function that continues when the caller is cancelled."""
+    """Run a function to its end even if the caller is cancelled, and return its result."""
     result: asyncio.Future[A] = asyncio.get_running_loop().create_future()
 
     async def settle() -> None:
@@ -133,7 +133,7 @@ class Bell:
         event.set()
 
     async def wait(self, timeout: float) -> bool:
-        """Whether it rang before the timeout, in seconds."""
+        """Wait for the next `ring`, at most `timeout` seconds; False if none came."""
         event = self._event
         try:
             async with asyncio.timeout(timeout):

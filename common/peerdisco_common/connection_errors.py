@@ -13,7 +13,7 @@ def reason_of(error: BaseException) -> str:
     cause = getattr(error, "os_error", error)
     if isinstance(cause, ssl.SSLCertVerificationError):
         return f"the certificate there is not accepted: {cause.verify_message.rstrip('.')}"
-    # These two have their own error numbers: OpenSSL's 1 would be read as EPERM.
+    # TLS and DNS errors have their own error numbers: OpenSSL's 1 would be read as EPERM.
     if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError | socket.gaierror):
         number = cause.errno or 0
         return os.strerror(number) if number in errno.errorcode else str(cause) or _name(cause)

@@ -11,7 +11,7 @@ from peerdisco_common.units import UNKNOWN
 
 
 def few(names: Sequence[str]) -> str:
-    """The first three, and how many more there are."""
+    """List the first three names, and say how many more there are."""
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     return ", ".join(names[:3]) + more
 
@@ -61,12 +61,12 @@ def resume_hint(job: JobView, now: float, *, in_shell: bool = False) -> str:
 
 
 def listed_name(job: JobSummary) -> str:
-    """The name of a job, with its function if it is over items."""
+    """The name of a job, with the name of its function if the job is a map."""
     return f"{job.name} ({job.function})" if job.function else job.name
 
 
 def failed_items(job: JobSummary) -> int:
-    """Those without a value, and shell commands that have failed."""
+    """Count a job's items that raised an error, and its shell commands that failed."""
     return job.items_failed + job.commands_failed
 
 

@@ -1,6 +1,6 @@
 """Keeps modules importable under the names that they had in earlier releases.
 
-This is for those with a class or a type that a public call takes or returns.
+This is for modules with a class or a type that a public call takes or returns.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 def keep_importable(package: str, moved: Mapping[str, str]) -> None:
     """`moved` maps each earlier name within the package to the new one, relative or absolute."""
     finder: Any = _Finder(package, moved)  # the base classes in `importlib.abc` import slowly
-    sys.meta_path.append(finder)  # last, so it is asked only for what does not exist
+    sys.meta_path.append(finder)  # last, so that it is asked only for missing modules
 
 
 class _Finder:

@@ -36,7 +36,7 @@ def proxy_for(url: URL) -> URL | None:
 
 
 def via_proxy(proxy: URL | None) -> str:
-    """The suffix of an error message that names the proxy, if there was one."""
+    """The words that an error message ends with to name the proxy; empty without one."""
     return f" via the proxy {redacted(proxy)}" if proxy else ""
 
 

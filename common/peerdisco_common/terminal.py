@@ -77,7 +77,7 @@ class _EscapingBuffer(io.BufferedIOBase):
         self._terminal = terminal
         self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
         self._held = ""
-        """A carriage return, which may be the start of a line end."""
+        """A carriage return that is held back, since a line feed may follow."""
 
     def writable(self) -> bool:
         return True

@@ -34,13 +34,13 @@ WEB = (HTTP, HTTPS)
 READ_BY_NODES = (BLOB, TAG, RAW, FILE, *WEB, JOB, DISCO, DIR)
 S3 = ("s3", "s3a")
 OBJECT_STORES = (*S3, "gs", "gcs", "abfs", "abfss", "az")
-"""Schemes of fsspec."""
+"""The URL schemes of the object stores that fsspec opens."""
 
 # Prefixes of tags; a job's name follows each.
 JOB_TAG = "disco:job:"
 """The archive of a job that has ended."""
 RESULTS_TAG = "disco:results:"
-"""What a job with `save=True` has made."""
+"""Lists the results of a job with `save=True`."""
 INPUT_TAG = "disco:input:"
 """The files that a client pushed for a job."""
 PINNED_INPUTS_TAG = "disco:inputs:"
@@ -50,7 +50,7 @@ CLEANED_TAG = "disco:cleaned:"
 OOB_TAG = JOB_TAG + "oob:"
 """The values that Disco's programs keep with `save_oob`."""
 DISCO_RESULTS_TAG = JOB_TAG + "results:"
-"""What Disco's `DDFS.job_tag` names."""
+"""Lists a job's results under the name that Disco's `DDFS.job_tag` returns."""
 
 REUSE_TAG = "disco:job-reuse:"
 """Begins the tags with outputs that are cached, or kept for resuming a job. It sorts between
@@ -77,7 +77,7 @@ def is_foreign(text: str) -> bool:
 
 
 def split_chain(url: str) -> tuple[str, str, str]:
-    """A URL of fsspec, `::`, and that of the archive which contains it; the last two may be empty.
+    """Split `URL::ARCHIVE` into three parts; without an archive, the last two are empty.
 
     In the name of an object or of a local file, `::` is a part of that name.
     """

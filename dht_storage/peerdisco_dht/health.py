@@ -104,12 +104,12 @@ class Health:
 
     @property
     def stored_bytes(self) -> int:
-        """Of the copies that were written on this node since it started."""
+        """The size of the copies that were written on this node since it started."""
         return self._blob_store.stored_bytes
 
     @property
     def repaired_bytes(self) -> int:
-        """Of the copies that its repair has sent since then."""
+        """The size of the copies that this node's repair has sent since it started."""
         return self._repair.sent_bytes
 
     async def space(self) -> Space:

@@ -25,7 +25,7 @@ WAIT_S_MAX = 5.0
 
 
 async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
-    """The same items, with a turn for other tasks after every STEP: millions take seconds."""
+    """Yield the items, with a turn for other tasks after every STEP: millions take seconds."""
     for number, item in enumerate(items, 1):
         yield item
         if number % STEP == 0:

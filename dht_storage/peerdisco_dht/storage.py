@@ -298,7 +298,7 @@ def _asks_for_one_copy(data: bytes) -> bool | None:
 
 
 def _throttle(traffic: Traffic, config: StorageConfig) -> Throttle:
-    """One each for what repair sends, what it receives, and what is read for it."""
+    """A new throttle. Repair has one each for sending, receiving and reading."""
     return Throttle(traffic, config.repair_bytes_per_s, config.repair_busy_bytes_per_s)
 
 

@@ -58,10 +58,10 @@ class Core:
     Attributes:
         salt: Differs between groups, so that different voters start their first elections.
         vote: The candidate that it voted for in the current term.
-        configuration: The latest committed one; a change takes effect when it is committed.
-        snapshot: The latest one, for followers that lag too far.
+        configuration: The latest committed configuration; a change takes effect when committed.
+        snapshot: The latest snapshot, for followers that lag too far.
         refused: Number of dropped messages that no correct peer would have sent.
-        election: The latest one that this node started.
+        election: The latest election that this node started.
     """
 
     def __init__(
@@ -303,7 +303,7 @@ class Core:
         self._effects.append(Send(to, message, number if number > self._completed else 0))
 
     def promise(self, to: str, message: GroupMessage) -> None:
-        """Send when everything that this node knows now is durable."""
+        """Send a message once everything that this node knows now is durable."""
         self._deferred.append((to, message))
 
     def as_leader(self) -> Leader:

@@ -24,7 +24,7 @@ class Persist:
 
     Attributes:
         number: Counts from 1 for each core.
-        hard_state: Written every time.
+        hard_state: Term, vote and commit index; they are written every time.
         erase: First and last index of entries to delete, before `entries` are written.
         entries: To be written under their index.
         snapshot: Replaces the stored one when present.
@@ -61,7 +61,7 @@ class Proposed:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """These entries are committed: feed them to the state machine."""
+    """Feed these committed entries to the state machine."""
 
     entries: tuple[Entry, ...]
 

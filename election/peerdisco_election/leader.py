@@ -173,11 +173,11 @@ class Leader:
         return min((time for time in times if time is not None), default=None)
 
     def persisted(self, number: int, now: float) -> None:  # noqa: ARG002 - as the other roles
-        """This node's own acknowledgement."""
+        """Count this node's own acknowledgement, now that its entries are durable."""
         self._advance(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - as the other roles
-        """As long as it leads it has a quorum, or is about to notice that it has none."""
+        """Always: a leader has a quorum, or is about to notice that it has none."""
         return self._core.config.check_quorum
 
     def unreachable(self, peer: str) -> None:
@@ -501,9 +501,9 @@ class Phase(enum.Enum):
     """How the leader sends to a follower."""
 
     PROBE = "probe"
-    """It is unknown where the logs agree: one Append at a time."""
+    """It is unknown where the logs agree: send one Append at a time."""
     REPLICATE = "replicate"
-    """It is known: Appends stream ahead of their acknowledgements."""
+    """The logs are known to agree: Appends stream ahead of their acknowledgements."""
     SNAPSHOT = "snapshot"
     """The entries that it needs are compacted: pieces of a snapshot, one at a time."""
 
@@ -520,7 +520,7 @@ class Progress:
         match: The last entry known to be durable there and equal to ours.
         paused: A probe or a piece awaits its response.
         active: Whether a message arrived within an election timeout.
-        commit: Its commit index, as last reported.
+        commit: The follower's commit index, as last reported.
         confirmed: The latest read context that it acknowledged.
         commit_sent: The commit index in the latest Append, as far as the follower could use it.
         snapshot: The snapshot being sent.
@@ -650,7 +650,7 @@ class Reads:
         self._early.append(token)
 
     def begin(self, commit: int) -> bool:
-        """Such an entry is committed: start the round of postponed reads. Whether there are any."""
+        """Start the postponed reads, now that the term has a commit; False if there are none."""
         begun = [(token, commit) for token in self._early]
         self._waiting.extend(begun)
         self._early.clear()

@@ -28,7 +28,7 @@ class Recovered:
 
     Attributes:
         start: Index and term of the entry before the first of `entries`.
-        entries: Consecutive.
+        entries: The consecutive entries of the log.
         snapshot: The latest, if any; its index is not beyond the last entry.
         configuration: In effect after the snapshot, or before entry 1.
         recoveries: How often the group was force-recovered.

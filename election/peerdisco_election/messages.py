@@ -37,7 +37,7 @@ class Entry(Message, frozen=True, array_like=True):
     """One entry of the log.
 
     Attributes:
-        index: Its position, from 1.
+        index: The position in the log, from 1.
         term: The term of the leader that created it; index and term together identify it.
         data: The command, the encoded configuration, or nothing.
     """
@@ -82,7 +82,7 @@ class Snapshot(Message, frozen=True, array_like=True):
 
     Attributes:
         index: The last entry that it contains.
-        term: That entry's term.
+        term: The term of that last entry.
         data: The result of `StateMachine.snapshot`.
     """
 
@@ -96,7 +96,7 @@ class Descriptor(Message, frozen=True, array_like=True):
     """The state of a group when this node joined it.
 
     Attributes:
-        configuration: Before entry 1.
+        configuration: The members before the first entry.
         recoveries: How often the group was force-recovered; see `recovery.py`.
         floor: Index and term of an entry that was committed already; zeros for a new group.
     """
@@ -113,8 +113,8 @@ class Recovery(Message, frozen=True, array_like=True):
     Attributes:
         number: Counts the forced recoveries of the group.
         index: The last entry that was kept.
-        term: That entry's term.
-        committed: The commit index before.
+        term: The term of that last entry.
+        committed: The commit index before the recovery.
         lost: The members that were removed.
     """
 
@@ -146,7 +146,7 @@ class VoteRequest(Message, frozen=True, array_like=True, tag="vote?"):
 
 
 class VoteResponse(Message, frozen=True, array_like=True, tag="vote"):
-    """The response. A granted pre-vote has the requested term, any other the voter's own.
+    """The response to a `VoteRequest`, with the voter's term or that of a granted pre-vote.
 
     Like the request it has a commit index: otherwise, two members with different configurations
     could refuse each other forever, such as a removed member with a longer log.
@@ -218,7 +218,7 @@ class SnapshotChunk(Message, frozen=True, array_like=True, tag="chunk"):
 
     Attributes:
         index: The snapshot's last entry.
-        index_term: That entry's term.
+        index_term: The term of that last entry.
         size: Bytes of the whole snapshot.
         offset: Where `data` belongs.
     """
@@ -274,7 +274,7 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
     Attributes:
         generation: Counts the sender's starts.
         number: Repeated in the response.
-        digest: Of all (group, term) that the sender leads with the receiver as a member.
+        digest: A hash of all (group, term) that the sender leads with the receiver as a member.
     """
 
     generation: Count

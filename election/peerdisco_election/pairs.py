@@ -61,7 +61,7 @@ class Pair:
         heard_at: When its last message arrived.
         heartbeat_at: When its last heartbeat with an equal digest arrived, or it became a leader.
         doubted_at: When the last failure hint came; None when it was withdrawn.
-        generation: Of its latest heartbeat.
+        generation: The count of its starts, from its latest heartbeat.
         led: Groups that this node leads: it sends heartbeats while there are any.
         followed: Groups that the other node leads: its heartbeats are expected while there are any.
         silent: Whether it was reported as silent.

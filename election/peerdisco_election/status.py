@@ -36,7 +36,7 @@ class Election:
     """The latest election that a member started.
 
     Attributes:
-        at: On the loop's clock.
+        at: When it began, on the loop's clock.
     """
 
     cause: Cause
@@ -55,7 +55,7 @@ class CoreStatus:
         commit: Newest committed entry.
         snapshot: Last entry in its snapshot.
         match: On a leader, what each peer is known to hold durably.
-        election: The latest that it started.
+        election: The latest election that it started.
         refused: Invalid messages that were dropped.
     """
 

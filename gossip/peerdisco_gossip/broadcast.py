@@ -23,7 +23,7 @@ DELIVERIES = 6
 METADATA_EXTRA_TRANSMISSIONS = 3
 """Transmissions of metadata by each node beyond those that reach all members without losses."""
 KNOWN = 1 << 30
-"""More than any number of transmissions."""
+"""Marks a member that sent a rumour itself; larger than any count of transmissions."""
 
 _MISSES_MAX = 16
 """A packet is full after this many rumours that do not fit."""
@@ -34,7 +34,7 @@ class Rumour:
     """An update to spread, encoded once.
 
     Attributes:
-        key: Its subject.
+        key: The subject of the rumour; a newer rumour with this key replaces it.
         recipients: How often this node has sent it to each member; `KNOWN` for its senders.
     """
 

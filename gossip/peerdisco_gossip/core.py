@@ -61,7 +61,7 @@ class Received(NamedTuple):
     """An authenticated, well-formed packet.
 
     Attributes:
-        address: Its source address, to which responses go.
+        address: The packet's source address, to which responses go.
     """
 
     sender: str
@@ -78,7 +78,7 @@ class Core:
         advertise: The address (not a name) at which others reach it.
         rng: A random stream that is not shared.
         now: The loop's time. Nothing is due before `start`.
-        says_ephemeral: Without it, no member is ephemeral.
+        says_ephemeral: Recognises ephemeral members by their metadata; by default there are none.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class Core:
         self.duplicate: Duplicate | None = None
         """Another node with the same id."""
         self.must_stop = False
-        """Whether this node has to stop because of it."""
+        """Whether this node has to stop because of that duplicate."""
         self.stats = {"stalls": 0, "push_pulls": 0, "reconnects": 0}
 
     # -- time
@@ -150,7 +150,7 @@ class Core:
         """Do what is due."""
         self._notice_stall(now)
         if self.members.present_count == 1 and (len(self.members) > 1 or self._restored):
-            self._known_at = now  # there are others, and they do not see this node
+            self._known_at = now  # other nodes exist, and they do not see this one
         self.detector.tick(now)
         self.ledger.declare_overdue_dead(now)
         if self._next_gossip <= now and self.has_news:
@@ -264,7 +264,7 @@ class Core:
     # -- another node with the same id (see `duplicates.py`)
 
     def _present(self, now: float) -> Start:
-        """What a duplicate learns about this start."""
+        """Describe this start of the node for a duplicate, so that both can decide who stays."""
         me, known_s = self.ledger.me, now - self._known_at
         has_just_woken = self._was_away and known_s < KNOWN_S
         if self.ledger.is_leaving or has_just_woken or self._is_dead_to_others(now):
@@ -326,7 +326,7 @@ class Core:
         ]
 
     def saved(self, now: float) -> Roster:
-        """The roster to save for the next start: all lasting members, and the unmet peers."""
+        """The roster to save for the next start: all permanent members, and the unmet peers."""
         rows = (record.row(now) for record in self.members.all() if not record.is_ephemeral)
         return Roster(self.ledger.me.id, (*rows, *self.unmet(now)))
 
@@ -413,7 +413,7 @@ class Core:
         """Retry dead members, so that partitions heal, and the unmet peers.
 
         The live nodes together retry each dead member about once per interval. Ephemeral ones are
-        drawn separately: many of them must not keep lasting ones from finding each other.
+        drawn separately: many of them must not keep permanent ones from finding each other.
         """
         all_dead = [record for record in self.members.absent() if record.state == MemberState.DEAD]
         for is_ephemeral in (False, True):

@@ -269,7 +269,7 @@ class Detector:
         self.stats["probe_failures"] += 1
         record = self._ledger.members.get(probe.target)
         if record is None or not record.is_present or record.life != probe.life:
-            return  # it is gone already, or has refuted a suspicion meanwhile
+            return  # the target is gone, or has refuted a suspicion meanwhile
         if probe.is_hinted:
             self._ledger.suspect(record, now, due_by=now + self._config.hint_suspicion_s)
             return

@@ -44,5 +44,5 @@ def continues(mine_s: float, theirs_s: float) -> bool:
 
 
 def known_s(start: Start | None) -> float:
-    """The time to compare. Earlier releases do not send it; there, new nodes stop by themselves."""
+    """How long a duplicate has been known. Earlier releases do not say; their new nodes stop."""
     return KNOWN_S if start is None else start.known_s

@@ -172,7 +172,7 @@ class Ledger:
         """Write a winning claim into the record. The only place where a state changes."""
         before = (record.state, record.generation, record.address)
         if claim.generation > record.generation:
-            record.metadata = {}  # it belonged to an earlier start
+            record.metadata = {}  # the metadata belonged to an earlier start
         record.generation = claim.generation
         record.incarnation = claim.incarnation
         record.state = MemberState(claim.state)

@@ -15,7 +15,7 @@ ACCEPTED_BYTES_MAX: Final = 1400
 """Longest packet that is accepted: the first release sends packets this long."""
 
 HEADER_BYTES: Final = 1 + 1 + 20 + 8 + 8
-"""Version, key check, sender, boot salt, counter."""
+"""The size of a packet's header: version, key check, sender, boot salt and counter."""
 
 TAG_BYTES: Final = 16
 """AES-GCM's authentication tag."""
@@ -45,8 +45,8 @@ METADATA_KEYS_MAX: Final = 16
 """Metadata is for a few small values; anything larger is fetched over TCP."""
 
 INCARNATION_JUMP_MAX: Final = 1 << 16
-"""A claim further ahead of the known incarnation is refused. No node refutes that many, and without
-the limit one forged packet could use up a node's incarnations."""
+"""A claim further ahead of the known incarnation is refused. No node refutes that often, and
+without the limit one forged packet could use up a node's incarnations."""
 
 COUNT_MAX: Final = (1 << 32) - 1
 """Largest generation, incarnation, version and sequence number on the wire."""

@@ -30,13 +30,13 @@ class MemberState(enum.IntEnum):
     """The state of a member; the greater value is the more severe claim."""
 
     ALIVE = 1
-    """It responds."""
+    """The member responds."""
     SUSPECT = 2
-    """It did not respond, and has a while to refute that. It still counts as a live member."""
+    """The member did not respond, and has a while to refute that. It still counts as alive."""
     DEAD = 3
-    """It did not refute the suspicion in time, or announced that it stops. It is retried."""
+    """The member did not refute the suspicion in time, or said that it stops. It is retried."""
     LEFT = 4
-    """It announced that it leaves permanently."""
+    """The member announced that it leaves permanently."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Member:
     """A node as the membership list sees it.
 
     Attributes:
-        address: Its host and port, for datagrams and for HTTP between nodes.
+        address: The host and port for datagrams and for HTTP between nodes.
         generation: Counts its starts.
         incarnation: Counts its refutations within this start.
         metadata: Small values that it publishes.

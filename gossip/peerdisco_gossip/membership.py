@@ -60,7 +60,7 @@ class Membership:
         datagrams: The encrypted socket, of which this uses the gossip channel.
         exchange: Sends a request over TCP.
         rng: A random stream that is not shared.
-        says_ephemeral: Without it, no member is ephemeral.
+        says_ephemeral: Recognises ephemeral members by their metadata; by default there are none.
     """
 
     def __init__(
@@ -144,7 +144,7 @@ class Membership:
         return sorted(record.id for record in self._core.members.present())
 
     def permanent(self) -> list[str]:
-        """Those of `alive` that are not known to be ephemeral."""
+        """The ids of the live members that are not known to be ephemeral."""
         return sorted(one.id for one in self._core.members.present() if not one.is_ephemeral)
 
     def known(self, absent_s: float = math.inf) -> list[str]:

@@ -77,7 +77,7 @@ class Alive(Message, frozen=True, array_like=True, tag=1):
 
 
 class Suspect(Message, frozen=True, array_like=True, tag=2):
-    """The node did not respond `by`, directly or through helpers."""
+    """The node did not respond to the member `by`, directly or through helpers."""
 
     state: ClassVar[int] = 2
     id: NodeId
@@ -221,7 +221,7 @@ class Row(Message, frozen=True, array_like=True):
     absent_s: float = 0.0
 
     def __post_init__(self) -> None:
-        """Refuse the values that updates refuse."""
+        """Refuse host names and invalid durations, as the updates in a packet do."""
         _check_host(self.host)
         _check_seconds(self.back_in_s, BACK_IN_S_MAX)
         _check_seconds(self.absent_s, math.inf)
@@ -231,7 +231,7 @@ class Start(Message, frozen=True, array_like=True):
     """One start of the sender, for another node with the same id (see `duplicates.py`).
 
     Attributes:
-        claim: Its address and numbers.
+        claim: The sender's address, generation and incarnation.
         born: When it started, by its own clock. Lets a node detect that it contacted itself.
         known_s: How long others have known it without interruption; 0 if it was just away.
     """

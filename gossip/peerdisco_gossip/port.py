@@ -401,7 +401,7 @@ def _plain(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
     return (host.removeprefix(_MAPPED) if "." in host else host, address[1])
 
 
-@functools.lru_cache(_ADDRESSES_CACHED_MAX)  # every packet is sent to one
+@functools.lru_cache(_ADDRESSES_CACHED_MAX)  # it is called for every packet
 def _literal(address: Address, *, is_ipv6: bool) -> Address | None:
     """The address for this socket, or None: a host name would block the loop for DNS."""
     host, port = address

@@ -17,7 +17,7 @@ class Probe:
     """A ping that awaits its response.
 
     Attributes:
-        life: Its generation and incarnation then; silence says nothing about later ones.
+        life: The target's generation and incarnation at the ping; silence is about these only.
         indirect_at: When to ask helpers; None afterwards, or if none will be asked.
         ends_at: When silence counts as failure.
         is_hinted: Whether a failure hint started it: no helpers, and a short suspicion.

@@ -43,7 +43,7 @@ from peerdisco_webui import Access, OwnUser, Policy, any_client
 
 PURPOSE = "api"
 READ_PURPOSE = "api/read"
-"""Earlier releases do not know it, so they refuse a read-only token."""
+"""The purpose that read-only tokens are signed for. Earlier releases refuse it."""
 ACCESS = {PURPOSE: Access.ADMIN, READ_PURPOSE: Access.READ}
 CLIENT_GRANT_LIFE_S = 30 * 86400.0
 SPARE_ADDRESSES_MAX = 2

@@ -1,4 +1,4 @@
-"""The names of hosts, and the patterns of those to which a node may deploy. Only text.
+"""The names of hosts, and the patterns of those to which a node may deploy.
 
 A name that passes here cannot be an option or a command, for ssh or for its ProxyCommand.
 """
@@ -18,7 +18,7 @@ _PATTERN = re.compile(_FORM.format(name=r"[\w*?][\w.*?/-]{0,252}"), re.ASCII)
 
 
 class BadHost(PeerdiscoError):
-    """Not the name of a host, or not a pattern."""
+    """A text is not a valid host name or pattern."""
 
     exit_code = 2
 
@@ -31,7 +31,7 @@ class Host(NamedTuple):
     port: int = 0
 
     def __str__(self) -> str:
-        """As it is typed."""
+        """The host as it is typed: `[USER@]HOST[:PORT]`."""
         name = f"[{self.name}]" if ":" in self.name else self.name
         return (f"{self.user}@" if self.user else "") + name + (f":{self.port}" * bool(self.port))
 

@@ -21,9 +21,9 @@ KEY = "tokens"
 REVOKED_PATH = "revoked-tokens"
 
 REFRESH_AFTER_S = 2.0
-"""A request has an older copy renewed in the background."""
+"""When the copy is older than this, a request renews it in the background."""
 WAIT_AFTER_S = 4.0
-"""A request waits for an older copy to be renewed. So a revocation holds within five seconds."""
+"""When the copy is older than this, a request waits for a new one: revoking takes 5 s."""
 TRUSTED_S = 60.0
 """While the register cannot be read, a copy of up to this age still admits strict tokens."""
 WAIT_S = 2.0
@@ -32,10 +32,10 @@ RETRY_AFTER_S = 0.5
 CHANGE_TIMEOUT_S = 10.0
 
 ENTRIES_MAX = 2000
-"""Of strict and of revoked tokens together, beyond which no strict one is created."""
+"""The maximum of strict and revoked tokens together; beyond it no strict one is created."""
 REVOCATIONS_MAX = 2 * ENTRIES_MAX
 PLAIN_MAX = 100
-"""Of the others only the newest of each kind are listed: scripts create one for each request."""
+"""How many other tokens of each kind stay listed; scripts may create one for each request."""
 CLOCKS_DIFFER_S = 86400.0
 """A revocation outlives its token by this time, for nodes whose clocks are behind."""
 
@@ -68,7 +68,7 @@ class Unconfirmed(OSError):
 
 
 class ListFull(Exception):
-    """The list has no room; nothing was changed."""
+    """The list is full; nothing was changed."""
 
 
 class TokenList:
@@ -80,9 +80,9 @@ class TokenList:
         self._wall_time = wall_time
         self._now = asyncio.get_running_loop().time
         self._revoked: dict[str, TokenEntry] = {}
-        """Loses only what has expired, so that a late response cannot undo a revocation."""
+        """Revoked tokens stay until they expire, so a late response cannot undo a revocation."""
         self._names: dict[str, str] = {}
-        """Of the strict tokens that were last seen in the list, by their ids."""
+        """The names of the strict tokens that were last seen in the list, by their ids."""
         self._is_loaded = False
         self._confirmed_at = self._wanted_at = -math.inf
         self._is_failing = False
@@ -128,7 +128,7 @@ class TokenList:
             try:
                 await self._change(lambda entries: _with(entries, entry), WAIT_S)
             except Unconfirmed:
-                self._want()  # which finds out whether the next one need try
+                self._want()  # a read shows whether the register is reachable again
 
     async def revoke(self, entry: TokenEntry) -> None:
         """Store the entry of a revoked token. Raises Unconfirmed or ListFull."""

@@ -1,7 +1,7 @@
 """The REST API of a node: one file for each subject, with its routes, responses and errors.
 
 The rules for jobs, tags and groups are in their own packages. This one translates requests into
-calls there, and results and errors into the messages of `peerdisco_webui`. `client_ports.py`
+calls there, and results and errors into the messages of `peerdisco_common.rest`. `client_ports.py`
 registers the routes with the web server, which has authorized each request that arrives here.
 """
 
@@ -66,7 +66,7 @@ class Subject(Protocol):
     """A part of the API."""
 
     def routes(self) -> tuple[Route, ...]:
-        """Its routes."""
+        """The routes of this part."""
 
 
 S = TypeVar("S", bound=Subject)

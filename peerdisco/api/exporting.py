@@ -45,8 +45,8 @@ CLIENT_CHECK_INTERVAL_S = 0.25
 PREVIEWS_WAITING_MAX = 16
 PREVIEWS_CACHED_MAX = 64
 RETRY_AFTER_S, RETRY_SLOW_AFTER_S = 10.0, 300.0
-"""A preview that failed for a reason that may pass is not tried again before this time; the
-second is for one that took too long."""
+"""A preview that failed for a transient reason is not tried again before this time; the second is
+for one that took too long."""
 PENDING = Preview(kind=PreviewKind.PENDING)
 MEDIA_TYPES = {
     "": "application/octet-stream",
@@ -67,10 +67,10 @@ class Exported(NamedTuple):
     """What is exported.
 
     Attributes:
-        what: For messages.
+        what: A description for error messages.
         sources: A URL for each; or the number of an item whose worker was lost, with the error.
-        name: Of its download as it is stored.
-        stem: Of the name of its download in a format.
+        name: The file name of a download without conversion.
+        stem: The file name, without extension, of a download in a format.
         output: What a job has written, if its sources only list the parts there.
         recomputes: Whether reading may have lost temporary results recomputed.
     """
@@ -110,7 +110,7 @@ class Exporting:
         self._spawn: Spawn | None = None
 
     async def serve(self, _: web.Application) -> AsyncIterator[None]:
-        """Make previews while the application serves."""
+        """Run the background tasks that make previews while the application serves."""
         async with background() as self._spawn:
             yield
 
@@ -147,7 +147,7 @@ class Exporting:
                 await self._run(subject._replace(export=export), take)
             preview = msgspec.json.decode(pieces[0].data, type=Preview)
             preview = msgspec.structs.replace(preview, output=subject.output)
-        except Exception as error:  # it must not end the service
+        except Exception as error:  # a failed preview must not end the service
             is_slow = isinstance(error, TimeoutError)
             if not isinstance(error, errors.ApiError | OSError):
                 log.exception("preview_failed")
@@ -214,7 +214,7 @@ class Exporting:
             self._downloads.release()
 
     async def _run(self, subject: Exported, take: Callable[[Piece], Awaitable[None]]) -> None:
-        """Returns only after the last piece."""
+        """Run an exporter process, and return after it has sent its last piece."""
         reader = self._reader(subject)
         async with self._start(self._config.memory_bytes_max) as process:
             await process.send(encode(subject.export))
@@ -250,11 +250,11 @@ class Exporting:
 
 
 class _Done(Exception):
-    """Ends a download that has succeeded, and with it the watch over its client."""
+    """Raised when a download has succeeded, to end the task that watches its client."""
 
 
 async def _watch(request: web.Request) -> None:
-    """Raises when the client has gone; its handler is not cancelled then."""
+    """Raise when the client has gone, since aiohttp does not cancel the handler then."""
     while request.transport is not None and not request.transport.is_closing():  # noqa: ASYNC110
         await asyncio.sleep(CLIENT_CHECK_INTERVAL_S)
     raise ConnectionResetError("the client has gone")
@@ -306,7 +306,7 @@ class _Reader:
                     data += piece
         else:
             async with aclosing(self._read_segment(await self._segment(url), wanted.offset)) as got:
-                await anext(got)  # its size
+                await anext(got)  # the first 8 bytes are its size
                 while len(data) < wanted.size and (more := await anext(got, None)) is not None:
                     data += more
         if len(data) < wanted.size:

@@ -1,6 +1,6 @@
 """REST of looking into data: previews and downloads of a job's results and of a tag's files.
 
-This module finds out what is to be read, with the caller's right to it; `exporting.py` has it read.
+This module finds out what is to be read, with the caller's right to it; `exporting.py` reads it.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ FILES_DEFAULT, FILES_MAX = 100, 1000
 LISTINGS_CACHED_MAX = 8
 SIZES_CACHED_MAX = 20_000
 SIZE_LOOKUPS_MAX = 200
-"""For one page of files; later requests find more of the sizes."""
+"""How many sizes one page of files looks up; later requests find more of them."""
 COUNTED_BLOBS_MAX = 100
 PART_COLUMNS = ("part", "records")
 
@@ -73,10 +73,10 @@ class _Listing(NamedTuple):
     """The files of one version of a tag.
 
     Attributes:
-        ids: Of the files, in their order.
+        ids: The ids of the files, in their order.
         newest: The id of the first file of each name.
         whole: The id of all of them together; empty unless they make one text or table.
-        blobs: The newest ones, up to one more than COUNTED_BLOBS_MAX.
+        blobs: The newest blobs, up to one more than COUNTED_BLOBS_MAX.
     """
 
     ids: Sequence[str]
@@ -88,7 +88,7 @@ class _Listing(NamedTuple):
 
 
 class ExportsApi:
-    """The contents of all results and tags, for people."""
+    """Previews and downloads of all results and tags."""
 
     def __init__(
         self,
@@ -247,7 +247,7 @@ class ExportsApi:
         )
 
     async def _listing(self, name: str, caller: Caller, *, stale_ok: bool) -> _Listing:
-        """The tag is read each time, which checks the caller's token."""
+        """List a tag's files. The tag is read each time, which checks the caller's token."""
         tag = await self._tags.tag(name, stale_ok=stale_ok, brief=True, caller=caller)
         if (listing := self._listings.use((name, tag.version, tag.modified))) is None:
             if len(tag.urls) < tag.entries:
@@ -299,7 +299,7 @@ class ExportsApi:
 
 
 def _redirect(path: str) -> web.Response:
-    """A blob is cached for ever, so it is sent only at an address that names its content."""
+    """Redirect to a blob's own address: only a URL that names the content may be cached."""
     return web.Response(status=307, headers={hdrs.LOCATION: path, hdrs.CACHE_CONTROL: "no-store"})
 
 
@@ -318,7 +318,7 @@ def _check_ready(job: JobView) -> None:
 
 
 def _as_asked(request: web.Request, subject: Exported) -> Exported:
-    """The subject with the `format` and the `columns` of a request."""
+    """Apply the `format` and the `columns` of a request to an export."""
     form, names = request.query.get("format", ""), request.query.get("columns", "")
     if form and form not in FORMATS:
         raise errors.BadRequest(f"invalid format {form[:40]!r}: use {', '.join(FORMATS)}")
@@ -346,13 +346,13 @@ def _listed(entries: Sequence[Sequence[str]], attributes: Mapping[str, str]) -> 
 
 
 def _are_parts(files: Sequence[StoredFile]) -> bool:
-    """Whether they are parts that one job has written."""
+    """Whether the files are the parts that one job has written."""
     names = [file.content_name for file in files]
     return all(map(is_part, names)) and len({name.rpartition("-")[2] for name in names}) == 1
 
 
 def _of_files(tag: str, files: Sequence[StoredFile]) -> Exported:
-    """One file, or all of a tag."""
+    """The export of one file, or of all files of a tag."""
     sources = [_source(entry) for file in files for entry in file.entries]
     own = printable_name(files[0].content_name) if files else ""
     name = own if own and len(files) == 1 else _name_of(tag)
@@ -385,11 +385,11 @@ def _blobs_of(file: StoredFile) -> list[str]:
 
 
 def _stem(name: str) -> str:
-    """The name of a job or a tag as one that all file systems take."""
+    """Turn the name of a job or a tag into a file name that all file systems accept."""
     return re.sub("[@:]", "-", safe_name(name))
 
 
 def _name_of(tag: str) -> str:
-    """In the name of a tag, @ stands for the dot before an extension."""
+    """The file name for a tag, in whose name @ stands for the dot before an extension."""
     stem, at, extension = tag.rpartition("@")
     return f"{_stem(stem)}.{extension}" if at and extension in EXTENSIONS else _stem(tag)

@@ -27,7 +27,7 @@ _LOGIN = re.compile(
     re.VERBOSE,
 )
 _QUERY = re.compile(r"(/[^\s/?]*\?)(\S+)")
-"""Also after a bare path, as libraries quote it."""
+"""Matches a query, also after a bare path, which is how libraries quote URLs in errors."""
 _CREDENTIAL = re.compile(r"sig|key|token|secret|pass|pw|cred|auth|code|session|mac", re.IGNORECASE)
 _PUNCTUATION = ".,:;)]>'\""
 
@@ -40,7 +40,7 @@ def masked(text: str) -> str:
 
 
 def mask_for(request: web.Request) -> Mask:
-    """Texts stay whole for a caller who may read the pack: programs use failed inputs' URLs."""
+    """The mask for a caller. One who may read the pack sees all, to use failed inputs' URLs."""
     return str if may_write(request) else masked
 
 

@@ -82,7 +82,7 @@ _MEANT = {
     "restore": "restore TARGET",
     "help": "backup --help",
 }
-"""Words that people take for commands, and not for folders."""
+"""Words that a user means as commands, not as folders, and the command to suggest."""
 
 
 class _CreatesByDefault(Group):
@@ -247,7 +247,7 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: An
 
 @contextmanager
 def _reporting(output: Printer, verb: str) -> Iterator[Progress]:
-    """Shows progress and warnings, and what was done if that is not all."""
+    """Show progress and warnings, and if some tags fail, what was done nevertheless."""
     from peerdisco.client.errors import Incomplete
 
     try:

@@ -65,7 +65,7 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: P
 
 
 def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
-    """What each is kept for. They are listed by their last use, the latest first."""
+    """What each stage is kept for. The stages must be sorted by last use, the latest first."""
     seen: set[tuple[str, str, str]] = set()
     for one in stages:
         users = {(one.owner, job, one.stage) for job in one.jobs}
@@ -122,7 +122,7 @@ def drop(
 
 
 def _job(cluster: Cluster, name: str) -> str:
-    """A plain name stays as it is, since it stands for all its jobs, also purged ones."""
+    """Resolve a job's name. A plain one stays, since it stands for all its jobs, even purged."""
     return resolve_job(cluster, name) if "@" in name else name
 
 

@@ -80,7 +80,7 @@ def list_nodes(cluster: Cluster, output: Printer) -> None:
 
 
 def _builds(members: Sequence[MemberView]) -> str:
-    """A line for each build: mostly all nodes run the same, so it takes no column."""
+    """List each build with its nodes. Usually all run the same, so it gets no column."""
     from peerdisco_common.display import few, release
     from peerdisco_common.terminal import escape_line
 

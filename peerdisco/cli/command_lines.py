@@ -29,7 +29,7 @@ _PLAIN = re.compile(r"[A-Za-z0-9_.+/-]+")
 _UNQUOTED = r"""\\.|\$\(\(|\$[({']|['"`(]|<<|(?<![^\s;&|()])#"""
 _OPENERS = {
     "": re.compile(_UNQUOTED, re.DOTALL),
-    "(": re.compile(rf"{_UNQUOTED}|\bcase\s", re.DOTALL),  # its patterns end with `)`
+    "(": re.compile(rf"{_UNQUOTED}|\bcase\s", re.DOTALL),  # the patterns of `case` end with `)`
     '"': re.compile(r"\\.|\$\(\(|\$[({]|`", re.DOTALL),
     "'": re.compile("(?!)"),
     "`": re.compile(r"\\.", re.DOTALL),
@@ -41,7 +41,7 @@ _QUOTABLE = {"'", '"', "(", "$("}
 
 
 def _directory(path: str) -> str:
-    """As `dirname` has it."""
+    """The directory of a path, as `dirname` prints it."""
     head = os.path.dirname(path.rstrip("/") or path[:1])
     return head.rstrip("/") or head[:1] or "."
 
@@ -62,7 +62,7 @@ _PARTS: dict[str, Callable[[str], str]] = {
 def command_lines(
     words: Sequence[str], files: Sequence[str], *, null: bool, quote: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """For each combination of arguments, a line for `sh -c` and what tells it from other ones.
+    """For each combination of arguments, a line for `sh -c` and a label that identifies it.
 
     Raises BadInput, also when iterated.
 
@@ -125,7 +125,7 @@ class _Replacement(NamedTuple):
     within: tuple[str, ...]
 
     def text(self, number: int, arguments: Sequence[str]) -> str:
-        """What stands in its place."""
+        """The text that replaces it for these arguments."""
         if self.found[0] == "{#}":
             return str(number)
         if source := int(self.found["source"] or 0):
@@ -190,5 +190,5 @@ def _line(pieces: Sequence[str | _Replacement], number: int, arguments: Sequence
 
 
 def _quoted(text: str) -> str:
-    """Plain text is quoted too: `2` would join the `>` after it, and `x` the `$name` before it."""
+    """Quote a value, even a plain one: `2` would join a `>` after it, `x` a `$name` before it."""
     return "'" + text.replace("'", "'\\''") + "'"

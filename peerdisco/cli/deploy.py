@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from peerdisco.deploy.target import TargetHost
 
 HOSTS_MAX = 200
-"""Each has a connection, with three files, until the end."""
+"""Each host keeps a connection, with three file descriptors, until the deployment ends."""
 OWN_OPTIONS = ("--join", "--join-file", "--secret-file", "--deploy-key", "--deploy-hosts")
 FOR_ONE_HOST = ("--name", "--advertise")
 FILE = click.Path(exists=True, dir_okay=False, resolve_path=True)
@@ -110,7 +110,7 @@ ARCHIVES = (".whl", ".zip", ".tar.gz")
     show_default=True,
     help="How long to wait for the cluster at each step.",
 )
-@click.option("--keep-options", is_flag=True, hidden=True)  # for the deployments of a node
+@click.option("--keep-options", is_flag=True, hidden=True)  # for deployments from the pages
 @peer_command
 def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any) -> None:
     """Make a cluster of machines that ssh reaches, or add them to the one in PEERDISCO.
@@ -191,7 +191,7 @@ class _Dialogue:
         with self._lock:
             if self._output.json:
                 self._output.value(step)
-            elif step.detail != self._awaited:  # all hosts wait for the same
+            elif step.detail != self._awaited:  # all hosts wait for the same thing
                 self._awaited = step.detail if step.detail.startswith("waiting") else ""
                 line = f"{step.host:{self._width}}  {step.step:7}  {detail}"
                 click.echo(escape_text(line), err=True)
@@ -238,7 +238,7 @@ def _extras(text: str | None) -> tuple[str, ...] | None:
 
 
 def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
-    """Only names of an index: hosts keep them, so a path would go stale and a login be exposed."""
+    """Check `--with`: only package names, since a kept path goes stale and a URL leaks logins."""
     from peerdisco.deploy.build import package_name
 
     lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", one.strip()) for one in given)
@@ -254,7 +254,7 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
 
 
 def _variables(file: IO[str]) -> str:
-    """The text for the hosts. No message shows a value."""
+    """Read and check `--env-file`. No error message shows a value."""
     from peerdisco.deploy.agent import StepFailed, parse_variables
 
     try:

@@ -161,7 +161,7 @@ def submit(
 
 
 def _resumed(cluster: Cluster, given: str, name: str, owner: str | None) -> str:
-    """The full name for `--resume`. Functions are not compared, so `@` must not be a stranger."""
+    """Resolve `--resume`. Functions are not compared, so `@` must not be an unrelated job."""
     from peerdisco.client.errors import BadJob
     from peerdisco.client.names import default_owner
     from peerdisco.reuse.names import plain_name
@@ -216,7 +216,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
     if hint := resume_hint(view, time.time_ns() / 1e9, in_shell=True):
         with suppress(Unavailable):
-            hint = hint if cluster.resumable_stages(view.name) else ""  # else they were dropped
+            hint = hint if cluster.resumable_stages(view.name) else ""  # they may have been dropped
     if hint:
         click.echo(hint)
 
@@ -536,7 +536,7 @@ def _check_named(*names: str) -> None:
 
 
 def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
-    """The one job with a plain name. Scripts may rely on such a name changing no job."""
+    """Resolve a plain name if one job has it. Commands that change a job refuse it."""
     from peerdisco.client.errors import NotFound, Refused, Unavailable
     from peerdisco.client.jobs.plain_names import ask_for_full_name
 

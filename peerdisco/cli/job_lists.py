@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from peerdisco_common.rest.jobs import JobPage, JobSummary
 
 WIDE_COLUMNS = 100
-"""A narrower terminal has no room for the coordinators."""
+"""A narrower terminal leaves out the column of coordinators."""
 WAIT_S = 3.0
 """How long a node may read jobs and their sizes for one page."""
 PAGE_MAX = 1000
@@ -143,7 +143,7 @@ def _short(reason: str) -> str:
 
 
 def _done(job: JobSummary) -> str:
-    """Its tasks that are done; or its items, if it has some."""
+    """The progress of a job: in items if it has any, else in tasks."""
     if not job.items:
         return f"{job.tasks_done}/{job.tasks}"
     count = job.items_failed + job.commands_failed

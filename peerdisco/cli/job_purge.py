@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from peerdisco_common.rest.space import RetentionView
 
 SHOWN_MAX = 10
-"""Jobs that the question before a purge names."""
+"""How many jobs the confirmation of a purge lists."""
 _WILDCARD = re.compile(r"[*?\[]")
 
 
@@ -48,12 +48,12 @@ class JobFilter:
 
 
 def _matches(name: str, pattern: str) -> bool:
-    """Only a pattern with `@` sees what follows it: else `run-*5` would match random digits."""
+    """Match a name. Its part from `@` on is random, so only a pattern with `@` sees that."""
     return fnmatchcase(name if "@" in pattern else name.partition("@")[0], pattern)
 
 
 def is_pattern(name: str) -> bool:
-    """Whether it has a wildcard, which no job's name has; `@?TEXT` stands for one job."""
+    """Whether a name has a wildcard, which no job's name has; `@?TEXT` stands for one job."""
     return not name.startswith("@?") and _WILDCARD.search(name) is not None
 
 
@@ -72,7 +72,7 @@ def purge_selected(
     else:
         if asks:
             _confirm(jobs)
-            if jobs[0].outcome is not None:  # the answer may have taken hours
+            if jobs[0].outcome is not None:  # the user may have taken hours to confirm
                 jobs = _without_needed(jobs, cluster)
         with progress_line() as show:
             for done, job in enumerate(jobs):

@@ -47,13 +47,13 @@ LINE_SHOWN_MAX = 300
 SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED", VARIABLE, PACK_VARIABLE)
 """An embedded node changes these variables for its tasks; commands get the user's.
 
-So one that uses peerdisco itself does not wait for the slots that it and its like have taken.
+So a command that calls peerdisco does not wait for slots that the map itself has taken.
 """
 _WORDS = "peerdisco.map.words"
 
 
 class _Command(click.Command):
-    """A command whose small exit codes are taken, so that its own errors need others."""
+    """A command that exits with 255 on its own errors, since lower codes count failed commands."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         given = list(args)
@@ -68,7 +68,7 @@ class _Command(click.Command):
 
 
 def _shown_again(given: list[str], words: int) -> str:
-    """The command line for a resumption. It has no `--peer`, which may be a secret."""
+    """The command line that resumes a map. It has no `--peer`, which may be a secret."""
     options, kept = iter(given[: len(given) - words]), []
     for option in options:
         if option in ("--resume", "--peer"):
@@ -97,7 +97,7 @@ def _own_exit_codes() -> Iterator[None]:
 
 
 def _flush_or_drop() -> None:
-    """If Python's last flush failed, that would set the exit code."""
+    """Flush the output, or discard it: a failed flush at exit would change the exit code."""
     try:
         sys.stdout.flush()
     except OSError:
@@ -117,7 +117,7 @@ def _size(text: str) -> int:
 
 
 def _full_name(_context: click.Context, _option: click.Parameter, name: str | None) -> str | None:
-    """A map that succeeds purges itself, so `@` or a plain name could be that of other commands."""
+    """Require a full name: a map purges itself, so `@` or a plain name may mean another one."""
     if name is not None and name.find("@") < 1:
         raise click.BadParameter(
             f"{name!r} could be a map of other commands: give the full name, which the map has "
@@ -247,7 +247,7 @@ def map_command(
         options["resume"] = settings["resume"]
         with suppress(NotFound):  # the map explains that
             _check_commands(cluster, options["resume"])
-    options["show_output"] = False  # that of the commands is in their results
+    options["show_output"] = False  # the commands' own output is in their results
     both = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]
     with warnings_printed():
         new = mapping.map(shell, *both, peer=cluster, return_exceptions=True, show=show, **options)
@@ -263,7 +263,7 @@ def map_command(
 
 
 def _check_commands(cluster: Cluster, name: str) -> None:
-    """The results of a job may not tell whether it ran commands: all could be exceptions."""
+    """Refuse a job that ran no shell commands; its results alone may not show that."""
     if not is_named(Shell.__module__, (cluster.job_pack(name),)):
         raise _not_commands(name)
 
@@ -309,7 +309,7 @@ def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> It
 def _print_resumably(
     commands: mapping.Map[Outcome], output: Printer, words: str, *, keep_order: bool
 ) -> int:
-    """As `_print_outcomes`; unless all have succeeded, it says how to run only the others."""
+    """Print the outcomes and, unless all commands succeeded, how to run only the others."""
     exit_code = 0
     try:
         exit_code = _print_outcomes(commands, output, keep_order=keep_order)
@@ -324,7 +324,7 @@ def _print_resumably(
 
 
 def _purge(commands: mapping.Map[Outcome]) -> None:
-    """All its output has been printed. That this fails is no failure of the commands."""
+    """Purge a map whose output was printed. A failure here only gives a warning."""
     try:
         commands.purge()
     except PeerdiscoError as error:
@@ -356,7 +356,7 @@ def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_ord
 
 
 def _outcome(value: Any, name: str) -> Outcome:
-    """The result of an item. Raises BadInput if all others would be as useless."""
+    """The result of an item. Raises BadInput for an error that all commands would share."""
     if isinstance(value, NotADirectoryError):
         raise BadInput(
             f"{value}: name a directory that all nodes have with --workdir, or pass --scratch for "

@@ -1,7 +1,7 @@
 """The output of commands: a table on a terminal, plain lines in a pipe, JSON when asked.
 
 No colour and no drawing characters unless standard output is a terminal and NO_COLOR is not set.
-Data goes into a pipe exactly; `terminal.py` escapes it for a terminal.
+Data goes into a pipe exactly; `peerdisco_common.terminal` escapes it for a terminal.
 """
 
 from __future__ import annotations

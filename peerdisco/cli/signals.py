@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 TERMINATION_SIGNALS = ("SIGTERM", "SIGHUP")
-"""Not every system has SIGHUP."""
+"""The signals that end a command; not every system has SIGHUP."""
 REPEAT_S = 0.2
 
 
@@ -39,7 +39,7 @@ def exit_on_signals() -> Iterator[None]:
 
 @contextmanager
 def _repeated(numbers: Sequence[int], handled: Sequence[int]) -> Iterator[None]:
-    """Send such a signal again until its handler runs.
+    """Repeat a termination signal until its handler runs.
 
     One that arrives just before a blocking read does not interrupt it, and Python calls the handler
     only afterwards: without this, a command that reads a pipe might never end.

@@ -103,7 +103,7 @@ def revoke(which: str, cluster: Cluster, output: Printer) -> None:
 
 
 def _id(token_id: str, *, is_strict: bool) -> dict[str, str]:
-    """Without options, the JSON stays that of earlier releases."""
+    """The token's id, only if an option was given: else the JSON is as in earlier releases."""
     return {"id": token_id} if is_strict else {}
 
 

@@ -66,7 +66,7 @@ def with_capacity(
 
 
 def embedded_options() -> dict[str, str]:
-    """Those of a node without a command line. Raises ConfigurationError and OSError."""
+    """The options of an embedded node. Raises ConfigurationError and OSError."""
     entries = read_configuration()
     in_files = {name: str(entries[name].value) for name in EMBEDDED_OPTIONS if name in entries}
     variables = {name: os.environ.get(variable) for name, variable in EMBEDDED_OPTIONS.items()}
@@ -107,7 +107,7 @@ def _labels(text: str, config: NodeConfig) -> tuple[str, ...]:
         labels = checked_labels(text)
     except ValueError as error:
         raise ConfigurationError(f"invalid {_option('labels')}: {error}") from None
-    # Clients may be told either host; see `Node.http_address`.
+    # Clients may be given either host; see `Node.http_address`.
     host = max(config.http_host, config.advertise[0], key=len)
     names = (config.name, config.zone, format_address((host, config.http_port)), ",".join(labels))
     if labels and (size := len("".join(names).encode(errors="replace"))) > NAMES_BYTES_MAX:

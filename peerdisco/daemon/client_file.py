@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from peerdisco.node import Node
 
 RENEW_AFTER_S = 86400.0
-"""So whoever reads the file gets a token with nearly its whole life ahead."""
+"""The token is renewed at this age, so a reader gets one with nearly its whole life ahead."""
 CHECK_INTERVAL_S = 10.0
 
 logger = logging.getLogger(__name__)

@@ -111,7 +111,7 @@ class Options:
         worker_user: Runs workers in other languages; empty for the node's own user.
         has_environments: Whether the node builds the environments that jobs bring.
         deploy_key: The file of the ssh key for the hosts that match `deploy_hosts`.
-        log_level: Of the log on standard error.
+        log_level: The level of the log on standard error.
         log_format: `text` or `json`.
         describe: Lists these options with their origins.
     """

@@ -90,7 +90,7 @@ async def accept(invitation: Invitation, machine: Machine, config: NodeConfig) -
 async def _join(
     machine: Machine, config: NodeConfig, token: Token, known: ClusterSecret | None
 ) -> None:
-    """Nothing on disk changes before the cluster has responded by TCP and by UDP."""
+    """Join by a token. The disk changes only after the cluster has responded by TCP and UDP."""
     if await has_joined_by(machine.disk, token):
         return
     if known is None or not is_for(token, known):
@@ -127,7 +127,7 @@ def _token(text: str | None, option: str) -> Token | None:
 
 
 async def _token_in(path: str, disk: Disk) -> Token | None:
-    """None if the file was deleted or emptied after the node had joined."""
+    """The token in a join file; None if that was deleted or emptied after the node joined."""
     try:
         text = path if path == "-" else _read(path).strip().partition("\n")[0]
         problem = "is empty"

@@ -101,7 +101,7 @@ def _check_format(root: Path) -> int:
     """The format of a data directory; the current one if it is new."""
     marker = root / FORMAT_FILE
     if not marker.exists():
-        harmless = ("lock", FORMAT_FILE + NEW, "lost+found")  # the last is in every new ext4
+        harmless = ("lock", FORMAT_FILE + NEW, "lost+found")  # every new ext4 has lost+found
         others = sorted(entry.name for entry in root.iterdir() if entry.name not in harmless)
         if others:
             raise ConfigurationError(

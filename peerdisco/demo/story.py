@@ -210,7 +210,7 @@ def _endless_sources() -> Iterator[bytes]:
     while True:
         for path in sources:
             for piece in _lines_of(path):
-                if _is_utf8(piece):  # some tests of other encodings are not
+                if _is_utf8(piece):  # some tests of other encodings are not UTF-8
                     yield piece
 
 

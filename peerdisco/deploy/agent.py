@@ -70,7 +70,7 @@ class StepFailed(Exception):
 
 
 class HostAgent:
-    """The calls. After `choose` comes `survey`, then any other."""
+    """The calls that a deployment makes on this host: `choose`, `survey`, then any other."""
 
     def __init__(self) -> None:
         self._root = Path()
@@ -102,18 +102,18 @@ class HostAgent:
             "needs_root": service == "system" and os.geteuid() != 0,
             "earlier_python": python if python and _works(python, "-I", "-c", "") else "",
             "user": pwd.getpwuid(os.geteuid()).pw_name,
-            "home": os.path.expanduser("~"),  # under sudo it is another
+            "home": os.path.expanduser("~"),  # under sudo the home is another user's
             "address": _address(),
         }
 
     def become(self, python: str, as_root: bool) -> None:
-        """Continue with a Python, by default this one, that waits for this text again."""
+        """Replace this process with a Python, by default this one, that waits for this text."""
         _respond("", None)
         words = [*(("sudo", "-n") if as_root else ()), python or sys.executable, "-I", "-c", BOOT]
         os.execvp(words[0], words)  # noqa: S606
 
     def survey(self, service: str, root: str) -> Json:
-        """Keep other deployments out, and describe what is there."""
+        """Lock the directory against other deployments, and describe what is installed."""
         self._service, self._root = service, Path(root)
         self._root.mkdir(parents=True, exist_ok=True)
         names = {entry.name for entry in self._root.iterdir()} - {"lost+found"}
@@ -186,7 +186,7 @@ class HostAgent:
         """Give a build its command, and mark it complete."""
         folder = self._build(build)
         python = str(folder / "bin/python")
-        if self._service == "system":  # its user may not write byte code
+        if self._service == "system":  # the node's user may not be allowed to write byte code
             _works(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
         command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
         _write(folder / "bin/peerdisco", command, 0o755)
@@ -221,7 +221,7 @@ class HostAgent:
         for folder in self._root.glob("builds/*"):
             if folder.name not in (setup["build"], before and before["build"]):
                 shutil.rmtree(folder)
-        with suppress(OSError):  # a convenience, which replaces nothing
+        with suppress(OSError):  # the link is optional, and replaces no other program
             self._link().parent.mkdir(parents=True, exist_ok=True)
             self._link().symlink_to(self._root / "current/bin/peerdisco")
         return {"cluster": facts["cluster"], "node": facts["node"], "client": _client(setup)}
@@ -232,7 +232,7 @@ class HostAgent:
         setup = self._state.get("setup")
         if with_data and setup and _has_data(setup):
             for entry in Path(setup["data"]).iterdir():
-                if entry.name == "lost+found":  # of the file system, and root's
+                if entry.name == "lost+found":  # it belongs to the file system, and to root
                     continue
                 if entry.is_dir() and not entry.is_symlink():
                     shutil.rmtree(entry)
@@ -297,7 +297,7 @@ class HostAgent:
         return file.read_text("utf-8") if file.exists() else ""
 
     def _keep_variables(self, text: str) -> None:
-        """The file is root's beside a system service: systemd reads it, and no job changes it."""
+        """Save the node's variables; for a system service as root, so that no job changes them."""
         if text:
             _write(self._root / VARIABLES, text, 0o600)
         else:
@@ -450,12 +450,12 @@ def parse_variables(text: str, file: str) -> dict[str, str]:
 
 
 def digest(text: str) -> str:
-    """By which both sides compare a secret."""
+    """Hash a secret, so that both sides can compare it without sending it."""
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def _linked_roots() -> list[Path]:
-    """Where the command's links say that a node is deployed, for one with its own directory."""
+    """Find nodes deployed with --directory, by following the links of the `peerdisco` command."""
     links = (Path(one).expanduser() for one in (USER_LINK, SYSTEM_LINK))
     programs = (link.readlink() for link in links if link.is_symlink())
     roots = (one.parents[2] for one in programs if one.match("current/bin/peerdisco"))
@@ -463,7 +463,7 @@ def _linked_roots() -> list[Path]:
 
 
 def _best_service() -> str:
-    """A system service if possible: its jobs get neither the user's files nor the user's sudo."""
+    """Choose how to run the node. A system service is best: it keeps jobs from the user's files."""
     if _has_systemd("system") and _can_be_root() and _is_public(sys.executable):
         return "system"
     return "user" if _has_systemd("user") and _lingers() else "process"
@@ -493,7 +493,7 @@ def _is_public(program: str) -> bool:
 
 
 def _require_access(folder: Path, test: str, option: str) -> None:
-    """Let the service's user try: groups and access lists count, too."""
+    """Check access by trying it as the service's user, so that groups and ACLs count."""
     group = pwd.getpwnam(ACCOUNT).pw_gid
     groups = os.getgrouplist(ACCOUNT, group)
     words = ["test", test, str(folder)]
@@ -505,7 +505,7 @@ def _require_access(folder: Path, test: str, option: str) -> None:
 
 
 def _library() -> str:
-    """The end of what `host/hardware/own_platform.py` would say here."""
+    """The C library and its version, as `host/hardware/own_platform.py` reports them."""
     if sys.platform == "darwin":
         return f"macos {platform.mac_ver()[0]}"
     with suppress(OSError, ValueError):

@@ -39,12 +39,12 @@ class Build:
     """What a host is to run. Threads may share it. Raises PeerdiscoError.
 
     Args:
-        extras: Those to include; None for all that are installed here.
+        extras: The extras to include; None for all that are installed here.
         folder: Takes the archives, which are made when they are first needed.
         packages: The requirements of `--with`, which always come from an index.
 
     Attributes:
-        extras: Those that it includes.
+        extras: The extras that it includes.
         id: The version and the build, as nodes show them, and a hash for the rest that is sent:
             the compiled module and the versions of libraries.
         requirements: What peerdisco and its extras require, for a host that needs other files.
@@ -140,7 +140,7 @@ def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) ->
 
 
 def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
-    """What is installed of these and of all that they require. One too many does no harm."""
+    """The installed packages among these and all that they require. Too many do no harm."""
     found: dict[str, metadata.Distribution] = {}
     waiting = list(map(package_name, requirements))
     while waiting:
@@ -154,7 +154,7 @@ def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
 
 
 def _pin(requirement: str) -> str:
-    """For a mere name, the version that programs here use, if indexes can have that."""
+    """Pin a bare package name to the version installed here, if an index can have that."""
     one = _installed(package_name(requirement))
     if one is None or re.search("[<=>]", requirement):
         return ""
@@ -163,7 +163,7 @@ def _pin(requirement: str) -> str:
 
 
 def package_name(requirement: str) -> str:
-    """That of its package, normalized."""
+    """The normalized name of a requirement's package."""
     return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement)[0]).lower()
 
 
@@ -200,7 +200,7 @@ def _files(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
 
 
 def _with_byte_code(files: Files) -> Iterator[tuple[str, Path]]:
-    """Also what Python has compiled here, which saves each host seconds."""
+    """Add the byte code that Python has compiled here, which saves each host seconds."""
     for name, file in files.items():
         yield name, file
         compiled = f"__pycache__/{file.stem}.{sys.implementation.cache_tag}.pyc"
@@ -213,6 +213,6 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes, file: Path | None = N
     entry.size = len(data)
     if file is not None:
         about = file.stat()
-        entry.mtime = int(about.st_mtime)  # byte code is valid for a source of this time
+        entry.mtime = int(about.st_mtime)  # byte code is valid only for a source with the same time
         entry.mode = 0o755 if about.st_mode & 0o100 else 0o644
     archive.addfile(entry, io.BytesIO(data))

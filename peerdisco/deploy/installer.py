@@ -23,18 +23,18 @@ OLDEST, NEWEST = (3, 11), (3, 15)
 
 
 class _Installer(HostAgent):
-    """Makes builds, and keeps no state of a node."""
+    """Installs builds like a deployment, but keeps no state of a node."""
 
     def __init__(self, root: Path, archive: zipfile.ZipFile) -> None:
         super().__init__()
         self._root, self._archive = root, archive
 
     def install(self, name: str, about: Json) -> str:
-        """Returns why the build has no compiled module, if so."""
+        """Install the build; returns why it has no compiled module, or an empty string."""
         if about["fits"] == [PYTHON, sys.platform, platform.machine()]:
             self.create(name)
             self._add(name, "own", "libraries")
-            with suppress(StepFailed):  # the imports decide
+            with suppress(StepFailed):  # the imports below show whether it works
                 return self.check(name, about["modules"])
         _say("fetching libraries from this machine's index, since the node's do not work here")
         self.create(name)
@@ -89,7 +89,7 @@ def _choose_python(wanted: str) -> None:
 
 
 def _link(root: Path, program: Path) -> Path:
-    """Put the program on the user's PATH, in place of an earlier build but of nothing else."""
+    """Link the program into the user's PATH. Only a link to an earlier build is replaced."""
     link = Path(USER_LINK).expanduser()
     with suppress(OSError):
         if link.is_symlink() and link.readlink().is_relative_to(root):

@@ -29,21 +29,21 @@ from peerdisco_common.units import size
 PARALLEL_HOSTS_MAX = 8
 POLL_S = 0.5
 CALM_POLLS = 3
-"""The verdict must hold so often in a row: gossip tells of a restart only after a moment."""
+"""How many polls in a row must find the cluster safe: gossip reports a restart with a delay."""
 STORAGE_WAIT_S = 120.0
-"""A new node that stores nothing after so long has `no-storage` in a file of its host."""
+"""A new node that stores nothing after this time has `no-storage` in a file of its host."""
 CONFLICT = 409
 
 
 class Rollout:
-    """Failures of hosts are reported by their targets; others raise PeerdiscoError.
+    """Deploys to several hosts. Each reports its own failure; others raise PeerdiscoError.
 
     Args:
         peer: The cluster; empty for that of the hosts, else `default`, else a new one.
-        timeout_s: For each wait for the cluster.
+        timeout_s: The timeout of each wait for the cluster.
 
     Attributes:
-        cluster: Once it responds.
+        cluster: The connection to the cluster, once it responds.
     """
 
     def __init__(
@@ -128,7 +128,7 @@ class Rollout:
             self._peer = self._peer or self._default
 
     def _found(self, setup: NodeSetup | None) -> None:
-        """Only the first host founds a cluster: it may have one already, though it has failed."""
+        """Found the cluster on the first host only: even if that has failed, it may have one."""
         first = self._targets[0]
         if setup is not None:
             self._each(lambda one: one.found(setup), [first])
@@ -137,7 +137,7 @@ class Rollout:
                 target.fail(f"not started, since the cluster begins on {first.host}", "start")
 
     def _reach(self) -> Cluster:
-        """The cluster, through any of its nodes."""
+        """Connect to the cluster through any of its nodes."""
         if self.cluster is None:
             source = next((one for one in self._targets if one.cluster and one.client), None)
             if not self._peer and source is None:
@@ -184,7 +184,7 @@ class Rollout:
         self._wait([target], "join", lambda: self._unsafe([target]), CALM_POLLS)
 
     def _finish(self, *, is_strict: bool) -> None:
-        """Wait until the hosts count. Faults elsewhere in the cluster are not theirs."""
+        """Wait until the cluster relies on these hosts; faults of other nodes are ignored."""
         targets = self._healthy()
         try:
             self._wait(targets, "join", lambda: self._unsafe(targets, is_strict=is_strict))
@@ -255,7 +255,7 @@ class Rollout:
         return self._unsafe([])
 
     def _remembered(self, target: TargetHost) -> str:
-        """Make the cluster forget a stopped node, which it would else expect back."""
+        """Ask the cluster to forget a stopped node; returns what is still awaited, if anything."""
         assert self.cluster is not None
         for node in self.cluster.layout().nodes:
             if node.id == target.node:
@@ -268,7 +268,7 @@ class Rollout:
     def _wait(
         self, targets: Sequence[TargetHost], step: str, obstacle: Callable[[], str], polls: int = 1
     ) -> None:
-        """Until there was no obstacle for so many polls in a row. Raises HostFailed."""
+        """Wait until several polls in a row find no obstacle. Raises HostFailed."""
         began, calm = time.monotonic(), 0
         while True:
             self._waited_s = time.monotonic() - began

@@ -29,7 +29,7 @@ from peerdisco.jobpack import PYTHON
 CONNECT_TIMEOUT_S = 20
 HELLO_TIMEOUT_S = 120.0
 CALL_TIMEOUT_S = 3600.0
-"""For the longest call, an installation over a slow line. A dead line is noticed in a minute."""
+"""The timeout of a call, enough to install over a slow line. ssh notices a dead one sooner."""
 ERROR_LINES_MAX = 6
 PYTHONS = ("3.15", "3.14", "3.13", "3.12", "3.11")
 NO_PYTHON, SSH_FAILED = 97, 255
@@ -115,7 +115,7 @@ class Ssh:
             f"ConnectTimeout={CONNECT_TIMEOUT_S}",
             "ServerAliveInterval=15",
             "ServerAliveCountMax=4",
-            "ForwardAgent=no",  # jobs could use it
+            "ForwardAgent=no",  # jobs could use a forwarded agent
             "ClearAllForwardings=yes",
             "RemoteCommand=none",
         ]
@@ -140,7 +140,7 @@ class Ssh:
     def _start(self, words: list[str], errors: IO[bytes] | int) -> subprocess.Popen[bytes]:
         if shutil.which("ssh") is None:
             raise HostFailed("this machine has no ssh: install OpenSSH's client (openssh-client)")
-        # Batch mode does not reach the ssh of a jump host, which finds no way to ask like this.
+        # Batch mode does not reach the ssh of a jump host; these keep it from prompting.
         variables = {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
         variables.pop("PEERDISCO", None)
         return subprocess.Popen(  # noqa: S603 - no shell, and the host's name is checked
@@ -200,7 +200,7 @@ class SshSession:
         timer.daemon = True
         timer.start()
         try:
-            with suppress(BrokenPipeError):  # ssh says why
+            with suppress(BrokenPipeError):  # ssh's own message has the reason
                 stdin.write(request)
                 if archive is not None:
                     with archive.open("rb") as source:

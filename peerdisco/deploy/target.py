@@ -24,7 +24,7 @@ from peerdisco_common.rest.deployments import DeployState, DeployStep
 from peerdisco_common.units import size
 
 ALL_INTERFACES = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - with TLS and tokens
-"""With the address at which the host itself reaches such a port."""
+"""The addresses that mean all interfaces, each with the loopback address that reaches it."""
 WITHOUT_STORAGE = ("--no-storage", "--ephemeral", "--exit-when-idle", "--exit-after")
 RUNS_AS = {
     "system": "as a system service",
@@ -42,9 +42,9 @@ class Wishes:
     """What the operator has asked for; see `peerdisco deploy --help`.
 
     Attributes:
-        options: For the nodes. Without any, a deployed node keeps its own; so with `python`,
-            `extras` and `directory`.
-        keeps_options: Whether it does so in any case.
+        options: The nodes' options. Without any, a deployed node keeps its own; it also keeps
+            `python`, `extras` and `directory` unless they are given.
+        keeps_options: Whether a deployed node keeps its options even if some are given.
         packages: Requirements to add to those of a host; `without` has names to take out.
         variables: The text of the nodes' file of variables; None to keep theirs.
         key: The private key with which the nodes deploy to the hosts of `patterns`.
@@ -72,9 +72,9 @@ class NodeSetup(msgspec.Struct, frozen=True):
     Attributes:
         build: The name of its folder.
         options: As the operator gave them.
-        patterns: Of the hosts to which it deploys; `key` is a hash of its key for them.
+        patterns: The hosts to which it may deploy; `key` is a hash of its key for them.
         http: The address at which its own host reaches the client port.
-        is_open: Whether other machines do, too.
+        is_open: Whether other machines reach that port, too.
         python: The path of the interpreter from which the build was made.
         packages: The requirements of all `--with`.
     """
@@ -97,11 +97,11 @@ class TargetHost:
     """One host. Its steps raise HostFailed.
 
     Attributes:
-        setup: Of the node that is deployed there.
+        setup: The setup of the node that is deployed there.
         cluster: The id of the cluster whose data it has; `node` is its own id in that.
         client: A client string that its node has made; empty if its port is closed.
-        has_failed: Whether a step has, so that no other is taken.
-        unknown_key: What it has shown, until `confirm_key`.
+        has_failed: Whether a step has failed, so that no further one is taken.
+        unknown_key: The unknown key that the host has shown, until `confirm_key`.
     """
 
     def __init__(self, host: Host, wishes: Wishes, report: Callable[[DeployStep], None]) -> None:
@@ -116,7 +116,7 @@ class TargetHost:
         self._facts: dict[str, Any] = {}
 
     def begin(self, step: str, detail: str) -> None:
-        """Report what is happening, unless that is known."""
+        """Report what is happening, unless that was reported already."""
         if (step, detail) != (self._step, self._said):
             self._say(step, DeployState.RUNNING, detail)
 
@@ -168,7 +168,7 @@ class TargetHost:
         self._say("connect", DeployState.UNKNOWN_KEY, detail, key.fingerprint)
 
     def check(self, *, upgrade: bool) -> None:
-        """Refuse what would leave the host other than the operator thinks."""
+        """Refuse a request that would leave the host in another state than the operator expects."""
         if upgrade and self.setup is None:
             self.fail("no node is deployed there: leave out --upgrade to add one", "install")
         had = self.setup.packages if self.setup else ()
@@ -176,7 +176,7 @@ class TargetHost:
             self.fail("other packages make another build: add --upgrade", "install")
 
     def choose_build(self, builds: Builds, *, upgrade: bool) -> Build:
-        """This installation with the extras and packages that were asked for, or the host has."""
+        """Choose the build: this installation, with the requested or the host's own packages."""
         packages = self._packages()
         if self._wishes.extras is None and self.setup is not None:
             try:
@@ -309,7 +309,7 @@ class TargetHost:
         return tuple(by_name[name] for name in sorted(by_name) if name not in dropped)
 
     def _variables(self) -> str:
-        """The hash of those that the node is to have; empty for none."""
+        """The hash of the variables that the node is to have; empty for none."""
         text = self._wishes.variables
         return str(self._facts["variables"]) if text is None else text and digest(text)
 

@@ -118,7 +118,7 @@ def user_unit(
 
 
 def _environment_file(path: str) -> str:
-    """This setting takes no quotes, and a pattern in place of a path."""
+    """The line for `EnvironmentFile`, which takes no quotes and treats its path as a pattern."""
     if re.search(r"[*?[{\\]", path) or not path.isprintable():
         raise ConfigurationError(f"systemd cannot read {path}: choose a path without * ? [ and {{")
     return f"EnvironmentFile={path.replace('%', '%%')}\n" if path else ""

@@ -1,1 +1,1 @@
-"""The real machine behind the seam: files, SQLite and worker processes."""
+"""The real `Machine` of a node: its files, SQLite, child processes, hardware and TLS."""

@@ -1,4 +1,4 @@
-"""The command that adds a library to this node. `library_notes.py` puts it into its advice."""
+"""The command that installs a library on this node, for the advice in `spec/library_notes.py`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 
 
 def own_installer() -> str:
-    """Its beginning, without the packages."""
+    """The beginning of that install command, without the packages."""
     if host := _deployed_as():
         return f"{DEPLOY} {shlex.quote(host)}"
     python = shlex.quote(sys.executable)

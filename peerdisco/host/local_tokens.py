@@ -23,7 +23,7 @@ def published_token(listener: Address, token: str) -> Iterator[None]:
     try:
         for path in paths:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            path.unlink(missing_ok=True)  # it may have another mode
+            path.unlink(missing_ok=True)  # an existing file may have another mode
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
                 file.write(token)
         yield
@@ -41,6 +41,6 @@ def token_for(listener: Address) -> str:
 
 
 def _path(listener: Address) -> Path:
-    """The same path in services and shells, unlike the data directory or XDG's folders."""
+    """The token's file. Unlike the data directory, it is the same in services and shells."""
     host, port = listener
     return Path.home() / ".config" / "peerdisco" / f"{host}-{port}.token"

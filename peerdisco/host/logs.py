@@ -24,7 +24,7 @@ from peerdisco_common.terminal import escape_line, escape_text
 RATE_LIMIT_S = 60.0
 RECENT_LINES_MAX = 1000
 RECENT_CHARACTERS_MAX = 2000
-"""Of a kept message, and of the end of its traceback."""
+"""How much of a message, and of the end of its traceback, is kept in memory."""
 NAMES_MAX = 4096
 
 _NODE_ID = re.compile(r"(?<!\bid=)(?<![\w/.-])[a-z2-7]{32}(?![\w/])")
@@ -84,7 +84,7 @@ class HostLog(logging.Formatter):
         return self._names.get(node[0]) or node[0]
 
     def _text(self, line: LogLine) -> str:
-        """Escaped, so that untrusted names cannot forge another line."""
+        """A line as text, escaped so that untrusted names cannot forge another line."""
         when = f"{_time(line)} " if self._timestamps else ""
         first = f"{when}{line.level.upper():7} {self._node} {line.logger} {line.message}"
         return "\n".join(filter(None, (escape_line(first), escape_text(line.traceback))))
@@ -108,7 +108,7 @@ def _time(line: LogLine) -> str:
 
 
 def _without_secrets(text: str) -> str:
-    """No event names a token, but the error of a library may quote one."""
+    """Mask tokens in a text: our own events have none, but a library's error may quote one."""
     return _SECRET.sub(lambda found: f"{found['kept'] or ''}***", text)
 
 

@@ -18,7 +18,7 @@ PACKAGES = (
     "peerdisco_sim",
 )
 SOURCES = (".py", ".c", ".h", ".html", ".css", ".js")
-"""Not what an installation compiles or adds, so a wheel is the same build as its checkout."""
+"""The files of a build's hash. Compiled ones are left out, so a wheel equals its checkout."""
 CHARACTERS = 12
 
 
@@ -34,7 +34,7 @@ def own_build() -> str:
 
 
 def _sources() -> Iterator[tuple[str, str]]:
-    """The name of each in a wheel, and its path here."""
+    """The source files: the name of each in a wheel, and its path here."""
     for package in PACKAGES:
         if (spec := find_spec(package)) is None or spec.origin is None:
             continue

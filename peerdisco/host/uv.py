@@ -1,7 +1,7 @@
 """The program uv, as clients and nodes call it: where it is, its settings, and what it prints.
 
 uv does not read pip's configuration, where most machines name their index. So that is translated:
-how to reach a host always, and the indexes unless uv has been told of one itself.
+how to reach a host always, and the indexes unless uv has one configured.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Settings:
             self.variables.setdefault("UV_CONSTRAINT", " ".join(constraints))
 
     def trust(self, hosts: list[str]) -> None:
-        """Check no certificates of these, each `host` or `host:port`."""
+        """Skip the check of certificates for these hosts, each `host` or `host:port`."""
         if hosts:
             known = self.variables.get("UV_INSECURE_HOST", "").split()
             self.variables["UV_INSECURE_HOST"] = " ".join([*known, *hosts])
@@ -180,7 +180,7 @@ def _pip_settings() -> dict[str, str]:
 
 
 def _locations(setting: str) -> list[str]:
-    """As URLs, since uv may run elsewhere; without missing paths, which pip ignores and uv not."""
+    """The locations as URLs, without missing paths: pip ignores those, but uv does not."""
     urls = [one if "://" in one else Path(_path(one)).as_uri() for one in _words(setting)]
     return [url for url in urls if not url.startswith("file:") or os.path.exists(_path_of_url(url))]
 
@@ -202,7 +202,7 @@ def _site(url: str) -> str:
 
 
 def _proxies(pip: Mapping[str, str]) -> dict[str, str]:
-    """Under both spellings: Python prefers the small letters, and uv the capitals."""
+    """The proxy variables in both cases: Python prefers lower case, and uv upper case."""
     found = urllib.request.getproxies_environment()
     if proxy := pip.get("proxy"):
         found = {"http": proxy, "https": proxy, "no": ""}
@@ -213,7 +213,7 @@ def _proxies(pip: Mapping[str, str]) -> dict[str, str]:
 
 
 def _identity(pip: Mapping[str, str]) -> dict[str, str]:
-    """By what this machine is let in."""
+    """The variables for this machine's credentials: its client certificate and `.netrc`."""
     files = {
         "SSL_CLIENT_CERT": os.environ.get("SSL_CLIENT_CERT") or pip.get("client-cert"),
         "NETRC": os.environ.get("NETRC"),

@@ -65,7 +65,7 @@ class ClockCheck:
             await asyncio.sleep(INTERVAL_S)
 
     def _peers_to_compare(self) -> list[str]:
-        """The next lasting nodes by id: always the same, so that connections are reused."""
+        """The next permanent nodes by id: always the same, so that connections are reused."""
         alive = self._membership.permanent()
         return [
             *(node for node in alive if node > self._me),

@@ -40,7 +40,7 @@ class Names:
         self._recent: BoundedDict[str, str] = BoundedDict(RECENT_MAX)
         self._saved: dict[str, str] = {}
         self._epoch = 0
-        """That of the layout whose names were saved last; 0 when a name has changed since."""
+        """The epoch of the layout whose names were saved last; 0 when a name has changed since."""
         membership.subscribe(self._on_member)
 
     def of(self, node: str) -> str:

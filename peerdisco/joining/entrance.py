@@ -200,7 +200,7 @@ class ClusterMembers:
         return self._membership.alive()
 
     def permanent(self) -> list[str]:
-        """Those of them that are not known to be ephemeral: only they know jobs."""
+        """Sorted ids of the live nodes that are not known to be ephemeral: only they know jobs."""
         return self._membership.permanent()
 
     def known(self) -> list[str]:
@@ -210,7 +210,7 @@ class ClusterMembers:
         return sorted({*self.alive(), *(node for node in known if node not in gone)})
 
     def without_ephemeral(self, nodes: Iterable[str]) -> list[str]:
-        """Those of the nodes that may be voters. Rosters and layouts list no ephemeral ones."""
+        """Leave out the ephemeral nodes, which cannot vote. Rosters and layouts list none."""
         layout, found = self._layout(), ((one, self._membership.member(one)) for one in nodes)
         return [node for node, member in found if member is None or is_permanent(member, layout)]
 

@@ -24,9 +24,9 @@ MARK_PATH = "identity/ephemeral"
 """Exists while the node of a data directory has only ever been ephemeral."""
 CHECK_INTERVAL_S = 1.0
 CLOSING_SHARE = 0.1
-"""A node takes no new tasks in this last share of its time..."""
+"""A node takes no new tasks during this last share of its lifetime."""
 CLOSING_S_MAX = 300.0
-"""...or in this time, if it is shorter."""
+"""The longest time for which a node takes no new tasks before its end."""
 
 
 async def check_directory(disk: Disk, config: NodeConfig) -> None:

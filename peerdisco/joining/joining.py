@@ -1,9 +1,9 @@
 """How a machine becomes a member: redeeming a join token.
 
 The joiner reads the cluster's authority certificate over an unverified connection, compares its
-fingerprint with the one in the token, and only then presents the grant, over a connection that the
-authority vouches for. In return it learns the cluster secret. An impostor learns nothing but the
-fingerprint; a joiner with a stale grant learns nothing at all.
+fingerprint with the one in the token, and only then presents the grant, over a connection that is
+verified against that certificate. In return it learns the cluster secret. An impostor learns
+nothing but the fingerprint; a joiner with a stale grant learns nothing at all.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ JOIN_TIMEOUT_S = 15.0
 
 TCP_TIMEOUT_S = 5.0
 REDEEM_TIMEOUT_S = 9.0
-"""For all addresses of a token together; what is left of `JOIN_TIMEOUT_S` is for UDP."""
+"""The timeout for all addresses of a token together; the rest of `JOIN_TIMEOUT_S` is for UDP."""
 
 HEAD_START_S = 0.25
-"""Of an address before the next one, so that one that is silent does not use up the time."""
+"""The delay before the next address is tried, so that a silent one does not use up the time."""
 
 CLOCKS_DIFFER_S = 60.0
 """The smallest difference between two machines' clocks that is reported."""
@@ -128,7 +128,7 @@ async def redeem_token(
 ) -> ClusterSecret:
     """The secret of the cluster that issued the token; a slow seed gets ever more time.
 
-    That is `own` if its cluster is at the token's address: the secret has changed since.
+    Returns `own` if this node's cluster is at the token's address, under a newer secret.
 
     Raises JoinRefused when the cluster does not accept the token, and otherwise JoinFailed that
     names each address and what happened there.

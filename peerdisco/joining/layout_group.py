@@ -262,7 +262,7 @@ class LayoutGroup:
             self._membership.set_metadata(LAYOUT_KEY, b"%d" % layout.epoch)
 
     def _announcers(self, epoch: int) -> list[Member]:
-        """Living, lasting nodes that announce this layout or a newer one."""
+        """Living, permanent nodes that announce this layout or a newer one."""
         return [
             member
             for member in self._membership.members()
@@ -281,7 +281,7 @@ class LayoutGroup:
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
         """Start a replica of the log; the leader sends the voters."""
-        if self._is_ephemeral:  # a leader of an earlier release does not know that
+        if self._is_ephemeral:  # an earlier release's leader ignores `is_ephemeral`
             return DAMAGED
         self._leaderless_since = None
         group = self._groups.get(LAYOUT_GROUP)
@@ -507,7 +507,7 @@ class LayoutGroup:
             logger.info("layout_changed epoch=%d by=%s nodes=%d", change.layout.epoch, kind, nodes)
 
     def _views(self, now: float) -> list[MemberView]:
-        """Lasting members and nodes of the layout, and how long each was alive or dead."""
+        """Permanent members and nodes of the layout, and how long each was alive or dead."""
         views = []
         before, self._since = self._since, {}
         for member in self._membership.members():

@@ -1,4 +1,4 @@
-"""Tells a seed that is only slow from one that cannot be reached, and waits for the former.
+"""Distinguishes a slow seed from an unreachable one, and waits for the slow one.
 
 The kernel accepts connections for a busy process, whereas a firewall lets none through. And a node
 has its port for UDP too, unlike another program that is silent there.
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
-    """Repeat a step of joining, with the numbers from 1, while it fails and a seed is slow."""
+    """Repeat a step of joining while it fails and a seed is slow; it gets the try's number."""
     loop = asyncio.get_running_loop()
     started_at, numbers = loop.time(), itertools.count(1)
     while True:
@@ -39,7 +39,7 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
                 spawn(_watch(seed, slow))
             try:
                 return await attempt(next(numbers))
-            except Exception as error:  # else it would leave in a group
+            except Exception as error:  # else it would be wrapped in an ExceptionGroup
                 failure = error
         if not slow or type(failure) is not JoinFailed:
             raise failure
@@ -72,7 +72,7 @@ async def _watch(seed: Address, slow: list[Address]) -> None:
 
 
 async def _takes_datagrams(seed: Address) -> bool:
-    """Whether its machine does not refuse one. A node drops it unread."""
+    """Whether a host accepts a datagram on that port. A node drops it unread."""
     refused = asyncio.Event()
 
     class Probe(asyncio.DatagramProtocol):

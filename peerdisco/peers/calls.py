@@ -48,7 +48,7 @@ class CallOutcome(enum.IntEnum):
     NOT_SERVED = 1
     """The peer has no such method; nothing was done."""
     FAILED = 2
-    """The handler was started; how far it got is unknown."""
+    """The handler failed; how far it got is unknown."""
 
 
 def encode_request(number: int, method: str, body: bytes) -> bytes:

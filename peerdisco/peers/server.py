@@ -27,7 +27,7 @@ ARGUMENT_BYTES_MAX = 4 * 1024 * 1024
 PIECE_BYTES = 1 << 20
 LINK_HEARTBEAT_S = 10.0
 CALLS_HEARTBEAT_S = 90.0
-"""Longer than callers leave a stream idle, so only a stream whose caller is gone is pinged."""
+"""When idle streams are pinged. Callers close theirs sooner, so only orphans get a ping."""
 H = TypeVar("H")
 SENDER = web.RequestKey("sender", str)
 

@@ -90,7 +90,7 @@ def browser_chain(private_key: bytes, hosts: Sequence[str]) -> bytes:
     names = x509.SubjectAlternativeName([x509.DNSName(host_name(node)), *map(_general_name, known)])
     # Firefox permanently rejects a certificate with the issuer and serial number of another one.
     digest = hashlib.sha256(" ".join([node, *known]).encode()).digest()
-    repeats = default_backend().ecdsa_deterministic_supported()  # else they warn at each start
+    repeats = default_backend().ecdsa_deterministic_supported()  # else browsers warn at each start
     serial = int.from_bytes(digest[:16], "big") | 1 if repeats else x509.random_serial_number()
     certificate = (
         _builder(name, name, key.public_key(), serial, _EPOCH_OF_BROWSERS)

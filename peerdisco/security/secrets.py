@@ -62,7 +62,7 @@ class ClusterSecret:
 
     @cached_property
     def plaintext_key(self) -> bytes:
-        """The key that authenticates peers where TLS cannot run (the simulator)."""
+        """The key that authenticates peers where TLS cannot run, as in the simulator."""
         return self._derive(b"authenticated plaintext")
 
     @cached_property

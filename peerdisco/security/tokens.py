@@ -45,7 +45,7 @@ class Token:
 
     Attributes:
         prefix: JOIN_PREFIX or CLIENT_PREFIX.
-        fingerprint: Of the cluster's certificate authority.
+        fingerprint: The fingerprint of the cluster's certificate authority.
         grant: The signed permission, opaque to its holder.
         addresses: Where to present it.
     """

@@ -17,7 +17,7 @@ DISAGREEMENT_S = 15.0
 PAUSE_S_MAX = 70.0
 """After a longer time without a comparison, a difference may be a new one."""
 _LAYOUT = ""
-"""Stands for the layout among the nodes about which two views differ."""
+"""The key for a differing layout, among the ids of the nodes about which two views differ."""
 
 
 class Comparison:
@@ -35,7 +35,7 @@ class Comparison:
         return others[:WITNESSES]
 
     def judge(self, own: Outlook, theirs: Mapping[str, Outlook | str], now: float) -> Agreement:
-        """Compare the views; a `str` is none."""
+        """Compare other nodes' views with ours; a `str` says why a node has sent none."""
         before = self._began if now <= self._compared_at + PAUSE_S_MAX else {}
         self._began, self._compared_at = {}, now
         living = set(own.living)

@@ -15,9 +15,9 @@ LOAD_KEY = "load"
 LAYOUT_KEY = "layout"
 CLOCK_KEY = "clock"
 BUILD_KEY = "build"
+"""A key of its own, since the longest names and labels leave no space in `NodeFacts`."""
 LAYOUT_GROUP = "layout"
 """The name of the Raft group that orders the storage layout."""
-"""A key of its own, since the longest names and labels leave no room in `NodeFacts`."""
 
 FACTS_MAX = 4096
 """The size of the cache of decoded facts."""
@@ -32,13 +32,13 @@ class NodeFacts(Message, frozen=True, array_like=True):
         http: Where clients reach it, `host:port`.
         slots: Tasks that it runs at the same time.
         stores: Whether it offers its disk.
-        zone: Its failure domain; empty if unknown.
+        zone: The node's failure domain; empty if unknown.
         capacity: Share of the data.
         total_bytes: Size of the file system under its data.
-        wire: The lowest and the highest wire version that it supports; see `wire_versions.py`.
+        wire: The lowest and the highest wire version that it supports; see `spec/wire_versions.py`.
         left_open: Whether it still admits all local users, as an earlier release did.
         trusts_network: Whether it serves Disco's clients on other machines.
-        memory_bytes: As in `Capacity`, and so are `gpus` and `labels`.
+        memory_bytes: The memory that tasks may reserve; with `gpus` and `labels`, its `Capacity`.
         platform: Decides which wheels run there; empty if unknown.
         revokes: Whether it knows the list of tokens.
         is_ephemeral: Whether it only runs tasks, and may vanish at any time.
@@ -67,7 +67,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
 
     @property
     def for_tasks(self) -> Capacity:
-        """What it has for tasks."""
+        """The slots, memory, GPUs and labels that the node offers to tasks."""
         return Capacity(self.slots, self.memory_bytes, self.gpus, self.labels)
 
 
@@ -126,7 +126,7 @@ class NodeUse(Message, frozen=True, array_like=True):
 
 
 class NodeClock(Message, frozen=True, array_like=True):
-    """The report of a node whose clock is off, or was; see `clocks.py`.
+    """The report of a node whose clock is off, or was; see `joining/clocks.py`.
 
     Attributes:
         ahead_s: How far it is ahead of most other clocks; negative if it is behind.
@@ -135,7 +135,7 @@ class NodeClock(Message, frozen=True, array_like=True):
     ahead_s: int = 0
 
 
-@functools.lru_cache(FACTS_MAX)  # they seldom change, and are read all the time
+@functools.lru_cache(FACTS_MAX)  # facts seldom change, and are read all the time
 def facts_of(value: bytes | None) -> NodeFacts:
     """The facts in a metadata value; empty ones when there are none or they are not understood."""
     try:
@@ -162,12 +162,12 @@ def has_vanished(member: Member) -> bool:
 
 
 def is_drained(member: Member) -> bool | None:
-    """As in its last `NodeLoad`."""
+    """Whether a member has last announced that all its data has moved to others."""
     return load_of(member.metadata.get(LOAD_KEY)).is_drained
 
 
 def has_left(member: Member, layout: Layout) -> bool:
-    """Whether a member is down and nothing misses it: it was ephemeral, drained or removed."""
+    """Whether a member is down and not expected back: it was ephemeral, drained or removed."""
     if member.state < MemberState.DEAD:
         return False
     entry = layout.node(member.id)
@@ -177,7 +177,7 @@ def has_left(member: Member, layout: Layout) -> bool:
 
 
 def facts_of_workers(members: Iterable[Member]) -> list[NodeFacts]:
-    """Those of the members that have slots."""
+    """The facts of those members that have slots."""
     facts = (facts_of(member.metadata.get(FACTS_KEY)) for member in members)
     return [one for one in facts if one.slots]
 

@@ -55,7 +55,7 @@ _STORAGE = {
 
 
 class Feed:
-    """Subscribe `on_member` to the membership, and `on_layout` to the storage."""
+    """The cluster's events. Subscribe `on_member` to gossip, and `on_layout` to the storage."""
 
     def __init__(
         self, me: str, wall_time: Callable[[], float], name_of: Callable[[str], str]
@@ -74,13 +74,13 @@ class Feed:
         self._ephemeral_counts: Counter[str] = Counter()
 
     def begin(self, layout: Layout) -> None:
-        """This node has joined."""
+        """Start to record events, now that this node has joined."""
         self._layout = layout
         self._since.put(self._me, self._wall_time())
         self._add(_News("started", "started"), self._me)
 
     def events(self) -> list[ClusterEvent]:
-        """Newest first."""
+        """The recorded events, newest first."""
         return list(reversed(self._events))
 
     def since(self, node: str) -> float:
@@ -93,7 +93,7 @@ class Feed:
         is_news = change.previous is not None or member.state is MemberState.ALIVE
         if self._layout is not None and member.state is not change.previous and is_news:
             self._since.put(member.id, self._wall_time())
-        if FACTS_KEY not in member.metadata:  # it is told by its name, which follows in a moment
+        if FACTS_KEY not in member.metadata:  # the event needs its name, which follows in a moment
             return
         before = self._seen.get(member.id)
         now = _seen(member, before)
@@ -155,7 +155,7 @@ class Feed:
 
 
 def _seen(member: Member, before: _Seen | None) -> _Seen:
-    """After a restart the metadata arrives in parts: what is missing has not changed."""
+    """A member's current values; what has not arrived again after a restart stays as it was."""
     facts, pause = facts_of(member.metadata.get(FACTS_KEY)), pause_of(member)
     load = load_of(member.metadata.get(LOAD_KEY))
     disk = load.space, bool(load.is_drained)

@@ -41,7 +41,7 @@ class UsageSample(Message, frozen=True, array_like=True):
 
 
 class Samples(Message, frozen=True, array_like=True):
-    """Oldest first."""
+    """The samples of one node, oldest first."""
 
     samples: tuple[UsageSample, ...] = ()
 
@@ -76,7 +76,7 @@ class Sampler:
             self.latest, began = usage, now()
 
     def samples(self, wanted: SamplesWanted) -> Samples:
-        """In the steps of the caller."""
+        """The wanted samples, with their steps shifted to the caller's clock."""
         shift = round((wanted.now - self._wall_time()) / STEP_S)
         after, until = wanted.after - shift, wanted.until - shift
         chosen = (one for one in self._samples if after < one.step <= until)
@@ -109,7 +109,7 @@ class Sum:
         self._reached: dict[str, int] = {}
 
     def reached(self, node: str, until: int) -> int:
-        """The step after which a node's samples are lacking, in the hour before `until`."""
+        """The last step with a sample from a node, or the start of the hour before `until`."""
         return self._reached.get(node, until - STEPS_MAX)
 
     def add(self, node: str, samples: Iterable[UsageSample]) -> None:
@@ -132,7 +132,7 @@ class Sum:
         self._reached = {node: step for node, step in self._reached.items() if step > oldest}
 
     def points(self) -> tuple[Point, ...]:
-        """Oldest first."""
+        """The sums as points of a chart, oldest first."""
         return tuple(
             Point(at=step * STEP_S, nodes=nodes, **dict(zip(VALUES, totals, strict=True)))
             for step, (nodes, totals) in sorted(self._totals.items())

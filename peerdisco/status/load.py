@@ -42,7 +42,7 @@ majority; and their names."""
 
 
 class TaskCounts(Protocol):
-    """Runs tasks."""
+    """The counts of this node's task runner."""
 
     @property
     def ended(self) -> tuple[int, int, int]:

@@ -35,18 +35,18 @@ T = TypeVar("T")
 
 CALL_TIMEOUT_S = 3.0
 CALLS_MAX = 8
-"""At a time, for one sum."""
+"""Maximum number of concurrent calls for one sum."""
 ROUND_TIMEOUT_S = 10.0
 QUESTIONS_MAX = 64
 FRESH_S = 0.4
 OUTDATED_S = 6.0
-"""An answer that has been due for so long is not given in place of a new one."""
+"""A response that has been stale for this long is no longer shown in place of a new one."""
 AGREEMENT_FRESH_S = 4.0
 SAMPLE_DELAY = 0.2
 """The part of a step by which all nodes have taken their sample."""
 NODES_PER_STEP = 70
 STEPS_PER_ROUND_MAX = 3
-"""A large cluster is asked less often, but before its idle connections close."""
+"""A large cluster is asked less often, but this often at least: idle connections close."""
 
 SILENT = "it has not responded yet"
 OLDER = "it runs an earlier release, which does not report this"
@@ -54,7 +54,7 @@ OLDER = "it runs an earlier release, which does not report this"
 
 @dataclass(slots=True)
 class _Question:
-    """The latest answer to one question."""
+    """The latest response to one request."""
 
     response: Any = None
     due_at: float = -math.inf
@@ -119,7 +119,7 @@ class Lookout:
     async def _latest(
         self, question: _Question, ask: Callable[[], Awaitable[tuple[T, float]]], wait_s: float
     ) -> T | None:
-        """The latest answer; `ask` gives a new one, and for how long it is fresh."""
+        """The latest response; `ask` returns a new one, and how long it stays fresh."""
         now = asyncio.get_running_loop().time
 
         async def renew(done: asyncio.Event) -> None:
@@ -201,7 +201,7 @@ class Lookout:
 
 
 def _is_expected(member: Member) -> bool:
-    """Whether a sum is incomplete without it."""
+    """Whether a sum is incomplete without this member's samples."""
     if member.is_ephemeral:
         return member.state < MemberState.DEAD
     return member.state is not MemberState.LEFT or member.back_by is not None

@@ -24,7 +24,7 @@ class MemberLog:
         """Living members whose line waits for their name."""
 
     def on_change(self, change: MemberChanged) -> None:
-        """Subscribe this to the membership."""
+        """Log a member's change; subscribe this to the membership."""
         member = change.member
         has_name = FACTS_KEY in member.metadata
         if has_name:

@@ -34,13 +34,13 @@ GOSSIP_TIMEOUT_S = 2.0
 """How long a node waits until gossip confirms a change that it forwarded."""
 CHECK_INTERVAL_S = 2.0
 REASON_BYTES_MAX = 300
-"""It has to fit into a metadata value of gossip."""
+"""The longest reason of a pause; it has to fit into a metadata value of gossip."""
 FAULTY_JOBS = 5
-"""A node pauses itself after faults in this many consecutive jobs..."""
+"""A node pauses itself after faults in this many consecutive jobs."""
 FAULTS_SPAN_S = 60.0
-"""...over at least this time, since a disk may be full for a moment..."""
+"""The faults must span at least this time, since a disk may be full for a moment."""
 FAULTS_S = 600.0
-"""...and at most this time."""
+"""The faults must span at most this time."""
 FAULTY_SHARE = 3
 """At most one in this many living nodes may pause itself."""
 PAUSES_CACHED_MAX = 4096
@@ -230,7 +230,7 @@ def pause_of(member: Member) -> Pause | None:
     return _decoded(member.metadata.get(PAUSE_KEY, b""))
 
 
-@functools.lru_cache(PAUSES_CACHED_MAX)  # they are read all the time
+@functools.lru_cache(PAUSES_CACHED_MAX)  # pauses are read all the time
 def _decoded(value: bytes) -> Pause | None:
     try:
         return decode(value, Pause) if value else None

@@ -1,4 +1,4 @@
-"""What a node tells another one whose pages somebody looks at; `lookout.py` asks.
+"""What a node reports for the pages of another node; `lookout.py` asks for it.
 
 Activity and log travel as the messages of REST, whose fields have names and defaults.
 """
@@ -42,7 +42,7 @@ class Outlook(Message, frozen=True, array_like=True):
 
     Attributes:
         living: The ids of the living members that are not ephemeral.
-        epoch: Of its layout.
+        epoch: The epoch of its layout.
     """
 
     living: tuple[str, ...] = ()
@@ -68,7 +68,7 @@ class Reports:
         self._outlook = outlook
         self._sampler = Sampler(usage.snapshot, machine.wall_time)
         self._marks: tuple[Usage, ...] = ()
-        """Of the latest requests, CPU_SPAN_S apart."""
+        """The usage at the latest requests, at least CPU_SPAN_S apart."""
         self.run = self._sampler.run
         peers.serve(ACTIVITY, self._on_activity)
         peers.serve(LOG, self._on_log)
@@ -111,7 +111,7 @@ class Reports:
         return msgpack.encode(activity)
 
     def _cpus_used(self, usage: Usage) -> float:
-        """Since the latest earlier measurement that is old enough, if there is one."""
+        """The cores in use since the latest measurement that is old enough, if there is one."""
         known = sorted((self._sampler.latest, *self._marks), key=lambda one: -one.at)
         before = next((one for one in known if one.at <= usage.at - CPU_SPAN_S), known[-1])
         if before is known[0] or not self._marks:
@@ -131,7 +131,7 @@ class Reports:
 
 
 def _line_view(line: LogLine) -> LogLineView:
-    """A message may quote the name of a file that is not UTF-8."""
+    """A log line for REST, made valid UTF-8: it may quote a file name that is not."""
     message, traceback = (
         text.encode(errors="backslashreplace").decode() for text in (line.message, line.traceback)
     )

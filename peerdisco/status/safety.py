@@ -71,7 +71,7 @@ def stuck(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def unavailable_groups(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
-    """These groups, and the layout's, even if no living node can report it."""
+    """The groups without a majority, the layout's included even if no living node reports it."""
     groups, alive = stuck(living), [member.id for member in living]
     votes = sum(voter in alive for voter in layout.voters)
     is_lost = bool(layout.voters) and votes <= len(layout.voters) // 2

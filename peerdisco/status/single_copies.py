@@ -16,9 +16,9 @@ from peerdisco_gossip import Member, Membership
 
 KEY = "single"
 NAMES_MAX = 4
-"""One more than a verdict shows, so that it can say that there are others."""
+"""Tags that a node announces: one more than a verdict shows, so it can say there are more."""
 NAME_CHARACTERS_MAX = 100
-"""Gossip carries half a kilobyte at most."""
+"""Longer names are cut, since a gossip value has half a kilobyte at most."""
 INTERVAL_S = 2.0
 REFRESH_EVERY = 15
 """Intervals between reads of the announced tags: this node may have missed a change."""

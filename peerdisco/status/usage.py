@@ -21,19 +21,19 @@ class Usage(Message, frozen=True, array_like=True):
     """What a node does now, and has done since it started. Counters never fall while it runs.
 
     Attributes:
-        at: When this was measured, in seconds since the epoch; likewise `started_at`.
+        at: When this was measured. This and `started_at` are seconds since the epoch.
         attempts_succeeded: Counter, like the two kinds of failures: a permanent one is an error of
             the user's code that is not retried.
         read_bytes: Counter of `Totals`, like `shuffled_bytes` and `result_bytes`.
         stored_bytes: Counter of the copies of blobs that were written here.
-        jobs_active: Those that this node coordinates.
+        jobs_active: The unfinished jobs that this node coordinates.
         jobs_ready: Counter of jobs that ended under its coordinator, like `jobs_dead` and
             `jobs_killed`.
         elections_won: Counter, without the first election of each Raft group.
         repair_blobs: Copies that it has yet to send; `repair_bytes` are theirs.
         repaired_bytes: Counter of the copies that it has sent.
         corrupt_blobs: Copies that it has set aside, and has no good one for.
-        node_cpu_s: As in `MachineUsage`, like all that follow up to `loop_lag_s`.
+        node_cpu_s: The daemon's CPU time. `MachineUsage` defines the fields up to `loop_lag_s`.
         slots_busy_s: Counter of the seconds for which each slot was taken.
     """
 
@@ -75,10 +75,10 @@ class CoordinatedJobs(Protocol):
     """The jobs that this node coordinates."""
 
     ended: Counter[str]
-    """How many have ended in each phase."""
+    """How many jobs have ended in each phase."""
 
     def active(self) -> list[str]:
-        """The names of the unfinished ones."""
+        """The names of the unfinished jobs."""
 
 
 class UsageReader:

@@ -56,7 +56,7 @@ keep_importable(
 )
 
 _MODULES = {"make_app": "app", "serving": "app", "Logins": "logins"}
-"""The other names are in `http.security`."""
+"""The module of each public name that is not in `http.security`."""
 
 if not TYPE_CHECKING:  # so that a type checker finds wrong names
 

@@ -240,6 +240,6 @@ async def _error_response(
     )
     if wants_page and may_read:
         return await frame.problem(request, error)
-    if wants_page and isinstance(error, Unavailable):  # its session cannot be confirmed
+    if wants_page and isinstance(error, Unavailable):  # the browser's session cannot be confirmed
         return await frame.login(request, error)
     return problem_response(error, in_browser="Sec-Fetch-Mode" in request.headers)

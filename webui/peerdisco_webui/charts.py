@@ -10,9 +10,9 @@ from peerdisco_common.rest.activity import History, Point
 from peerdisco_common.units import size
 
 HEIGHT = 100
-"""Of the picture; its width is the number of steps."""
+"""The height of a chart; its width is the number of steps."""
 WINDOWS_MIN = (5, 15, 30, 60)
-"""A chart spans the shortest of these that has all points."""
+"""The time spans of charts, in minutes. The shortest one that has all points is used."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Chart:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """`curves` has the field of a point, the label and the kind of each; `least` the lowest top."""
+    """How to draw a chart: the field, label and kind of each curve, and its lowest `top`."""
 
     title: str
     curves: tuple[tuple[str, str, str], ...]
@@ -85,7 +85,7 @@ _PLANS = (
 
 
 def charts(history: History) -> tuple[Chart, ...]:
-    """All five; none without points."""
+    """The five charts of a history; none if it has no points."""
     if not history.points:
         return ()
     age_min = (history.until - history.points[0].at + history.step_s) / 60
@@ -104,7 +104,7 @@ def _chart(
     curves = []
     for (_, label, kind), values in zip(plan.curves, series, strict=True):
         line, area = _paths(ends, [round(HEIGHT * (1 - value / top)) for value in values])
-        if kind == "failed" and not any(values):  # a red line would alarm
+        if kind == "failed" and not any(values):  # a red line at zero would look like trouble
             line = area = ""
         latest = plan.words(values[-1]) if ends[-1] >= steps - 1 else ""
         mean, peak = plan.words(sum(values) / len(values)), plan.words(max(values))
@@ -113,7 +113,7 @@ def _chart(
 
 
 def _paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
-    """Each value is level over its step, since it is the mean of that step."""
+    """The line and the area of a curve. Each value is a mean, so it is flat over its step."""
     runs: list[tuple[int, int, list[str]]] = []
     for index, (end, y) in enumerate(zip(ends, heights, strict=True)):
         if index == 0 or end != ends[index - 1] + 1:

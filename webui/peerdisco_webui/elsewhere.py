@@ -1,7 +1,7 @@
 """Where a browser can go on when the node that serves its page dies.
 
 A page lists a few nodes that the browser may reach, and `static/elsewhere.js` then asks each for
-`/healthz`. For that alone the page may connect to them, and they answer pages of members.
+`/healthz`. For that alone the page may connect to them, and they respond to pages of members.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _IN_POLICY = re.compile(r"https?://[A-Za-z0-9.-]+:\d+")
 
 
 class Offer(NamedTuple):
-    """Another node; `probe` is empty if a page cannot ask it."""
+    """A node that a page offers in place of its own; `probe` is empty if it cannot be checked."""
 
     name: str
     origin: str
@@ -34,7 +34,7 @@ class Offer(NamedTuple):
 
 
 def offers(request: web.Request, members: Sequence[MemberView]) -> list[Offer]:
-    """Living nodes, lasting ones first, without those on the loopback of another machine."""
+    """The living nodes that the browser can reach, permanent ones first."""
     me = next((member for member in members if member.me), None)
     if me is None:
         return []
@@ -71,7 +71,7 @@ class MemberOrigins:
         self._until = -math.inf
 
     def __call__(self, origin: str) -> bool:
-        """Anybody can ask, so the members are not listed each time."""
+        """Whether the origin is a member's. The list is cached, since anybody can ask."""
         now = asyncio.get_running_loop().time()
         if now >= self._until:
             self._origins = frozenset(one.url.lower() for one in self._members() if one.url)

@@ -1,6 +1,6 @@
 """The levels of a job's events, and the search among them. Pure.
 
-Events are Disco's lines of text, whose first word says how grave they are.
+Events are Disco's lines of text, whose first word says how severe they are.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ LEVELS = {
 """The levels that each value of `level` selects."""
 
 PRINTED = "MSG:"
-"""Begins what a task has printed."""
+"""The prefix of the events that hold a task's printed output."""
 
 _WORDS = {
     "ERROR": "error",
@@ -38,7 +38,7 @@ def level_of(event: EventView) -> str:
 
 @dataclass(frozen=True, slots=True)
 class EventFilter:
-    """A part of the text in any case, the name of a node, and a level; empty selects all."""
+    """Selects events by a text in any case, a node and a level; an empty one selects all."""
 
     text: str = ""
     node: str = ""

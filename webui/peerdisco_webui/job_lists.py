@@ -27,7 +27,7 @@ SHOWN_MAX = 12
 NEWEST_TIMEOUT_S = 0.15
 """How long the front page waits before it shows the previous list."""
 OUTDATED_S = 3.0
-"""The age from which that is marked."""
+"""The age from which the previous list is marked as outdated."""
 
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8
@@ -44,7 +44,7 @@ class StageLoader:
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
-        """The same jobs in the same order; one that does not respond in time is unchanged."""
+        """The jobs with their stages, in order; a job that responds too late gets none."""
         filled = list(jobs)
 
         async def fill(place: int, job: JobSummary) -> None:

@@ -1,4 +1,4 @@
-"""Members at a glance: their order, their trouble in a word, and their slots as paths. Pure."""
+"""The tiles of the cluster page: their order, a word for any trouble, and the slots. Pure."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from urllib.parse import quote
 from peerdisco_common.rest.messages import MemberState, MemberView
 
 WIDTH = 120
-"""Of the picture of a node's slots."""
+"""The width of the picture of a node's slots."""
 SQUARES_MAX = 16
-"""More slots are one bar."""
+"""A node with more slots than this shows one bar instead of a square for each."""
 LABEL_MAX = 12
 """A longer name is shown without its domain."""
 CACHED_MAX = 1024
@@ -54,7 +54,7 @@ class Tile(NamedTuple):
 
 
 def tiles(members: Iterable[MemberView]) -> list[Tile]:
-    """Those in trouble first, else by name: `node9` before `node10`."""
+    """The members' tiles: nodes in trouble first, then by name, `node9` before `node10`."""
     return sorted(map(tile, members), key=lambda one: (one.trouble.rank, _natural(one.member.name)))
 
 

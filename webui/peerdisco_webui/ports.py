@@ -62,7 +62,7 @@ class Activity(Protocol):
         """What a member does now."""
 
     async def log(self, member: MemberView, wait_s: float) -> NodeLog | str:
-        """Its latest lines, or why there are none."""
+        """A member's latest log lines, or why there are none."""
 
     async def history(self, node: str, wait_s: float) -> History:
         """The last hour of the node with this id, or of all; the same object until it changes."""
@@ -93,20 +93,20 @@ class Jobs(Protocol):
         """The current status of the job."""
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
-        """Those of which another job can take over tasks."""
+        """The stages with finished tasks that a job with `resume` can reuse."""
 
     async def events(self, name: str, *, after: int, limit: int) -> Sequence[EventView]:
         """The events of a job with a number above `after`, oldest first."""
 
 
 class JobDetails(Protocol):
-    """What people ask of a job beyond its status."""
+    """The errors, inputs and options of jobs."""
 
     async def errors(self, job: JobView) -> ErrorGroups:
-        """Its errors, grouped by traceback."""
+        """A job's errors, grouped by traceback."""
 
     async def description(self, job: JobView, *, first: int, limit: int) -> JobDescription:
-        """Its options, and its inputs from number `first` on."""
+        """A job's options, and its inputs from number `first` on."""
 
 
 class Tasks(Protocol):
@@ -152,7 +152,7 @@ class Tags(Protocol):
 
 
 class Space(Protocol):
-    """What fills the disks."""
+    """The sizes of tags, and the retention of jobs."""
 
     async def tree(
         self,
@@ -209,7 +209,7 @@ class Tokens(Protocol):
     """The tokens of the cluster."""
 
     async def tokens(self) -> TokenPage:
-        """The valid ones, without their secrets."""
+        """The valid tokens, without their secrets."""
 
 
 class Views(Protocol):
@@ -221,7 +221,7 @@ class Views(Protocol):
 
     @property
     def activity(self) -> Activity:
-        """What they do and did."""
+        """The activity and history of the nodes."""
 
     @property
     def jobs(self) -> Jobs:
@@ -229,7 +229,7 @@ class Views(Protocol):
 
     @property
     def job_details(self) -> JobDetails:
-        """Their errors, inputs and options."""
+        """The errors, inputs and options of jobs."""
 
     @property
     def tasks(self) -> Tasks:

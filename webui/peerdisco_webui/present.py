@@ -1,4 +1,4 @@
-"""Human-readable sizes, durations, times and progress bars. Pure; used by the templates."""
+"""Progress bars, symbols and short phrases about jobs, for the templates. Pure."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def lasted(job: JobSummary, now: float) -> str:
 def time_left(job: JobSummary, now: float) -> str:
     """`about 3 min left`, and `in map` if other stages follow, whose time is unknown.
 
-    It is empty if nothing honest can be said.
+    It is empty without a current estimate.
     """
     undone = (stage for stage in job.stages if stage.done < stage.total or stage.ends_at)
     stage = next(undone, None)
@@ -192,12 +192,12 @@ def skew(task: SlowTaskView) -> str:
 
 
 def task_state(task: TaskView, job: JobSummary) -> str:
-    """The state of a task for people."""
+    """The word that pages show for a task's state."""
     if task.state is TaskState.DONE:
         if task.made_by:
             return "reused"
         ends = {attempt.state for attempt in task.history}
-        has_failed = AttemptState.FAILED in ends and AttemptState.DONE not in ends  # so: skipped
+        has_failed = AttemptState.FAILED in ends and AttemptState.DONE not in ends  # it was skipped
         return "failed" if has_failed else "done"
     is_left = job.state.is_final and task.state is not TaskState.FAILED
     return "unfinished" if is_left else task.state.value

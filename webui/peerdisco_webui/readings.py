@@ -23,7 +23,7 @@ T = TypeVar("T")
 KEPT_MAX = 64
 WAIT_S = 0.2
 POLLED_REST, ASKED_REST = 200, 20
-"""A reading lasts for this multiple of its duration: for open tabs, and if it `is_count`."""
+"""A reading stays fresh for this multiple of its duration: when polled, and if `is_count`."""
 REST_S_MAX, COUNT_REST_S_MAX = 15.0, 3600.0
 
 log = logging.getLogger(__name__)
@@ -71,9 +71,9 @@ class Readings:
 
         Args:
             key: Says what is read.
-            read: Has its own timeout.
-            is_polled: Whether an open tab asks by itself. A person gets a new reading.
-            is_count: Whether it takes longer the more is stored. Then not even a person does.
+            read: Reads the value, with a timeout of its own.
+            is_polled: Whether an open tab is refreshing. Otherwise a new reading begins at once.
+            is_count: Whether it is slower the more is stored. Then even a visit reuses a reading.
             wait_s: None waits for the end.
             lasts_s: How long a value lasts, if that does not follow from its duration.
         """
@@ -102,7 +102,7 @@ async def _renew(slot: _Slot, read: Callable[[], Awaitable[object]]) -> None:
         value = await read()
     except ApiError as error:
         problem = error
-    except Exception as error:  # it must not end the service
+    except Exception as error:  # a failed read must not end the service
         if not isinstance(error, OSError):
             log.exception("reading_failed")
         problem = Unavailable(str(error) or "too few nodes respond")

@@ -22,7 +22,7 @@ class Box:
     """A stage, and the arrow that leaves it.
 
     Attributes:
-        number: None for one that samples keys, and has no page.
+        number: The stage's number; None for a stage that samples keys, which has no page.
         state: In a word or two.
     """
 
@@ -41,7 +41,7 @@ class Picture:
 
 
 def picture_of(job: JobView) -> Picture | None:
-    """None while the job has no stages."""
+    """The picture of a job's stages; None while it has none."""
     if not job.stages:
         return None
     boxes = [Box(one, None, _state(job, one), Flow("", ())) for one in job.sampling]

@@ -63,7 +63,7 @@ def is_folder(prefix: str, name: str) -> bool:
 
 
 def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) -> dict[str, bool]:
-    """For the rows of which more is known than the count says: whether they exist."""
+    """Whether each row exists, for the rows about which more is known than the count says."""
     prefix = tree.prefix
 
     def changes(*, are_newer: bool) -> Iterable[tuple[str, bool]]:

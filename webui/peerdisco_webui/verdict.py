@@ -41,7 +41,7 @@ def judge(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict:
 
 
 def _caution(name: str, members: Sequence[MemberView]) -> str:
-    """From one side, a split network looks like the death of the other side."""
+    """A warning if this node sees no majority: a split network looks like dead nodes."""
     states = [member.state for member in members if member.state is not MemberState.LEFT]
     alive = states.count(MemberState.ALIVE)
     if 2 * alive > len(states) or not states:
@@ -142,7 +142,7 @@ def _stuck(count: str, groups: Sequence[str]) -> Verdict:
 
 
 def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
-    """Nodes are missing that alone store the latest state of some tags."""
+    """The verdict while nodes are missing that alone have the latest state of some tags."""
     return Verdict(
         level=Level.DANGER,
         headline=f"{count}; some tags are unavailable without {few(awaited)}",
@@ -153,7 +153,7 @@ def _incomplete(count: str, awaited: Sequence[str]) -> Verdict:
 
 
 def _unsettled(count: str, lacks: Sequence[Lack]) -> Verdict:
-    """There are enough nodes, but some data still has to be copied."""
+    """The verdict while there are enough nodes, but some data still has to be copied."""
     return Verdict(
         level=Level.WARNING,
         headline=f"{count}; cannot lose a node yet: {_describe(lacks[:1])}",

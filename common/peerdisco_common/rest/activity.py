@@ -9,7 +9,7 @@ class RunningTask(View, frozen=True, kw_only=True):
     """An attempt that runs on a node.
 
     Attributes:
-        stage: Its number, from 0.
+        stage: The number of its stage, from 0.
         gpus: The numbers of the devices that it has.
     """
 
@@ -28,7 +28,7 @@ class EnvironmentView(View, frozen=True, kw_only=True):
     """An environment that a job has brought, and that is warm or being prepared.
 
     Attributes:
-        name: Of its folder; it begins with the version of Python.
+        name: The name of its folder, which begins with the version of Python.
     """
 
     name: str
@@ -40,10 +40,11 @@ class NodeActivity(View, frozen=True, kw_only=True):
     """What a node says about itself.
 
     Attributes:
-        cpus_used: By the daemon and its tasks, over the last seconds.
-        cpus: Of the whole machine, like `memory_bytes` and `memory_available_bytes`.
+        cpus_used: Cores that the daemon and its tasks have used over the last seconds.
+        cpus: The whole machine's cores; `memory_bytes` and `memory_available_bytes` are its, too.
         memory_used_bytes: The resident memory of the daemon and its tasks.
-        tasks_done: Attempts since its start, like `tasks_failed`.
+        tasks_done: Attempts that succeeded since the node's start; `tasks_failed` counts the
+            others.
         tasks: The oldest that run now; `tasks_running` counts all.
         jobs: Some of the unfinished jobs that it coordinates; `jobs_active` counts all.
     """
@@ -97,8 +98,8 @@ class Point(View, frozen=True, kw_only=True):
     Attributes:
         nodes: How many have a sample of this step.
         slots_busy: The mean over the step, like `cpus_used`.
-        tasks_done: Attempts a second, like `tasks_failed`.
-        read_bytes: Input of the attempts that ended, a second; `written_bytes` is their output.
+        tasks_done: Attempts that succeeded per second; `tasks_failed` counts the others.
+        read_bytes: Input per second of the attempts that ended; `written_bytes` is their output.
         memory_bytes: Resident memory of daemons and tasks.
     """
 
@@ -135,8 +136,8 @@ class ClusterEvent(View, frozen=True, kw_only=True):
     Attributes:
         number: Grows with each event of the responding node.
         kind: One word for programs; `peerdisco/api/README.md` lists them.
-        text: For people; it continues the name of the node, if there is one.
-        node: Its id; empty if the event is not about one node, like `name`.
+        text: The words to display after the name of the node, if there is one.
+        node: The node's id; this and `name` are empty if the event is not about one node.
         level: None if it is neither good nor bad.
     """
 
@@ -161,7 +162,7 @@ class Disagreement(View, frozen=True, kw_only=True):
     Attributes:
         lacks: Living nodes that it takes for dead, or does not know.
         adds: Nodes that live only in its view.
-        epoch: Its layout, if that is another one.
+        epoch: The epoch of its layout, if that differs from ours.
     """
 
     name: str
@@ -174,8 +175,8 @@ class Agreement(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/cluster/agreement`: the views of a few other nodes.
 
     Attributes:
-        agree: Those that see the same living nodes and the same layout.
-        undecided: Those that differ only since a moment, or have not said what they see.
+        agree: The nodes that see the same living nodes and the same layout.
+        undecided: The nodes that have only just begun to differ, or have not responded.
     """
 
     agree: tuple[str, ...] = ()

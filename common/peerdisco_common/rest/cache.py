@@ -8,7 +8,7 @@ from peerdisco_common.rest.messages import View
 
 
 class KeptFor(enum.StrEnum):
-    """The option of a later job that takes the outputs."""
+    """The job option that reuses stored outputs: `cache` or `resume`."""
 
     CACHE = "cache"
     RESUME = "resume"
@@ -18,8 +18,8 @@ class CachedStage(View, frozen=True, kw_only=True):
     """The stored outputs of one stage, with one entry for each task.
 
     Attributes:
-        jobs: The plain names of those that share a cache; the full name of one that has failed.
-        bytes: Of the outputs, without replicas.
+        jobs: The plain name of the jobs that share a cache, or the full name of a failed job.
+        bytes: The size of the outputs, without replicas.
         used_at: The last use of any entry.
         expires_at: When the last entry expires, unless it is used again.
         error: Why the entries cannot be read; the figures are 0 then.

@@ -23,7 +23,7 @@ class DeployStep(View, frozen=True, kw_only=True):
     Attributes:
         step: `connect`, `install`, `start`, `join`; of a removal `connect`, `drain`, `remove`.
         detail: What is happening, or what has failed and what to do; may have several lines.
-        fingerprint: With `unknown-key`, that of the host's key, as `ssh-keygen -l` prints it.
+        fingerprint: With `unknown-key`, the host key's fingerprint, as `ssh-keygen -l` prints it.
         node: The id of the host's node, once it is known.
     """
 
@@ -39,9 +39,9 @@ class Deployment(View, frozen=True, kw_only=True):
     """The installation of a node on one host, by the responding node.
 
     Attributes:
-        steps: The latest state of those that have begun, in order.
-        error: With `failed`, why.
-        fingerprint: With `unknown-key`, the one to confirm.
+        steps: The latest state of each step that has begun, in order.
+        error: With `failed`, the reason.
+        fingerprint: With `unknown-key`, the fingerprint to confirm.
         node: The id of the new member, once it runs.
     """
 
@@ -60,7 +60,7 @@ class DeploymentList(View, frozen=True, kw_only=True):
 
     Attributes:
         available: Whether this node deploys to other machines.
-        patterns: The hosts to which it does.
+        patterns: The patterns of the hosts to which it may deploy.
         setup: How to make it available, if it is not.
         deployments: The latest ones since the node's start, newest first.
     """
@@ -91,10 +91,10 @@ class JoinLines(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/join-lines`: how to add a machine by hand.
 
     Attributes:
-        lines: For a shell there; they install the responding node's build, and join.
+        lines: Shell commands for that machine: they install the responding node's build, and join.
         fetches: Whether they fetch the installer; else it must be copied there first.
         token: The new join token in them, with which `GET /api/v1/installer` works too.
-        id: Of that token.
+        id: The id of that token.
     """
 
     lines: str

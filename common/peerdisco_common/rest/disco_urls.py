@@ -69,7 +69,7 @@ def disco_tag_url(host: str, tag: TagView) -> str:
 
 
 def blob_of(url: str) -> str | None:
-    """The blob's own URL, if this is one of Disco's."""
+    """The `blob:` URL for one of Disco's URLs of a blob; None for any other URL."""
     alias = ALIAS.fullmatch(url)
     return blob_url(alias["blob"]) if alias is not None else None
 
@@ -86,7 +86,7 @@ def as_disco(tag: TagView) -> dict[str, object]:
 
 
 def tag_id(tag: TagView) -> str:
-    """Changes with every change of the tag, and with nothing else."""
+    """Disco's id of a tag's version: it changes with every change of the tag, and only then."""
     seconds = int(tag.modified)
     return f"{tag.name}${seconds // 10**6:x}-{seconds % 10**6:x}-{tag.version:x}"
 

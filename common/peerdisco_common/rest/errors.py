@@ -116,7 +116,7 @@ class Unsatisfiable(ApiError):
 
 
 class NotConvertible(ApiError):
-    """What is stored cannot be shown or written as it was asked for; retrying will not help."""
+    """Stored data cannot be converted to the requested format; retrying will not help."""
 
     status = 422
     title = "Cannot be converted"

@@ -8,15 +8,15 @@ from peerdisco_common.rest.messages import View
 
 
 class PreviewKind(enum.StrEnum):
-    """What a preview has."""
+    """The kind of content in a preview."""
 
     TABLE = "table"
     TEXT = "text"
     IMAGE = "image"
     NONE = "none"
-    """Its message says why."""
+    """There is no preview; `Preview.message` says why."""
     PENDING = "pending"
-    """It is being made: ask again."""
+    """The preview is still being made: ask again."""
 
 
 class Preview(View, frozen=True, kw_only=True):
@@ -51,24 +51,24 @@ class FileKind(enum.StrEnum):
     """How a file is stored."""
 
     FILE = "file"
-    """Pushed, and unchanged."""
+    """A file that was pushed whole and unchanged."""
     LINES = "lines"
     RECORDS = "records"
     BLOB = "blob"
-    """Without a name, or from one of Disco's clients: its content says what it is."""
+    """A blob without a name, or from a Disco client: only its content shows what it is."""
     LINK = "link"
-    """Another tag, or a URL outside the cluster. It has no download."""
+    """A link to another tag, or to a URL outside the cluster. It has no download."""
 
 
 class FileView(View, frozen=True, kw_only=True):
     """A file of a tag.
 
     Attributes:
-        id: For its routes. It stays the same while the tag has the file.
+        id: Names the file in routes. It stays the same while the tag has the file.
         name: For display: its name, or else its URL.
-        url: That of its first entry, without credentials.
+        url: The URL of its first entry, without credentials.
         entries: How many entries of the tag it consists of.
-        stored_bytes: Of one copy, as it is compressed; -1 if that is unknown.
+        stored_bytes: The compressed size of one copy; -1 if that is unknown.
     """
 
     id: str
@@ -98,10 +98,10 @@ class TagCopies(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/tags/{name}/copies`, counted now. Links are not followed.
 
     Attributes:
-        wanted: Of each blob.
+        wanted: The number of copies that each blob should have.
         blobs: How many were counted, the newest first.
-        has_more: Whether the tag has further ones.
-        fewest: The copies of the rarest, on nodes that respond; caches do not count.
+        has_more: Whether the tag has more blobs than were counted.
+        fewest: The lowest number of copies of any blob, on responding nodes and without caches.
         lacking: How many blobs have fewer than are wanted.
         silent: Nodes that seem alive and did not respond, so that there may be more copies.
     """

@@ -89,7 +89,7 @@ class StoredFile:
 
     @property
     def content_name(self) -> str:
-        """A name for its content: chunks hold what a compressed file contained."""
+        """The name of the file's content: for chunks, without the suffix of a compression."""
         if self.name is None or self.name.part is None:
             return self.name.name if self.name else ""
         return f"{self.name.part}{_COMPRESSION.sub('', self.name.name)}"
@@ -141,7 +141,7 @@ def _stored_file(name: FileName | None, entries: Sequence[Sequence[str]]) -> Sto
 
 
 def file_name(entry: Sequence[str]) -> FileName | None:
-    """The file that an entry of a tag names, if it does."""
+    """The name of the file that an entry of a tag holds; None if the entry has no name."""
     alias = next(filter(None, map(ALIAS.fullmatch, entry)), None)
     if alias is None:
         return None

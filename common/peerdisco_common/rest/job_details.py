@@ -19,7 +19,7 @@ class ErrorExample(View, frozen=True, kw_only=True):
     """One error of a group.
 
     Attributes:
-        number: Of the task, or of the item.
+        number: The number of the task or the item.
         input: What was being read, when known.
         record: Number of the record in that input, from 0; -1 when unknown.
     """
@@ -35,8 +35,8 @@ class ErrorGroupView(View, frozen=True, kw_only=True):
     """Errors of one type that were raised at one place.
 
     Attributes:
-        message: That of the first one.
-        traceback: The end of the first one's; may be empty.
+        message: The message of the group's first error.
+        traceback: The end of the first error's traceback; may be empty.
         stage: Empty in the group of all other errors.
         nodes: Up to 20 names, each with its count, the highest first.
         examples: The first ten tasks or items.
@@ -68,10 +68,10 @@ class InputView(View, frozen=True, kw_only=True):
     """An input as it was submitted: a tag counts as one.
 
     Attributes:
-        url: Of its first replica, without login and query, and cut if it is long. Empty for a blob
-            of a job that reads protected tags.
+        url: The URL of its first replica, without login and query, and cut if it is long. Empty for
+            a blob of a job that reads protected tags.
         origin: What the client called it, such as a file that it has uploaded.
-        name: Its name in `Job.run(inputs=...)`.
+        name: The key of the input in `Job.run(inputs=...)`.
     """
 
     url: str
@@ -81,7 +81,7 @@ class InputView(View, frozen=True, kw_only=True):
 
 
 class OptionView(View, frozen=True, kw_only=True):
-    """An option, mostly by its name in `Job.run`, with its value for people."""
+    """An option of a job, mostly by its name in `Job.run`, with its value as display text."""
 
     name: str
     value: str
@@ -93,7 +93,7 @@ class JobDescription(View, frozen=True, kw_only=True):
     Attributes:
         total: How many inputs it has.
         next: Pass as `first` for the next page of inputs; -1 at the end.
-        options: Those that the cluster knows; none if the job was never received completely.
+        options: The options that the cluster knows; none if it never got the whole job.
         output: The tag or the folder that it writes.
     """
 

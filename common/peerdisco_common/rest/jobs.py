@@ -22,7 +22,7 @@ class JobState(enum.StrEnum):
 
 
 class Outcome(enum.StrEnum):
-    """The state of a job for people, which tells the two kinds of dead jobs apart."""
+    """The state of a job, in which a dead job is either failed or killed."""
 
     ACTIVE = "active"
     READY = "ready"
@@ -50,11 +50,11 @@ class StageView(View, frozen=True, kw_only=True):
         waiting: Tasks that wait for a free slot.
         pending: Tasks whose inputs are not there yet.
         failed: Attempts of this stage that failed; not a number of tasks.
-        reused: Those of the done tasks that were taken over from a resumed job or the cache.
-        failed_tasks: Those of the pending tasks of an ended job that have failed.
-        skipped: Those of the done tasks that have failed, as `max_failed_inputs` allows.
-        records_in: What the done tasks have read; likewise the next three. 0 if it is unknown.
-        ends_at: When the stage should be done at its pace so far; 0 if that cannot be told.
+        reused: How many of the done tasks were taken from a resumed job or the cache.
+        failed_tasks: How many of the pending tasks of an ended job have failed.
+        skipped: How many of the done tasks have failed, as `max_failed_inputs` allows.
+        records_in: Records that the done tasks have read. This and the next three are 0 if unknown.
+        ends_at: When the stage should be done at its pace so far; 0 without an estimate.
         estimate_expires_at: If no task has ended by then, `ends_at` is void.
     """
 
@@ -135,7 +135,7 @@ class JobSummary(View, frozen=True, kw_only=True):
     """A job in a list.
 
     Attributes:
-        submitted_at: By the client's clock.
+        submitted_at: When it was submitted, by the client's clock.
         finished_at: 0 while it runs.
         coordinator: Name of the node that coordinates it; empty if there is none at the moment.
         tasks: Tasks of the stages that have begun.
@@ -148,7 +148,7 @@ class JobSummary(View, frozen=True, kw_only=True):
         reason: The beginning of the error of a job that has failed.
         bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
             functions and its record. -1 if that is unknown, or not counted yet.
-        function: The name of a map's function, or of that of an Executor's first call.
+        function: The name of a map's function, or of the function of an Executor's first call.
         commands_failed: Items of `peerdisco map` that have exited with a code other than 0. They
             have a result, and so are not among `items_failed`.
     """
@@ -179,22 +179,23 @@ class JobView(JobSummary, frozen=True, kw_only=True):
         version: Grows with every change; the `since` of the next long poll.
         voters: Names of the nodes that keep its state.
         term: The Raft term, which grows with each election of a coordinator.
-        attempts: The running ones.
+        attempts: The attempts that are running.
         results: Replica lists of the result URLs, once the job is ready.
         side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
             last counts.
-        forecasts: Those of its events that warn of its size.
-        warnings: Those that warn that its results may be wrong or lost, that it may wait long, or
-            that outputs are not cached or not reused.
+        forecasts: The events that warn of the job's size.
+        warnings: The events that warn that its results may be wrong or lost, that it may wait long,
+            or that outputs are not cached or not reused.
         sampling: The stages that find the ranges of keys for a total order, until they have.
-        ranges: Then the URL of these.
+        ranges: The URL of those ranges, once they are found.
         wire: The wire version of the nodes that run it; 0 if it is below 3 and unknown.
         resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
             has left none.
         resumes: The job whose finished tasks it takes over.
         cache_changes: Sentences on what has changed in its cache keys since the last job of its
             name; null without a cache.
-        preparing: While no task runs, the latest word of a node that builds its environment.
+        preparing: While no task runs, the latest progress line of a node that builds the job's
+            environment.
     """
 
     version: int = 0
@@ -245,11 +246,11 @@ class NewItems(View, frozen=True, kw_only=True):
 
 
 class DoneBatch(View, frozen=True, kw_only=True):
-    """Items that are done, with the `url` of their results; or one whose worker was lost.
+    """A batch of finished items with the `url` of their results, or an item that was lost.
 
     Attributes:
         work_s: How long they took, without loading.
-        size: Of the blob.
+        size: The size of the blob with the results.
         failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
     """
 
@@ -263,7 +264,7 @@ class DoneBatch(View, frozen=True, kw_only=True):
 
 
 class Said(View, frozen=True, kw_only=True):
-    """A warning or a printed line of a call: the number and the text of that event."""
+    """A warning or a line that a call printed, with the number of that event in its job."""
 
     number: int
     text: str
@@ -277,7 +278,7 @@ class DoneBatches(View, frozen=True, kw_only=True):
         next: Pass as `after` for those that follow.
         error: Why the job failed, if it has.
         is_last: Whether the job has ended, and none follow.
-        warnings: Those of the job's events that clients always show.
+        warnings: The job's events that clients always show.
         said: With `said_after`, the warnings of calls after the event of that number; with
             `lines=1` also their printed lines.
         lacks_lines: Whether lines before these may have been dropped.
@@ -300,8 +301,8 @@ class JobPage(View, frozen=True, kw_only=True):
     Attributes:
         next: Pass as `after` for the next page; empty at the end.
         incomplete: Jobs may be missing, because not all nodes responded.
-        unsearched: With `state` or `owner`: the page ended early, perhaps empty, before so many
-            jobs that the node has yet to read. Follow `next`, or ask again in a moment.
+        unsearched: With `state` or `owner`: the page ended early, perhaps empty, and the node has
+            yet to read this number of jobs. Follow `next`, or ask again in a moment.
     """
 
     jobs: tuple[JobSummary, ...]
@@ -311,7 +312,7 @@ class JobPage(View, frozen=True, kw_only=True):
 
 
 class Submitted(View, frozen=True, kw_only=True):
-    """The response to `POST /api/v1/jobs`: the job is acknowledged and survives."""
+    """The response to `POST /api/v1/jobs`: the job is accepted and stored durably."""
 
     name: str
 

@@ -43,7 +43,7 @@ class MemberView(View, frozen=True, kw_only=True):
         address: Where its peers reach it, `host:port`.
         state: As the responding node sees it.
         http: Where clients reach its REST API, `host:port`; empty when unknown.
-        slots: How many tasks it may run at once; one with `cpus` takes so many.
+        slots: How many tasks it may run at once; a task with `cpus` takes one slot for each.
         free_bytes: Free space under its data directory.
         total_bytes: Size of that file system.
         storage: Whether the layout assigns data to it.
@@ -57,14 +57,14 @@ class MemberView(View, frozen=True, kw_only=True):
         memory_bytes: What tasks may reserve there; 0 if it is unknown.
         gpus: How many devices it has.
         gpus_taken: The share of each device that tasks have, from 0 to 1; empty if unknown.
-        python: Its own `major.minor`; empty when unknown, like the next.
+        python: The `major.minor` of its Python; this and `platform` are empty when unknown.
         platform: Decides which wheels run there, such as `linux x86_64 glibc 2.36`.
         ephemeral: Whether it only runs tasks, and may vanish; it is not listed after that.
         drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
         removed: Whether it was removed from the layout, and still runs.
         since: When the responding node learned of its state; 0 if that was before it joined.
-        url: Of its pages, without a path; empty when unknown.
-        zone: Its failure domain; empty if it has none.
+        url: The URL of its pages, without a path; empty when unknown.
+        zone: The failure domain of the node; empty if it has none.
         build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
     """
 
@@ -150,11 +150,11 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         notices: Messages for the operator.
         single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
             `ddfs:durability`; no guarantee covers their data.
-        pythons: The different ones of the living nodes with slots, as in `MemberView`.
-        platforms: Likewise.
+        pythons: The different Python versions of the living nodes with slots.
+        platforms: The different platforms of those nodes.
         joining: Names of the living nodes that will store data soon.
         joining_s: How long that takes at most, if they can be reached.
-        build: That of the responding node, as in `MemberView`.
+        build: The hash of the responding node's code, as `peerdisco version` prints it.
     """
 
     cluster: str
@@ -196,7 +196,7 @@ class Verdict(View, frozen=True, kw_only=True):
         can_lose: How many more nodes may be lost without losing anything, except in the tags of
             `ClusterFacts.single_copies`.
         copies: The minimum number of copies of every file on responding nodes.
-        caution: Why other nodes may judge the other way round; empty with a majority in sight.
+        caution: A warning that the network may be split; empty if this node sees a majority.
     """
 
     level: Level
@@ -239,7 +239,7 @@ class ClientString(View, frozen=True, kw_only=True):
     `pdc1.<fingerprint>.<token>@host:port`, or without TLS, on loopback, `http://:<token>@host:port`.
 
     Attributes:
-        id: Of the token in the list; empty if there is none, and from earlier releases.
+        id: The token's id in the list; empty if there is none, and from earlier releases.
         notices: Warnings for its creator.
     """
 
@@ -281,7 +281,7 @@ class TagView(View, frozen=True, kw_only=True):
         version: Grows with every change; the response to a change has the version that it made.
         urls: Replica lists, newest first; empty in the response to a change of a long tag.
         stale: Whether only a minority responded, so that newer changes may exist.
-        owner: Its creator, as the client stated.
+        owner: The creator of the tag, as the client stated.
         modified: Time of the last change.
         read_protected: Whether reading it takes a token.
         write_protected: Whether changing it takes a token.
@@ -339,7 +339,7 @@ class Durability(enum.StrEnum):
 
 
 class TagTokenKind(enum.StrEnum):
-    """Which of a tag's two tokens."""
+    """Selects the read token or the write token of a tag."""
 
     READ = "read"
     WRITE = "write"
@@ -364,7 +364,7 @@ class TagPage(View, frozen=True, kw_only=True):
         names: In order.
         next: Pass as `after` for the next page; empty at the end.
         missing: How many of the 4096 partitions did not respond, so that names may be missing.
-        partitions: Their numbers, ascending.
+        partitions: The numbers of those partitions, ascending.
     """
 
     names: tuple[str, ...]
@@ -426,7 +426,7 @@ class Chunked(View, frozen=True, kw_only=True):
 
 
 PROTECTED_TAG = "peerdisco:protected-tag"
-"""The `type` of a problem that only a token of the tag solves."""
+"""The `type` of the problem that is returned when a request lacks a tag's token."""
 
 
 class Problem(View, frozen=True, kw_only=True):

@@ -48,8 +48,8 @@ class GroupMember(View, frozen=True, kw_only=True):
     Attributes:
         node: Name of its node.
         part: `voter`, `leaving voter`, `learner` or `none`.
-        role: Its Raft role, or `silent` if it does not respond.
-        term: The latest that it has seen.
+        role: The member's Raft role, or `silent` if it does not respond.
+        term: The latest term that it has seen.
         last: Newest entry of its log.
         commit: Newest entry that it knows to be committed.
         applied: Newest entry that its state machine has seen.

@@ -9,7 +9,7 @@ class SettingView(View, frozen=True, kw_only=True):
     """An option of a node, or one of its settings.
 
     Attributes:
-        name: Of the option, without dashes; or `set.` and the name of a `--set` setting.
+        name: An option's name without dashes, or `set.` and the name of a `--set` setting.
         value: At the start of the node; None if it is not set.
         default: None where the node decides.
         origin: The source of the value: a file, a variable, `command line` or `default`.

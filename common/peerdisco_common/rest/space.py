@@ -28,7 +28,7 @@ class TreeRow(View, frozen=True, kw_only=True):
 
 
 class TagChange(View, frozen=True, kw_only=True):
-    """A tag that was changed `age_s` ago, and whether it exists since."""
+    """A tag that was changed `age_s` seconds ago, and whether it exists after that change."""
 
     name: str
     exists: bool
@@ -42,10 +42,10 @@ class TreePage(View, frozen=True, kw_only=True):
         total: Rows on all pages.
         next: Pass as `first` for the next page; -1 at the end.
         tags: All tags that begin with the prefix.
-        bytes: Their size, each blob once.
-        unknown: Their blobs whose size no node that responded knows.
-        age_s: Since the count began that this page is from; null until the first has ended.
-        tags_read: By a count that is running; null if none is. Ask again to keep it going.
+        bytes: The size of those tags, each blob once.
+        unknown: How many of their blobs have a size that no responding node knows.
+        age_s: Seconds since the count behind this page began; null until one has ended.
+        tags_read: The progress of a running count, or null. Ask again to keep it going.
         problem: Why the latest count failed, so that this page is from an earlier one.
         changed: The latest changes below the prefix, oldest first, that were made through this
             node since the count began.
@@ -68,7 +68,7 @@ class RetentionPolicy(View, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """The request of `PUT /api/v1/retention`. A job is purged when it exceeds either limit.
 
     Attributes:
-        max_age_s: Since its end; null for no limit.
+        max_age_s: How long a job stays after its end; null for no limit.
         max_jobs: How many ended jobs stay; null for no limit.
     """
 
@@ -80,7 +80,7 @@ class RetentionView(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/retention`: the policy, and what the latest sweep did.
 
     Attributes:
-        swept_at: 0 if there was none since the policy was set.
+        swept_at: When the latest sweep ran; 0 if there was none since the policy was set.
         spared: Jobs that it kept because others need them.
         problem: Why it ended early; empty if it did not.
     """
@@ -100,6 +100,6 @@ class JobNames(View, frozen=True, kw_only=True):
 
 
 class NeededJobs(View, frozen=True, kw_only=True):
-    """Its response: for each of them that another job or a tag needs, the reason."""
+    """The response to `POST /api/v1/retention/needed`: why each needed job is needed."""
 
     reasons: dict[str, str]

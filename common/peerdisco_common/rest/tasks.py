@@ -34,7 +34,7 @@ class AttemptRecord(View, frozen=True, kw_only=True):
     """An attempt of a task.
 
     Attributes:
-        attempt: Its number within the job.
+        attempt: The number of the attempt within the job.
         finished_at: 0 while it runs.
         reason: Why it failed, was lost or was stopped.
         backup: Whether it is a second copy of a slow attempt.
@@ -53,16 +53,16 @@ class TaskView(View, frozen=True, kw_only=True):
     """A task of a job.
 
     Attributes:
-        task: Its number within the stage.
+        task: The number of the task within its stage.
         input: What it reads: the name or URL of its first input, or the tasks before it.
-        bytes_in: Their size, once it is done.
+        bytes_in: The size of its inputs, once it is done.
         node: Where it runs, or ran successfully.
         started_at: When that began; 0 before.
         finished_at: When that ended; 0 before.
         history: The latest attempts.
         results: URLs of its results (the first ten).
         outputs: Number of its outputs; those of all stages but the last stay on the node.
-        bytes_out: Their size.
+        bytes_out: The size of its outputs.
         labels: The first and last label that it reads, in a job with automatic partitions.
         made_by: If it was reused, the job that has made its outputs.
     """
@@ -133,7 +133,7 @@ class Quantiles(View, frozen=True, kw_only=True):
 
 
 class SpreadView(View, frozen=True, kw_only=True):
-    """The quantiles of so many tasks: those that are done, and were not reused."""
+    """Quantiles over the tasks of a stage that are done and were not reused."""
 
     tasks: int
     duration_s: Quantiles
@@ -151,7 +151,7 @@ class StageTimes(View, frozen=True, kw_only=True):
         median_bytes: The median size of their input.
         spread: Null before a task is done, and for jobs that ran on earlier releases.
         slow: The tasks that stand out most by their duration, at most five.
-        large: Those that do by the size of their input.
+        large: The tasks that stand out most by the size of their input.
     """
 
     name: str
@@ -172,7 +172,7 @@ class SpanView(View, frozen=True, kw_only=True):
         finished_at: When the last ended; 0 while it runs.
         stage: Stage of the first one's task.
         task: Number of that task.
-        state: Of several attempts, the worst.
+        state: The state of the attempt; the worst one, if there are several.
         failed: How many of them failed or were lost.
         reason: The reason of the first of these.
         backup: Whether a second copy of a slow attempt is among them.

@@ -51,7 +51,7 @@ class TokenView(View, frozen=True, kw_only=True):
 
 
 class TokenPage(View, frozen=True, kw_only=True):
-    """The response to `GET /api/v1/tokens`: those that are valid, the oldest first."""
+    """The response to `GET /api/v1/tokens`: the valid tokens, the oldest first."""
 
     tokens: tuple[TokenView, ...]
     notices: tuple[str, ...] = ()
@@ -64,7 +64,7 @@ class Revoke(View, frozen=True, kw_only=True):
 
 
 class Revoked(View, frozen=True, kw_only=True):
-    """The response to it.
+    """The response to `POST /api/v1/tokens/revoke`.
 
     Attributes:
         notices: What the revocation does not achieve.

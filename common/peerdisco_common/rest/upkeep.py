@@ -47,7 +47,7 @@ class CollectionView(View, frozen=True, kw_only=True):
     """The response to `GET` and `POST /api/v1/gc`: the newest garbage collection.
 
     Attributes:
-        generation: Its number; 0 when there was none.
+        generation: The number of the collection; 0 when there was none.
         held: Whether an operator has suspended garbage collection.
         phase: `begin`, `mark`, `sweep` or `done`.
         dry_run: Whether it changes nothing.
@@ -57,7 +57,7 @@ class CollectionView(View, frozen=True, kw_only=True):
         nodes: Nodes whose copies were examined.
         tallies: What became of the copies so far.
         failed: Why it was aborted, which never deletes anything by mistake.
-        sample: Of a dry run: some of the copies that a real run would delete.
+        sample: For a dry run, some of the copies that a real run would delete.
         began_at: When the latest real run began; 0 if there was none.
     """
 
@@ -82,14 +82,14 @@ class LayoutNode(View, frozen=True, kw_only=True):
     """A node as the layout sees it, with what it holds.
 
     Attributes:
-        zone: Its failure domain; empty if it is a zone of its own.
+        zone: The failure domain of the node; empty if it is a zone of its own.
         capacity: Units of space that it offers.
         state: `up`, `draining` or `gone`.
         alive: Whether it appears to be alive.
         partitions: For how many partitions it is a replica.
         blobs: Copies that it holds as a replica. This and the next three counts are -1 if it did
             not respond.
-        leaving_blobs: Of those, copies that still have to move to other nodes.
+        leaving_blobs: How many of these copies still have to move to other nodes.
         trash_bytes: Bytes marked for deletion.
         cache_bytes: Bytes of cached copies.
     """
@@ -258,7 +258,7 @@ class NodeStorage(View, frozen=True, kw_only=True):
         free_bytes: Free space of its file system.
         total_bytes: Size of that file system.
         blobs: Copies that it holds as a replica.
-        leaving_bytes: Of those, bytes that still have to move to other nodes.
+        leaving_bytes: The size of the copies that still have to move to other nodes.
         cache_bytes: Bytes of cached copies.
         trash_bytes: Bytes marked for deletion.
         repair: What it has to send to others.
@@ -343,7 +343,7 @@ class UsageView(View, frozen=True, kw_only=True):
     Attributes:
         owner: Empty for all owners.
         blobs: Distinct blobs that they name.
-        bytes: Their bytes, each blob once, without copies.
+        bytes: The size of those blobs, each once, without copies.
         unknown: Blobs whose size no node that responded knows.
     """
 
@@ -356,7 +356,7 @@ class UsageView(View, frozen=True, kw_only=True):
 
 
 class QuotaKind(enum.StrEnum):
-    """Whose tags a quota is about."""
+    """Whether a quota covers the tags of an owner or those with a prefix."""
 
     OWNER = "owner"
     PREFIX = "prefix"

@@ -106,7 +106,7 @@ class BlobStore:
         self._claimed: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
         self.stored_bytes = 0
-        """Of all copies that were written since the node started."""
+        """The size of all copies that were written since the node started."""
 
     async def clean(self) -> None:
         """Remove the unfinished files of a crash; call before anything else."""

@@ -115,7 +115,7 @@ class Blobs:
         owner: str = "",
         vital: bool = False,
     ) -> BlobInfo:
-        """Store bytes; as `put`."""
+        """Store bytes from memory, with the guarantees and errors of `put`."""
 
         async def whole() -> AsyncIterator[bytes]:
             yield data
@@ -148,7 +148,7 @@ class Blobs:
     async def _in_foreground(
         self, pieces: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
-        """The pieces. Repair yields only while a piece is being waited for."""
+        """Pass on the pieces. Repair yields only while a piece is being waited for."""
         async with aclosing(pieces):
             while True:
                 with self._traffic.foreground():
@@ -191,7 +191,7 @@ class Blobs:
         return await self._blob_store.path(blob)
 
     async def unverified_path(self, blob: str) -> str | None:
-        """As `local_path`, for a process that verifies the bytes itself: only the size is checked.
+        """The path of this node's copy, with only its size checked; the reader verifies it.
 
         If that process fails, `local_path` finds out whether the copy must be replaced.
         """

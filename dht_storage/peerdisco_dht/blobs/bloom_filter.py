@@ -12,7 +12,7 @@ from peerdisco_dht.blobs.identity import HASH_BYTES
 BITS_PER_ID = 16
 BITS_MIN = 1 << 12
 PROBES = struct.Struct("<4Q")
-"""Ids are hashes already: each quarter of one is a probe."""
+"""Bits that an id sets. Ids are hashes already, so each quarter of one picks a bit."""
 
 
 class BloomFilter:

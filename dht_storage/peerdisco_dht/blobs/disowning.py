@@ -25,12 +25,12 @@ from peerdisco_dht.site import Site
 
 DISOWN = Method("dht/blob/disown", Disown, Nothing)
 ENDED_MAX = 1000
-"""Owners whose pins are still released when they arrive late, and that a silent node is told."""
+"""Ended owners that are remembered, to release late pins and to notify silent nodes."""
 LATE_S = 2.0
 """Late pins are released after this time, so that the put that brings them can end as usual."""
 RETRY_S = 5.0
 RETRIES_MAX = 120
-"""After the last request that a node has missed. One of a release before 0.4.0 misses all."""
+"""Retries for a node that missed a request. A node before 0.4.0 misses all of them."""
 
 
 class Disowner:
@@ -46,14 +46,14 @@ class Disowner:
         self._blob_store = blob_store
         self._repair = repair
         self._ended: BoundedDict[str, bool] = BoundedDict(ENDED_MAX)
-        """For each: whether another release is due."""
+        """For each ended owner, whether another release is due."""
         self._missed: dict[NodeId, BoundedDict[str, None]] = {}
         self._retries: dict[NodeId, int] = {}
         blob_store.on_claimed(self._claimed)
         site.serve(DISOWN, self._serve)
 
     async def disown(self, owners: Sequence[str]) -> None:
-        """See `Blobs.disown`."""
+        """Release all pins of these owners on all nodes; `Blobs.disown` has the details."""
         site, request = self._site, Disown(tuple(owners))
         alive = list(dict.fromkeys([site.me, *site.members.alive()]))
         responses = await ask_all(alive, lambda node: site.call(node, DISOWN, request))
@@ -80,7 +80,7 @@ class Disowner:
         del self._missed[node], self._retries[node]
 
     async def _serve(self, _peer: NodeId, request: Disown) -> Nothing:
-        """The release goes on if the caller does not wait that long."""
+        """Release pins for a peer. The release goes on even if the peer stops waiting."""
         for owner in request.owners:
             self._ended.setdefault(owner, False)
         with suppress(Unavailable):

@@ -34,9 +34,9 @@ class Verdict(enum.StrEnum):
 
     KEEP = "keep"
     RESTORE = "revive"
-    """It is referenced again: restore it from the trash."""
+    """The blob is referenced again: restore it from the trash."""
     TRASH = "condemn"
-    """It is not referenced: move it to the trash."""
+    """The blob is not referenced: move it to the trash."""
     REMOVE = "remove"
     FORGET = "forget"
     """Delete the row of a copy that was released long ago."""
@@ -46,7 +46,7 @@ class Trashed(Message, frozen=True, array_like=True):
     """A garbage collection marked a copy for deletion; it stays readable in the trash.
 
     Attributes:
-        generation: Of the collection.
+        generation: The generation of that collection.
         at: Wall time of this node when that generation began here.
     """
 
@@ -144,7 +144,7 @@ class Stored(Message, frozen=True, array_like=True):
     """The response to Hold, Keep and Offer.
 
     Attributes:
-        pins: After merging.
+        pins: The pins of the copy, after merging.
         reason: Why it failed.
         replicas: For an existing copy: the requested number.
         arriving: For a missing copy: another node is sending it now.
@@ -160,7 +160,7 @@ class Stored(Message, frozen=True, array_like=True):
 
 
 class PinRequest(Message, frozen=True, array_like=True):
-    """These blobs are about to be referenced: pin the receiver's copies, with a fresh lease.
+    """Pin the receiver's copies with a fresh lease, before the blobs are referenced.
 
     Attributes:
         pin: The pin that each of them gets.
@@ -219,7 +219,7 @@ class Header(Message, frozen=True, array_like=True):
     Attributes:
         found: Whether chunks follow.
         size: Bytes of the whole blob.
-        hashes: Its chunk hashes.
+        hashes: The hashes of the blob's chunks.
     """
 
     found: bool
@@ -242,6 +242,6 @@ class Release(Message, frozen=True, array_like=True):
 
 
 class Disown(Message, frozen=True, array_like=True):
-    """These owners need none of their blobs, and never will again."""
+    """Release all pins of these owners, which will never need a blob again."""
 
     owners: tuple[str, ...]

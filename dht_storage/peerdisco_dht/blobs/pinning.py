@@ -183,7 +183,7 @@ class Pinner:
         return held
 
     async def _serve(self, _peer: NodeId, request: PinRequest) -> StoredItems:
-        """All at once, so that the changed rows share one commit."""
+        """Pin copies for a peer, all at once, so that the changed rows share one commit."""
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self._pin_one(blob, request.pin, read=request.read))

@@ -18,9 +18,9 @@ GONE_MAX = 64
 SHARED = "*"
 """The pin that stands for more owners than can be distinguished; never released."""
 TAG_OWNER = "@tags"
-"""Whose pins hold what tags name; only the garbage collection releases them."""
+"""The owner of the pins of tags' blobs; only the garbage collection releases them."""
 SEGMENT_OWNER = "tags"
-"""Whose pins hold the segments of tags."""
+"""The owner of the pins that hold the segments of tags."""
 
 
 class Pins(Message, frozen=True, array_like=True):
@@ -36,12 +36,12 @@ def pin(owner: str, number: str) -> str:
 
 
 def owner_of(pin: str) -> str:
-    """Whose pin it is."""
+    """The owner of a pin."""
     return pin.rpartition("/")[0]
 
 
 def owners_that_end(pins: Pins) -> list[str]:
-    """The owners of live pins, except those that hold data for everybody, whoever has that name."""
+    """The owners of live pins, except the shared one and those of tags, which never end."""
     owners = map(owner_of, pins.live)
     return [owner for owner in owners if owner not in ("", TAG_OWNER, SEGMENT_OWNER)]
 
@@ -65,7 +65,7 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
 
 
 def release(pins: Pins, owner: str) -> Pins:
-    """Without the pins of an owner."""
+    """The pins after those of an owner are released."""
     mine = [each for each in pins.live if each != SHARED and owner_of(each) == owner]
     live = tuple(each for each in pins.live if each not in mine)
     gone = sorted({*pins.gone, *mine})

@@ -237,7 +237,7 @@ class BlobReader:
 
 
 def _ended(pump: _Pump, ready: asyncio.Queue[_Pump]) -> None:
-    """Notify the reader of a pump that was stopped, perhaps with the whole storage."""
+    """Notify the reader that a pump was stopped, perhaps with the whole storage."""
     if pump.task is None or not pump.task.cancelled():
         return
     pump.error = ConnectionError("the storage is stopping")

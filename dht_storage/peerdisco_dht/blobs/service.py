@@ -106,7 +106,7 @@ class BlobService:
         return Sizes(tuple(_size(row) for row in rows))
 
     async def _hold(self, peer: NodeId, request: Holds) -> StoredItems:
-        """All at once, so that the changed rows share one commit."""
+        """Merge pins into copies, all at once, so that the changed rows share one commit."""
         async with asyncio.TaskGroup() as group:
             holds = request.items[:BATCH_MAX]
             tasks = [group.create_task(self._hold_one(peer, item)) for item in holds]

@@ -66,7 +66,7 @@ class Quota(Message, frozen=True, array_like=True):
 
     @property
     def query(self) -> UsageQuery:
-        """What has to be counted."""
+        """The query that counts the tags under this quota."""
         if self.kind is QuotaKind.OWNER:
             return UsageQuery(owner=self.name)
         return UsageQuery(self.name)
@@ -203,7 +203,7 @@ class Quotas:
         return await self._usage.sizes(list(new)) if new else {}
 
     def _counted(self, quotas: Sequence[Quota]) -> list[tuple[Quota, _Count]]:
-        """Those of the quotas that have a count, with the newest."""
+        """The quotas that have been counted, each with its newest count."""
         counts = self._counts.of if self._counts is not None else {}
         return [(quota, counts[key]) for quota in quotas if (key := _key(quota)) in counts]
 

@@ -23,16 +23,16 @@ from peerdisco_dht.tags.head import check_name
 
 SEPARATOR = ":"
 ROWS_MAX = 1_000_000
-"""Tags and folders of one count."""
+"""Maximum number of tags and folders in one count."""
 COUNTS_MAX = 8
-"""Prefixes whose counts a node keeps; the smallest makes room for another."""
+"""Prefixes whose counts a node keeps; the smallest count is evicted for a new one."""
 FRESH_S = 2.0
 FRESH_SHARE = 20
 """A count is fresh for FRESH_S, or for this multiple of its duration if that is longer."""
 UNWATCHED_S = 30.0
 """A count that nobody has asked for during this time is given up."""
 KEPT_S = 3600.0
-"""A finished one is dropped after this time."""
+"""A finished count is dropped after this time."""
 
 
 class Child(msgspec.Struct, frozen=True, gc=False):  # there may be a million
@@ -64,8 +64,8 @@ class Counted:
 
     Attributes:
         level: None until the first count has ended.
-        age_s: Since that count began.
-        tags_read: By the count that runs now; None if none does.
+        age_s: Seconds since that count began.
+        tags_read: The progress of the count that runs now; None if none does.
         problem: Why the latest count failed; empty if it did not.
     """
 
@@ -104,9 +104,9 @@ class TagTree:
     async def level(
         self, prefix: str, *, wait_s: float, refresh: bool = False, fresh_factor: float = 1.0
     ) -> Counted:
-        """The level below a prefix; waits so long for a count that is due, or that `refresh` asks.
+        """The level below a prefix; waits up to `wait_s` for a count that is due or `refresh`ed.
 
-        With `fresh_factor`, for callers that poll, a count stays fresh so many times longer.
+        With `fresh_factor`, for callers that poll, a count stays fresh longer by that factor.
         Raises BadName. Without any result, it raises why the count has failed.
         """
         if prefix:
@@ -131,7 +131,7 @@ class TagTree:
         return Counted(level, loop.time() - known.began, tags_read, str(error or ""))
 
     def _newest(self, prefix: str) -> _Count | None:
-        """Of the finished counts that include the level."""
+        """The newest finished count that includes the level."""
         covering = [
             count
             for root, count in self._counts.items()
@@ -200,7 +200,7 @@ class _Folder:
 
 
 class _Builder:
-    """Makes levels of tags that come in order: those of a folder follow each other then."""
+    """Builds the levels from tags in sorted order, in which a folder's tags are adjacent."""
 
     def __init__(self, prefix: str) -> None:
         self._open = [_Folder(prefix)]
@@ -252,7 +252,7 @@ class _Builder:
 
 
 async def _largest_first(children: Sequence[Child]) -> Sequence[Child]:
-    """Sorted in pieces, so that a large folder does not block the event loop."""
+    """Sort by size, in pieces, so that a large folder does not block the event loop."""
 
     def key(child: Child) -> int:
         return -child.bytes

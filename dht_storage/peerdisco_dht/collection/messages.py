@@ -112,7 +112,7 @@ class CollectionState(Message, frozen=True, array_like=True):
     """The content of the garbage collection's register.
 
     Attributes:
-        generation: The newest one.
+        generation: The number of the newest collection.
         began: Wall time at which the newest one began, dry runs excepted.
         collector: The node that runs it.
         held: Whether an operator has put collections on hold.
@@ -132,7 +132,7 @@ class CollectionProgress(Message, frozen=True, array_like=True):
     """A running collection, or the last one of its collector.
 
     Attributes:
-        generation: Its number; 0 when this node never ran one.
+        generation: The number of the collection; 0 when this node never ran one.
         phase: "begin", "mark", "sweep" or "done".
         partitions: Partitions of registers that were read, of 4096.
         references: Blobs that they name.

@@ -58,9 +58,9 @@ class LookupResult:
     """Where a key is stored, as another node computes it.
 
     Attributes:
-        epoch: The layout epoch of that node.
+        epoch: The layout epoch of the node that computed it.
         replicas: The replica set, first choice first.
-        reported_by: That node.
+        reported_by: The node that computed it.
         nearest: The nodes nearest to the key that responded.
     """
 

@@ -34,18 +34,18 @@ class NodeState(enum.StrEnum):
     """What a node in the layout is asked to do."""
 
     UP = "up"
-    """Holds data."""
+    """The node holds data."""
     DRAINING = "draining"
-    """Gets nothing new; what it holds moves away."""
+    """The node gets nothing new, and its data moves away."""
     GONE = "gone"
-    """Holds nothing, and is added again only by an operator."""
+    """The node holds nothing, and is added again only by an operator."""
 
 
 class StorageNode(Message, frozen=True, array_like=True):
     """A node as the layout sees it.
 
     Attributes:
-        zone: Its failure domain; empty when the node is a zone of its own.
+        zone: The node's failure domain; empty when it is a zone of its own.
         capacity: Units of space that it offers, 1 to 64.
     """
 

@@ -27,7 +27,7 @@ class Share:
         partitions_before: Partitions that it stores.
         partitions_after: Partitions that it stores after the change.
         blobs_in: Blobs that it has to receive.
-        bytes_in: Their bytes.
+        bytes_in: The size of those blobs.
     """
 
     node: NodeId
@@ -43,7 +43,7 @@ class Movement:
 
     Attributes:
         refused: Why the change is impossible; empty when it is not.
-        shares: Of every node that is in the layout before or after, in order of ids.
+        shares: The share of every node in the layout before or after, in order of ids.
         partitions: Replicas of partitions that move.
         replicas: All replicas of partitions: partitions times replicas.
         stale: Partitions whose registers may lack their last changes, since most of their replicas

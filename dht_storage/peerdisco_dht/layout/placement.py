@@ -40,7 +40,7 @@ class Candidate:
     """A node that may hold partitions.
 
     Attributes:
-        zone: Its failure domain; empty when the node is a zone of its own.
+        zone: The node's failure domain; empty when it is a zone of its own.
         capacity: How many units it offers, at least 1.
     """
 
@@ -213,7 +213,7 @@ def _partition_point(partition: int) -> int:
 _PARTITION_POINTS = tuple(_partition_point(partition) for partition in range(PARTITIONS))
 _PARTITION_ORDER = tuple(sorted(range(PARTITIONS), key=lambda p: _point(f"order/{p}")))
 _TURNS = tuple(sorted(range(PARTITIONS), key=_PARTITION_ORDER.__getitem__))
-"""For each partition its place in that order."""
+"""For each partition, its place in the order in which partitions choose nodes."""
 
 
 class _Ring:
@@ -257,5 +257,5 @@ def _forks(ids: Sequence[int]) -> int:
 
 @functools.lru_cache(NODES_CACHED_MAX)
 def _virtual_ids(node: str, capacity: int) -> tuple[int, ...]:
-    """Cached, since most nodes of a layout were in the one before it."""
+    """The virtual ids of a node. Cached, since most nodes of a layout were in the one before."""
     return tuple([_point(f"{node}/{each}") for each in range(VIRTUAL_IDS_PER_UNIT * capacity)])

@@ -35,7 +35,7 @@ class MemberView:
     """A member as the leader of the layout sees it.
 
     Attributes:
-        node: Its entry for the layout.
+        node: The member's entry for the layout.
         alive: Whether gossip believes it alive.
         since: Since when it has been alive, or dead.
         stores: Whether it offers storage.
@@ -87,7 +87,7 @@ class LostNodes:
         self._holding = tuple(node for node in layout.nodes if node.state is NodeState.UP)
 
     def recent(self, now: float, config: PlannerConfig) -> tuple[StorageNode, ...]:
-        """Those whose copies may not be rebuilt yet."""
+        """The removed nodes whose copies may not be rebuilt yet."""
         rebuild_s = REBUILD_TIMEOUTS * config.dead_after_s
         self._lost = {name: lost for name, lost in self._lost.items() if now - lost[1] < rebuild_s}
         return tuple(node for node, _ in self._lost.values())

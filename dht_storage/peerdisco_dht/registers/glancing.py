@@ -1,4 +1,4 @@
-"""Reading thousands of registers with a few calls to each node, for figures that people look at.
+"""Reading thousands of registers with a few calls to each node, for display only.
 
 A value counts if a majority of its replicas have it. It has every acknowledged change, and may have
 one that is still undone, so nothing must be decided by it.
@@ -22,7 +22,7 @@ from peerdisco_dht.site import Site
 
 PEEKS_PER_CALL = 64
 BYTES_MAX = 32 << 20
-"""No further call is made once the responses are so long."""
+"""No further call is made once the responses have this total size."""
 
 
 async def glance(site: Site, names: Sequence[str]) -> dict[str, bytes]:

@@ -31,7 +31,7 @@ from peerdisco_dht.registers.service import NAMES
 CORRUPT = NameEntry(Ballot(-1), listed=False)
 """An entry that cannot be read: one from any other node outranks it."""
 SHARE_SLACK, SHARE_MIN = 2, 10
-"""A node is first asked only for this multiple of its usual share of a page, and so many more."""
+"""A node is first asked for this multiple of its usual share of a page, plus SHARE_MIN."""
 
 
 @dataclass(frozen=True, slots=True)

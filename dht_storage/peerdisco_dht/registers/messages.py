@@ -122,7 +122,7 @@ class Session(Message, frozen=True, array_like=True):
         floor: Operations up to this sequence number are too old to be recognised.
         sequences: The operations that succeeded and are remembered, ascending.
         versions: The version that each of them made, or found.
-        refusals: Those that were refused, oldest first. Older nodes evaluate them again.
+        refusals: The refused operations, oldest first. Older nodes evaluate them again.
         used: When its last operation was sent, as in Operation.
     """
 
@@ -181,9 +181,9 @@ class Result(enum.StrEnum):
 
     APPLIED = "applied"
     KEPT = "kept"
-    """It succeeded without a change: a read, or nothing to do."""
+    """The operation succeeded without a change: a read, or nothing to do."""
     REFUSED = "refused"
-    """Its condition did not hold, or it exceeded a limit; see `output` for the reason."""
+    """The operation's condition did not hold, or it exceeded a limit; `output` says which."""
     FORGOTTEN = "forgotten"
     """The retry came too late to be recognised. It was not applied now."""
 

@@ -41,7 +41,7 @@ class PlainKind:
         return content
 
     def is_hidden(self, content: object) -> bool:
-        """Never."""
+        """Always False: a plain register has no quarantine."""
         del content
         return False
 

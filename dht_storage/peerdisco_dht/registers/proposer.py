@@ -63,7 +63,7 @@ Observe = Callable[[str, object | None], None]
 
 PROMISES_MAX = 4096
 PROMISES_BYTES_MAX = 32 << 20
-"""Counted in encoded bytes; a decoded value takes several times as much memory."""
+"""The total encoded size of the kept promises; decoded, they take several times as much."""
 
 
 class _TooFewReachable(Exception):

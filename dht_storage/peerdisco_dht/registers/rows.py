@@ -65,7 +65,7 @@ class AcceptorRows:
 
     Args:
         store: The node's log store.
-        layouts: Its layout, which is committed before anything is promised under it.
+        layouts: The node's layout, which is committed before anything is promised under it.
     """
 
     def __init__(self, store: Store, layouts: LayoutCache) -> None:

@@ -52,9 +52,9 @@ class RepairProgress(Message, frozen=True, array_like=True):
             yet.
         checked: Blobs checked by the current or last scan.
         blobs_left: Copies that it knows it has to send.
-        bytes_left: Their bytes.
+        bytes_left: The size of those copies.
         blobs_sent: Copies sent since it was last idle.
-        bytes_sent: Their bytes.
+        bytes_sent: The size of the copies sent.
         bytes_per_s: The average speed since then.
         since: The epoch of the newest placement for which it has scanned all its blobs; -1 from an
             older version.

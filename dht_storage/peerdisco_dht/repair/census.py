@@ -1,4 +1,4 @@
-"""Counts the copies of some blobs, for people who want to know. It repairs nothing."""
+"""Counts the copies of some blobs for display. It repairs nothing."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Copies:
     """The result of a count.
 
     Attributes:
-        found: For each blob, on nodes that have responded. Caches do not count.
+        found: For each blob, its copies on nodes that have responded. Caches do not count.
         silent: How many nodes seem alive, and did not respond.
     """
 

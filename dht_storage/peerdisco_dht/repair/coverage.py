@@ -43,7 +43,7 @@ class ScarceBlobs:
         return True
 
     def copies(self, blob: str) -> int | None:
-        """How many nodes have it; None when these are enough."""
+        """How many nodes have a blob; None when it has enough copies."""
         return self._copies.get(blob)
 
     def fewest(self, matters: Callable[[str], bool]) -> int:

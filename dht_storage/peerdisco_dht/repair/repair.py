@@ -95,7 +95,7 @@ class Repair:
         self._replica_sets = replica_sets
         self._backlog = Backlog()
         self.sent_bytes = 0
-        """Of all copies that were sent since the node started."""
+        """The size of all copies that were sent since the node started."""
         self._filled = asyncio.Event()
         self._urgent: dict[str, None] = {}
         self._left_to_others: dict[str, float] = {}
@@ -568,7 +568,7 @@ class ExcessCopies:
                     group.create_task(self._remove_all(replica, list(rows.items())))
 
     def _on_layout(self, layout: Layout) -> None:
-        """What was read before the replica set changed does not count."""
+        """Forget which copies were read, once the replica sets have changed."""
         if layout.since != self._since:
             self._since = layout.since
             self._settled_at = asyncio.get_running_loop().time()

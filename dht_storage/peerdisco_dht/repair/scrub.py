@@ -40,7 +40,7 @@ class ScrubPass(Message, frozen=True, array_like=True):
         began: Wall time; 0 when there was none.
         finished: Wall time; 0 while it runs.
         blobs: Copies that were read to their end.
-        bytes: Their bytes.
+        bytes: The size of those copies.
         corrupt: Copies that had changed, and were set aside.
         unreadable: Copies that could not be read.
     """

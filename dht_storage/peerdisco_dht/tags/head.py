@@ -43,7 +43,7 @@ HISTORY_MAX = 32
 """Maximum number of changes in a tag's history."""
 DETAIL_CHARACTERS_MAX = 80
 GENERATIONS_APART_MAX = 8
-"""Between two findings that a quarantine is over; dry runs and failed collections count too."""
+"""The most generations between two findings that a quarantine is over, dry runs included."""
 
 _DISCO_BLOB = re.compile(DISCO + r"[^/]+/ddfs/(?:(name=[^/]+)|[^/]+)/blob/[^/]+/([^/$]+)\$[^/$]*")
 _NAME = re.compile(rf"[A-Za-z0-9_\-@:]{{1,{NAME_MAX}}}")
@@ -216,7 +216,7 @@ class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
 
     Attributes:
         version: Only while the register has this version.
-        generation: Of the garbage collection that finds the quarantine over.
+        generation: The generation of the garbage collection that finds the quarantine over.
     """
 
     version: int

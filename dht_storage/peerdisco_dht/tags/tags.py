@@ -453,7 +453,7 @@ class Tags:
         return (head.owner, await self.named(head)) if head is not None else None
 
     async def glance(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
-        """As `contents`, for display and much cheaper; for those of the tags where that works."""
+        """The `contents` of many tags, cheaply and for display only; some may be left out."""
         found: dict[str, tuple[str, Sequence[str]]] = {}
         values = await glance(self._site, [PREFIX + name for name in names])
         work = 0

@@ -60,10 +60,10 @@ class Hub(Protocol):
         """Give the group a turn."""
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        """Commit these with the next batch, then call `group.persisted(number)`."""
+        """Commit the writes with the next batch, then call `group.persisted(number)`."""
 
     def post(self, to: str, group: str, message: GroupMessage) -> None:
-        """Send with the frame that closes this turn."""
+        """Send a message with the frame that closes this turn."""
 
     def rearm(self, group: Group) -> None:
         """The group's deadline may have changed."""

@@ -76,7 +76,7 @@ class Groups:
     """All Raft groups of a node. `run` must be running for anything to become durable.
 
     Args:
-        store: Shared by all groups, and by others.
+        store: The node's store, which all groups share with other components.
         generation: Counts the starts of this node, so that peers notice a restart at once.
     """
 
@@ -261,11 +261,11 @@ class Groups:
         self._wake_up.set()
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        """Commit these with the next batch."""
+        """Commit the writes with the next batch."""
         self._writer.persist(group, number, writes)
 
     def post(self, to: str, group: str, message: GroupMessage) -> None:
-        """Send with the frame that closes this turn."""
+        """Send a message with the frame that closes this turn."""
         known = self._groups.get(group)
         self._outbox.add(to, Envelope(group, message, known.recoveries if known else 0))
         self._wake_up.set()

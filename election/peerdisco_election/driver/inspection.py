@@ -98,9 +98,9 @@ class Overview:
     """One group, as reported by the members that respond.
 
     Attributes:
-        reports: By node.
+        reports: The report of each member, by its node.
         available: The nodes that are alive and can read what they have of the group.
-        damaged: Those that cannot read it.
+        damaged: The nodes that cannot read their log of the group.
     """
 
     reports: Mapping[str, MemberReport]

@@ -27,14 +27,14 @@ async def shared(outcome: asyncio.Future[None]) -> None:
 
 
 def succeed(outcomes: Iterable[asyncio.Future[Any]], result: object) -> None:
-    """Set the result of all that are not settled yet."""
+    """Set the result of each future that is not settled yet."""
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_result(result)
 
 
 def fail(outcomes: Iterable[asyncio.Future[Any]], error: RaftError) -> None:
-    """Set the error of all that are not settled yet."""
+    """Set the error of each future that is not settled yet."""
     for outcome in outcomes:
         if not outcome.done():
             outcome.set_exception(error)

@@ -36,7 +36,7 @@ class Datagrams(Protocol):
     """Encrypted datagrams, each on a numbered channel."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send one. False when it was dropped; it may be lost later too."""
+        """Send a datagram. False when it was dropped; it may be lost later too."""
 
     def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
         """Call back with the authenticated sender, its address and the payload."""

@@ -43,7 +43,7 @@ class Writer:
         self._timer: asyncio.TimerHandle | None = None
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        """Commit these with the next batch."""
+        """Commit the writes with the next batch."""
         pending = self._pending.setdefault(group, _Pending())
         pending.writes += writes
         pending.number = number

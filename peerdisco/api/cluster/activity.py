@@ -18,7 +18,7 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
 WAIT_S = ROUND_TIMEOUT_S + 1.0
-"""Unlike a page, a program waits until every node has responded or timed out."""
+"""How long REST waits for other nodes: unlike a page, until all respond or time out."""
 ABSENT = (MemberState.DEAD, MemberState.LEFT)
 
 
@@ -68,7 +68,7 @@ class ActivityApi:
         return json_response(await self.agreement(WAIT_S))
 
     async def node(self, member: MemberView, wait_s: float) -> NodeView:
-        """A member with what it does now, as far as it says so in time."""
+        """A member with its current activity, if it reports that in time."""
         found = _absence(member) or await self._lookout.activity(member.id, wait_s)
         if isinstance(found, str):
             return NodeView(member=member, missing=found)

@@ -63,7 +63,7 @@ class ClusterApi:
         name_of: The display name of a node, by its id.
         join_after_s: How long a node must be alive before it stores data.
         since: When a member got its state.
-        build: That of this node.
+        build: The hash of this node's code.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class ClusterApi:
         self._since = since
         self._build = build
         self._moved_at = -math.inf
-        """When a lasting member last joined or left."""
+        """When a permanent member last joined or left."""
         self._states: BoundedDict[str, int] = BoundedDict(STATES_MAX)
         self._name_of = name_of
         self._join_after_s = join_after_s
@@ -105,7 +105,7 @@ class ClusterApi:
         )
 
     async def _healthz(self, request: web.Request) -> web.Response:
-        """The loop is alive. Costs the same however big the cluster is."""
+        """Confirm that the event loop runs. It costs the same however big the cluster is."""
         del request
         return json_response({"peerdisco": __version__})
 
@@ -193,7 +193,7 @@ class ClusterApi:
     def members(self) -> Sequence[MemberView]:
         """All members and all nodes that store data, this one included, in a stable order.
 
-        Those that are down and that nothing misses are left out.
+        Nodes that are down are left out if they were ephemeral, drained or removed.
         """
         layout, members = self._layout(), self._members()
         nodes = {node.id: node.state for node in layout.nodes}
@@ -258,6 +258,6 @@ class ClusterApi:
 
 @lru_cache(FACTS_MAX)
 def _url(http: str, has_tls: bool) -> str:
-    """Beyond loopback, every release has TLS."""
+    """The URL of a node's pages. Beyond loopback, every release has TLS."""
     is_plain = not has_tls and is_loopback(http.rpartition(":")[0].strip("[]"))
     return f"{'http' if is_plain else 'https'}://{http}" if http else ""

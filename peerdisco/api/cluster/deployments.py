@@ -37,7 +37,7 @@ RUNNING_MAX = 4
 KEPT_MAX = 32
 ID_BYTES = 8
 CLIENT_LIFE_S = 3 * 3600.0
-"""Of the token with which a deployment calls the cluster; longer than its steps may take."""
+"""The life of the token with which a deployment calls the cluster; longer than its steps."""
 SETUP = (
     "This node has no ssh key for other machines. Make one for this purpose alone, since jobs can "
     "read it, and authorize it on the machines to add. Then run `peerdisco deploy HOST --offer KEY "
@@ -125,7 +125,7 @@ class DeploymentsApi:
 
     def confirm(self, name: str, fingerprint: str) -> Deployment:
         """Continue with a host whose key was unknown, if it still has the one that was shown."""
-        self.deployments()  # counts what still runs
+        self.deployments()  # updates the count of running deployments
         waiting = self.deployment(name)
         if waiting.state is not DeployState.UNKNOWN_KEY:
             raise Conflict(f"the deployment to {waiting.host} waits for no confirmation")
@@ -139,7 +139,7 @@ class DeploymentsApi:
         if len(self._runs) >= RUNNING_MAX:
             raise Conflict(f"this node runs {RUNNING_MAX} deployments already: wait for one")
         words = [*options, "--keep-options", "--", deployment.host]
-        if self._config.policy != "priority":  # it must be the same on all nodes
+        if self._config.policy != "priority":  # the policy must be the same on all nodes
             words += ["--policy", self._config.policy]
         client = self._issuer.client_string(self._access.issue(TokenKind.CLIENT, CLIENT_LIFE_S)[0])
         self._runs[deployment.id] = self._machine.deployer.start(words, client)
@@ -149,7 +149,7 @@ class DeploymentsApi:
 
 
 def _progress(deployment: Deployment, status: int | None, printed: bytes) -> Deployment:
-    """A deployment after its command has printed this."""
+    """Update a deployment from the lines that its command has printed."""
     steps: dict[str, DeployStep] = {}
     said = ""
     for line in printed.decode(errors="replace").splitlines():

@@ -66,7 +66,7 @@ class InstallerApi:
     async def _lines(self, request: web.Request) -> web.Response:
         grant, entry = await self._tokens.create(request, TokenKind.JOIN, NewToken())
         words = self._issuer.join_command(grant).split()[1:]
-        if self._config.policy != "priority":  # it must be the same on all nodes
+        if self._config.policy != "priority":  # the policy must be the same on all nodes
             words += ["--policy", self._config.policy]
         lines = shlex.join(["python3", FILE, *words])
         fetches = not is_loopback(self._config.http_host)
@@ -82,7 +82,7 @@ class InstallerApi:
         )
 
     def _curl(self, grant: str) -> str:
-        """Curl checks the pinned key before it sends the token, also with `--insecure`."""
+        """The download command. curl checks the pinned key first, even with `--insecure`."""
         key = browser_key(self._identity.private_key).public_key()
         digest = hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
         pin = f"sha256//{base64.b64encode(digest.digest()).decode()}"
@@ -124,7 +124,7 @@ class InstallerApi:
         return response
 
     async def _admit(self, request: web.Request) -> str:
-        """The id of the request's join token, which is valid."""
+        """Check the request's join token, and return its id."""
         text, now = grant_in(token_of(request)), self._machine.wall_time()
         try:
             grant = check_grant(self._identity.secret, JOIN_PURPOSE, text, now)

@@ -31,7 +31,7 @@ class SettingsApi:
         return (Route("GET", "/api/v1/settings", self._list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
-        """The machine's lookup; it notes the defaults, since some differ on loopback."""
+        """Look up a setting as the machine does, and note its default, which varies on loopback."""
         assert isinstance(default, int | float)
         self._defaults[name] = default
         return self._machine.setting(name, default)
@@ -52,7 +52,7 @@ class SettingsApi:
         return json_response(self.list())
 
     def _decided(self, option: Setting) -> Setting:
-        """An option that was left to the node, with what it has chosen."""
+        """Fill in the value that the node has chosen for an option that was not set."""
         config = self._config
         chosen: dict[str, str | int] = {
             "name": config.name,

@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 
 class Issuer(Protocol):
-    """Adds to a grant where to present it."""
+    """Combines a grant with the addresses at which to present it."""
 
     @property
     def web_address(self) -> str:
@@ -190,7 +190,7 @@ class TokensApi:
         return (valid or found)[-1]
 
     def _older(self, new: TokenEntry | None = None) -> tuple[str, ...]:
-        """A warning about nodes that know no list, if it matters."""
+        """A warning about older nodes that ignore revocations; empty if it does not matter."""
         living = [one for one in self._members() if one.state in LIVING]
         facts = [(name_of(one), facts_of(one.metadata.get(FACTS_KEY))) for one in living]
         names = [name for name, one in facts if one.version and not one.revokes]
@@ -220,7 +220,7 @@ async def _wish(request: web.Request) -> NewToken:
 
 
 def _remains(entry: TokenEntry, entries: Sequence[TokenEntry]) -> list[str]:
-    """What the holder of a token with full access keeps."""
+    """Warnings about the access that the holder of a revoked token may still have."""
     deed = "joined" if entry.kind == TokenKind.JOIN else "joined or run a job"
     warning = (
         f"Revoking expels nobody who has {deed} with this token: they may know the cluster's "

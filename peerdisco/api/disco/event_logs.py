@@ -21,12 +21,12 @@ BYTES_MAX = 32 << 20
 """Total size of all texts. Beyond either limit, the least recently used are evicted."""
 
 Job = tuple[str, float, bool]
-"""A name, the time of submission (after a purge the name may be another job's), and whether the
-text shows the credentials of URLs."""
+"""The key of a cached text: the job's name, its time of submission (a purged name may be used
+again), and whether the text shows the credentials of URLs."""
 
 
 def as_disco(event: EventView) -> tuple[str, str, str]:
-    """Time, host and message."""
+    """An event in Disco's format: time, host and message."""
     return calendar(event.at), event.node or MASTER, event.text
 
 

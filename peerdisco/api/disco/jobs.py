@@ -85,7 +85,7 @@ class DiscoJobs:
         self._storage = storage
         self._submissions = submissions
         self._settings: dict[str, int] = {}
-        """Apply to jobs submitted at this node, until it restarts."""
+        """Disco's settings, which apply to jobs submitted at this node until it restarts."""
         self._unconfirmed = _UnconfirmedJobs()
         self._logs = EventLogs()
 
@@ -267,7 +267,7 @@ class DiscoJobs:
         """Stop a job and forget it, if there is one of that name; its results stay."""
         if (status := await self._outputs.find(await read_value(request, str))) is not None:
             with suppress(NoSuchJob):
-                if _is_active(status):  # one that is ready would lose temporary results
+                if _is_active(status):  # a finished job would lose its temporary results
                     await self._jobs.kill(status.name)
                 await _mark_cleaned(self._storage, status.name)
         return json_response("")

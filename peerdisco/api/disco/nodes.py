@@ -38,7 +38,7 @@ JOBS_MAX = 50
 DRAINING = "draining"
 OUT = "taken out of the table of nodes"
 NO_SLOTS = "has no slots in the table of nodes"
-"""A node without slots is paused instead, since jobs already wait for paused nodes."""
+"""The reason of the pause that stands for 0 slots: jobs already wait for paused nodes."""
 KIB = 1024
 TABLE_MAX = 10_000
 """Maximum number of nodes in a table after its ranges are expanded."""

@@ -64,8 +64,8 @@ class StageOutput(NamedTuple):
     """An output of a finished stage.
 
     Attributes:
-        url: Its URL for nodes.
-        client_url: Its URL for Disco's clients.
+        url: The URL that nodes use.
+        client_url: The URL that Disco's clients use.
     """
 
     source: ResultSource
@@ -74,7 +74,7 @@ class StageOutput(NamedTuple):
 
     @property
     def version(self) -> int:
-        """Its digest as a number; 0 without one."""
+        """The output's digest as a number; 0 without one."""
         digest = output_address(self.url).digest if self.url.startswith(JOB) else ""
         return int(digest or "0", 16)
 
@@ -124,7 +124,7 @@ class DiscoOutputs:
 
     async def _locate(self, request: web.Request, kept: re.Match[str]) -> str:
         """The segment of an output. Disco's clients read it range by range."""
-        refuse_read_only(request)  # a lost one would be recomputed
+        refuse_read_only(request)  # a lost output would be recomputed
         part = request.match_info
         try:
             numbers = int(kept["stage"]), int(kept["task"]), int(part["label"])

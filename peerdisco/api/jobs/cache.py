@@ -175,7 +175,7 @@ def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:
 
 
 def _is_selected(heading: Heading, query: Mapping[str, str]) -> bool:
-    """A plain name selects all its jobs; a full one its job, and the caches of its plain name."""
+    """Whether a name selects a stage. A full name also selects the cache of its plain name."""
     job, owner, stage = (query.get(name) for name in SELECTORS)
     if owner not in (None, heading.owner) or stage not in (None, heading.stage):
         return False

@@ -32,7 +32,7 @@ URL_CHARACTERS_MAX = 300
 
 
 class JobDetailsApi:
-    """What people ask of a job beyond its status."""
+    """The errors, inputs and options of jobs."""
 
     def __init__(self, jobs: JobsApi, details: DetailReader, name_of: Callable[[str], str]) -> None:
         self._jobs = jobs
@@ -126,7 +126,7 @@ def _public(url: str) -> str:
 
 
 def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
-    """Names and values; an empty value is left out."""
+    """The options of a job as names and values; an empty value is left out."""
     options, reuse, environment = spec.options, spec.reuse, spec.environment
     for stage in spec.stages:
         yield f"stage {stage.name}", ", ".join(_traits(stage))

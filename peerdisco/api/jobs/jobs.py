@@ -63,7 +63,7 @@ from peerdisco_webui.http.wire import (
 
 LIST_MAX = 1000
 PAGE_TRIES = 3
-"""Tries for a page of the archive; one that timed out gets further with each try."""
+"""Tries for a page of the archive; each try continues where the last one timed out."""
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 PAGE_WAIT_S = 0.025
@@ -134,7 +134,7 @@ class JobsApi:
         return json_response(Submitted(name=job.name), status=201)
 
     async def _list(self, request: web.Request) -> web.Response:
-        """Newest first, as far as the query selects."""
+        """List the jobs that the query selects, newest first."""
         page = await self.list(
             prefix=request.query.get("prefix", ""),
             after=request.query.get("after", ""),
@@ -293,7 +293,7 @@ class JobsApi:
         return self._view(job, mask)
 
     async def resumable_stages(self, name: str) -> Sequence[str]:
-        """Those of which another job can take over tasks."""
+        """The stages with finished tasks that a job with `resume` can reuse."""
         with translated_jobs():
             return await self._directory.resumable_stages(name)
 
@@ -399,7 +399,7 @@ class JobsApi:
 
 
 def _outcomes(states: str) -> Sequence[Outcome]:
-    """Those that a filter selects; all without one."""
+    """The outcomes that a `state` filter selects; all of them without a filter."""
     try:
         return (
             [one for state in states.split(",") for one in STATE_FILTERS[state]]
@@ -463,7 +463,7 @@ def _input(error: TaskError) -> str:
     """The input at which a task failed; a segment's URL would mean nothing to users."""
     if error.input.startswith(SEGMENT):
         return error.origin or "the output of an earlier task"
-    if error.input and f" of {error.input}" in error.origin:  # a split of it
+    if error.input and f" of {error.input}" in error.origin:  # the task read a split of this input
         return error.origin
     return f"{error.origin} ({error.input})" if error.origin else error.input
 

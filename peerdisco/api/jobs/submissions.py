@@ -27,7 +27,7 @@ from peerdisco_webui.http.wire import Caller, checked_json
 
 FILES_MAX = 10_000
 URLS_MAX = 5 * INPUTS_MAX
-"""Counts all replicas of all inputs of a job."""
+"""The maximum number of URLs in a job, counting every replica of every input."""
 
 
 class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,7 +1,7 @@
 """Recognises blobs with a job's pack, which a read-only token must not see.
 
-Such a token cannot read the tags that list them, and so does not learn their ids. This is for one
-that has learnt an id all the same, as from a report of damage.
+Such a token cannot read the tags that list them, and so does not learn their ids. This check is for
+a caller who has learnt an id anyway, as from a report of damage.
 """
 
 from __future__ import annotations

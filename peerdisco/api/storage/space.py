@@ -72,7 +72,7 @@ class SpaceApi:
         return json_response(await self.set_retention(await read_json(request, RetentionPolicy)))
 
     async def _needed(self, request: web.Request) -> web.Response:
-        """Which of some jobs a purge of many should spare."""
+        """List which of the given jobs a bulk purge should spare."""
         names = (await read_json(request, JobNames)).jobs
         with translated_jobs(), translated():
             return json_response(NeededJobs(reasons=await self._retention.needed(names)))
@@ -91,7 +91,7 @@ class SpaceApi:
     ) -> TreePage:
         """The tags and folders directly below a prefix, as of the latest count.
 
-        `after` is for the order by name; `fresh_factor` is that of `TagTree.level`.
+        `after` is for the order by name; `fresh_factor` is passed to `TagTree.level`.
         """
         with translated():
             counted = await self._tree.level(

@@ -67,9 +67,9 @@ class EnvironmentFacts(msgspec.Struct, frozen=True):
 
     Attributes:
         python: The full version.
-        versions: Of its distributions, by their normalised names.
+        versions: The versions of its distributions, by their normalised names.
         loaded: The packages that a worker imports when it starts.
-        peerdisco: The file from which it has imported that.
+        peerdisco: The file from which it has imported peerdisco.
     """
 
     python: str
@@ -79,7 +79,7 @@ class EnvironmentFacts(msgspec.Struct, frozen=True):
 
 
 def name_of(environment: Environment) -> str:
-    """The name of its folder. Raises NoEnvironment for what no client would have made."""
+    """The name of an environment's folder. Raises NoEnvironment for an invalid request."""
     if not _MINOR.fullmatch(environment.python):
         raise NoEnvironment(f"invalid Python version {environment.python!r:.40}: expected 3.N")
     content = environment.lock + " ".join(environment.unasked)
@@ -112,7 +112,7 @@ class EnvironmentBuild:
         return None
 
     async def run(self) -> EnvironmentFacts:
-        """Build it from nothing."""
+        """Build the environment from scratch."""
         pins = self._pins()
         if uv.find_uv() is None:
             raise NoEnvironment(uv.MISSING)
@@ -140,11 +140,11 @@ class EnvironmentBuild:
             await self._folders.finish(self.name)
             return contents
         finally:
-            with suppress(OSError):  # it goes at the next start
+            with suppress(OSError):  # the next start removes it
                 self._folders.discard(self._scratch)
 
     def _pins(self) -> list[str]:
-        """The lines of the lock. Any other could name an index, or a peerdisco that is not ours."""
+        """Check the lines of the lock: any other could name an index, or another peerdisco."""
         pins = self._environment.lock.splitlines()
         for pin in pins:
             if not _PIN.fullmatch(pin):

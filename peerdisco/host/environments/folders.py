@@ -39,7 +39,7 @@ FINISHED = "finished"
 """The time of this file says when the environment was used last."""
 
 TRIMMED_SHARE = 0.75
-"""Beyond the size, so much of it is left. That empties the cache, which should be rare."""
+"""A trim leaves this share of the size limit. It empties the cache, so it should be rare."""
 
 _GARBAGE = "old-"
 _NO_PROJECT = "# uv looks no further for the settings of a project.\n[tool.uv.workspace]\n"
@@ -49,10 +49,10 @@ _Sizes = dict[int, int]
 
 
 class Surplus(NamedTuple):
-    """What should go.
+    """What a trim should remove.
 
     Attributes:
-        names: Environments, also unfinished ones.
+        names: The environments to remove, unfinished ones included.
         is_over: Whether all together is too large, so that the downloads should go, too.
         kept_bytes: What the other environments take.
     """
@@ -80,7 +80,7 @@ class Folders:
         return self._built / name
 
     def scratch(self, name: str) -> Path:
-        """The folder for the temporary files of its build."""
+        """The folder for the temporary files of an environment's build."""
         return self._trash / name
 
     def touch(self, name: str) -> bool:
@@ -95,7 +95,7 @@ class Folders:
             if any(not (one / FINISHED).exists() for one in self._built.glob("*")):
                 self.discard(self.cache)
                 self._discard_pythons()
-                sync_directory(self.home)  # the next trim deletes what has told us
+                sync_directory(self.home)  # the next trim deletes the unfinished folder
         except OSError as error:
             logger.warning("event=cleanup_failed directory=%s error=%s", self.home, error)
         shutil.rmtree(self._trash, ignore_errors=True)
@@ -122,7 +122,7 @@ class Folders:
         self.discard(self.of(name))
         self.discard(self.scratch(name))
         self.of(name).mkdir()
-        for private in (self.scratch(name), self.cache):  # they may have the URL of an index
+        for private in (self.scratch(name), self.cache):  # these files may have the URL of an index
             make_private(private)
         await asyncio.to_thread(sync_directory, self._built)
 
@@ -134,7 +134,7 @@ class Folders:
         await asyncio.to_thread(sync_directory, self.of(name))
 
     def surplus(self, in_use: Collection[str], size_bytes_max: int) -> Surplus:
-        """What should go: unfinished environments, and those that were not used longest. Blocks."""
+        """What to remove: unfinished environments, and the least recently used. Blocks."""
         others = [one.name for one in self._built.glob("*") if one.name not in in_use]
         used_at = {name: at for name in others if (at := _changed_at(self.of(name) / FINISHED))}
         unfinished = [name for name in others if name not in used_at]
@@ -155,12 +155,12 @@ class Folders:
         return Surplus(unfinished + (beyond if is_over else []), is_over, sum(kept.values()))
 
     def discard(self, folder: Path) -> None:
-        """Move a folder to the trash, if it exists. It is whole, or gone."""
+        """Move a folder to the trash in one step, if it exists."""
         if folder.exists():
             try:
                 make_private(self._trash)
                 folder.rename(self._trash / f"{_GARBAGE}{os.urandom(8).hex()}")
-            except OSError:  # even that may need space
+            except OSError:  # even a rename may need space
                 (folder / FINISHED).unlink(missing_ok=True)
                 shutil.rmtree(folder)
 
@@ -206,7 +206,7 @@ def _copy_peerdisco(target: Path) -> None:
 
 
 def _copy_files(source: Path, target: Path) -> None:
-    """With their times, so that byte code stays valid, but not with their modes."""
+    """Copy files with their times, so that byte code stays valid, but without their modes."""
     for folder, _, files in os.walk(source):
         (copy := target / os.path.relpath(folder, source)).mkdir(exist_ok=True)
         for name in files:
@@ -234,7 +234,7 @@ def _changed_at(file: Path) -> int:
 
 
 def _sync_file_system(folder: Path) -> None:
-    """One call instead of one for each of some 10,000 files. Raises OSError."""
+    """Sync a whole file system: one call instead of some 10,000. Raises OSError."""
     if sys.platform != "linux":
         os.sync()
         return

@@ -32,7 +32,7 @@ PLACES = (
     "$XDG_DATA_HOME/uv/python/*/bin",
     "~/.local/share/uv/python/*/bin",
 )
-"""Searched after the PATH."""
+"""Where to look for interpreters after the PATH."""
 
 _DESCRIBE = """
 import sys

@@ -19,7 +19,7 @@ Files = list[metadata.PackagePath]
 
 
 def libraries_of_workers(python: str) -> dict[str, Files]:
-    """The files of each, and of what they require; none for another Python. Blocks."""
+    """The files of each library that workers need; none for another Python. Blocks."""
     found: dict[str, Files] = {}
     if python == PYTHON:
         for name in with_requirements([Library(one, one, "") for one in WORKERS_NEED]):
@@ -31,7 +31,7 @@ def libraries_of_workers(python: str) -> dict[str, Files]:
 
 
 def copy_missing(libraries: Mapping[str, Files], site: Path) -> None:
-    """Copy those that a site-packages lacks. Blocks, and raises OSError."""
+    """Copy the libraries that a site-packages lacks. Blocks, and raises OSError."""
     present = {normalised(one.name.partition("-")[0]) for one in site.glob("*.dist-info")}
     for name in libraries.keys() - present:
         for file in libraries[name]:

@@ -18,7 +18,7 @@ LINES_MAX = 12
 """How many of a program's last lines are kept."""
 LINE_BYTES_MAX = 1 << 20
 SHOWN_CHARACTERS_MAX = 300
-"""Of a line that others get to see."""
+"""The maximum length of a line that is shown to users."""
 SECRET_CHARACTERS_MIN = 6
 """A shorter value of a variable would be found in harmless words."""
 
@@ -44,7 +44,7 @@ class Ended(NamedTuple):
 
     @property
     def last_words(self) -> str:
-        """Its last lines, for others."""
+        """The program's last lines without credentials, for error messages."""
         return "\n".join(map(shown, self.lines)) or f"it ended with status {self.status}"
 
 

@@ -34,9 +34,9 @@ class _Preparation:
     """One try to make an environment warm, for all who wait for it.
 
     Attributes:
-        environment: As the first of them has asked for it, with its wheels.
-        ended: Never set if it is cancelled: a node that stops is not unable.
-        progress: The last line, for those who come later.
+        environment: The environment as the first waiting job asked for it, with its wheels.
+        ended: Set at the end, but not on cancellation: a node that stops has not failed.
+        progress: The latest line of progress, for jobs that begin to wait later.
         is_build: Whether it has one of the places for builds, or waits for one.
     """
 
@@ -227,7 +227,7 @@ class HostEnvironments:
             entry.prepared = None
 
     async def _trim(self) -> None:
-        """Remove what builds have left, and what is beyond the size; on a full disk all unused."""
+        """Remove leftovers of builds and what exceeds the limit; on a full disk, all unused."""
         size_bytes_max = 0 if self._is_disk_full else self._config.size_bytes_max
         self._is_trim_due = self._is_disk_full = False
         folders, in_use = self._folders, self._in_use()

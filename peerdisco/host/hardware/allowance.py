@@ -57,7 +57,7 @@ def _limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]
 
 
 def _groups(machine: Path, controller: str) -> Iterator[Path]:
-    """The directories of those groups, its own first; the controller is empty for version 2.
+    """The directories of this process's control groups, its own first; no controller is v2.
 
     A container may see only its own part of the tree, mounted at the top. The path that the kernel
     reports does not exist then.

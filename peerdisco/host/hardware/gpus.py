@@ -38,7 +38,7 @@ def _entries(text: str) -> tuple[str, ...]:
 
 def _count(machine: Path) -> int:
     files = [one for one in machine.glob("dev/nvidia[0-9]*") if one.name[6:].isdecimal()]
-    # That program creates the files at first use. Without it, procfs may show those of a
+    # nvidia-modprobe creates the files at first use. Without it, procfs may show those of a
     # container's host, which the container cannot open.
     if not files and (machine / "usr/bin/nvidia-modprobe").exists():
         return len(list(machine.glob("proc/driver/nvidia/gpus/*")))

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     import psutil
 
 AGE_S = 1.0
-"""A measurement is reused for so long."""
+"""How long a measurement is reused."""
 LAG_INTERVAL_S = 1.0
 LAGS_MAX = 60
 FOREIGN_S = 300.0
-"""For so long a process is known not to be ours; then it is read again, since ids are reused."""
+"""How long a process that is not ours is skipped; not forever, since ids are reused."""
 STAT_BYTES_MAX = 4096
 
 _TIMES, _RESIDENT = slice(11, 15), 21
@@ -84,7 +84,7 @@ class ProcessTree:
 
     def __init__(self) -> None:
         self._own: dict[int, psutil.Process] = {}
-        """Parents come before their children."""
+        """Our descendants; parents come before their children."""
         self._foreign: set[int] = set()
         self._foreign_until = -math.inf
         self._cpu_s = 0.0
@@ -92,7 +92,7 @@ class ProcessTree:
         """CPU time of processes that have ended without a parent of ours waiting for them."""
 
     def measure(self) -> tuple[float, int]:
-        """Their CPU seconds so far, which never fall, and their resident bytes."""
+        """The descendants' CPU seconds so far, which never fall, and their resident bytes."""
         import psutil
 
         self._discover()

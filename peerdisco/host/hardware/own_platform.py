@@ -10,7 +10,7 @@ from contextlib import suppress
 
 
 def own_platform() -> str:
-    """Such as `linux x86_64 glibc 2.36`, `linux aarch64 musl` or `darwin arm64 macos 14.2`."""
+    """The platform as text, such as `linux x86_64 glibc 2.36` or `darwin arm64 macos 14.2`."""
     return f"{sys.platform} {platform.machine()} {_library()}".strip()
 
 

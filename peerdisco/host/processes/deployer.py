@@ -79,5 +79,5 @@ class _Run:
 
     def close(self) -> None:
         self.is_closed = True
-        self._process.terminate()  # it ends its ssh, and deletes its archives
+        self._process.terminate()  # on this signal it ends its ssh and deletes its archives
         self._printed.close()

@@ -20,7 +20,7 @@ class HostExporter:
         self._writer = writer
 
     async def send(self, frame: bytes) -> None:
-        with suppress(ConnectionError):  # `receive` tells that it has ended
+        with suppress(ConnectionError):  # `receive` reports that the process has ended
             self._writer.write(LENGTH.pack(len(frame)) + frame)
             await self._writer.drain()
 

@@ -2,7 +2,7 @@
 
 The daemon's own `sys.path` is not theirs, and import hooks are set up when an interpreter starts.
 So a short process looks them up (`program/distributions.py`), in the workers' environment. Its
-answer is kept until one of the folders that it has searched changes.
+result is kept until one of the folders that it has searched changes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class HostInstallation:
         self._root = root
         self._lookups: BoundedDict[tuple[str, ...], _Lookup] = BoundedDict(LOOKUPS_MAX)
         self._asking = asyncio.Lock()
-        """One process at a time: many tasks may ask the same at once."""
+        """Lets one lookup run at a time: many tasks may ask the same at once."""
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
         return await self._ask("modules", libraries)

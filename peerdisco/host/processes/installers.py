@@ -1,4 +1,4 @@
-"""Has a process pack this build for another machine (`deploy/pack.py`), which takes seconds."""
+"""Packs this build for another machine (`deploy/pack.py`) in a process, as it takes seconds."""
 
 from __future__ import annotations
 

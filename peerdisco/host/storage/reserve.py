@@ -34,7 +34,7 @@ class Reserve:
 
     Args:
         path: The file, in an existing directory.
-        wanted_bytes: Its full size; 0 for no reserve.
+        wanted_bytes: The full size of the file; 0 for no reserve.
     """
 
     def __init__(self, path: Path, wanted_bytes: int) -> None:

@@ -20,7 +20,7 @@ from aiohttp import web
 UNAUTHENTICATED_MAX = 200
 """Unauthenticated connections per port; each occupies one of 1,024 descriptors."""
 UNAUTHENTICATED_PER_ADDRESS_MAX = 50
-"""The same per address; not for local programs, which share one address."""
+"""Unauthenticated connections per address. Local programs share one, and are exempt."""
 HANDSHAKE_TIMEOUT_S = 30.0
 """The timeout of a TLS handshake."""
 LOG_INTERVAL_S = 60.0
@@ -182,7 +182,7 @@ class _Acceptor(asyncio.Protocol):
 
     def _hand_over(self, transport: asyncio.Transport) -> None:
         server = self._runner.server
-        if server is None:  # it has just stopped
+        if server is None:  # the listener has just stopped
             transport.abort()
             return
         handler = server()

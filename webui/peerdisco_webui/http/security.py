@@ -49,7 +49,7 @@ ISOLATING_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-"""On every response, so that a browser without fetch metadata hides it from other sites."""
+"""Headers of every response, which hide it from other sites even in older browsers."""
 PROBE_PATH = "/healthz"
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _DISCO_PATH = re.compile(r"(/proxy/[^/]+/[A-Z]+)?/(ddfs|disco)/")
@@ -284,7 +284,7 @@ def may_write(request: web.Request) -> bool:
 
 
 def refuse_read_only(request: web.Request) -> None:
-    """For the cases in which a route that reads would show a secret, or make something run."""
+    """Refuse a read-only caller where a read would show a secret or make something run."""
     if not may_write(request):
         raise _lacking(Access.READ, Access.WRITE)
 

@@ -20,7 +20,7 @@ from peerdisco_webui.ports import Views
 WAIT_S = 0.15
 """How long a page waits for other nodes; what comes later is in its next refresh."""
 TABLE_NODES_MAX = 8
-"""More nodes are tiles, unless the table is asked for."""
+"""With more nodes than this the page shows tiles, unless the table is asked for."""
 TILES_MAX = 400
 EVENTS_SHOWN_MIN, EVENTS_SHOWN_MAX = 7, 20
 """The feed stands beside the nodes, and grows with them."""
@@ -28,7 +28,7 @@ CHARTS_CACHED_MAX = 16
 
 
 class ClusterPages:
-    """Their handlers."""
+    """The handlers of the cluster's pages."""
 
     def __init__(self, frame: Frame, views: Views, newest: NewestJobs) -> None:
         self._frame = frame
@@ -94,7 +94,7 @@ class ClusterPages:
         )
 
     async def _history(self, node: str) -> dict[str, object]:
-        """The values of `cluster_parts.html`; a history is drawn once."""
+        """The values for the charts in `cluster_parts.html`; each history is drawn only once."""
         history = await self._views.activity.history(node, WAIT_S)
         drawn = self._drawn.get(node)
         if drawn is None or drawn[0] is not history:

@@ -36,11 +36,11 @@ from peerdisco_webui.tag_levels import ROWS, Names
 FILES_PER_PAGE = 50
 FIRST_MAX = 1 << 53
 WAIT_S = 0.1
-"""For a count or a preview, when a person opens a page. Open tabs get it at a later refresh."""
+"""How long a newly opened page waits for a count or a preview. Refreshes do not wait."""
 POLLED_FRESH_FACTOR = 15
-"""Open tabs keep a node counting for 1/300 of the time at most."""
+"""Stretches a count's freshness, so that open tabs keep a node counting 1/300 of the time."""
 QUICK_COUNT_TAGS = 500
-"""So few are counted again at once after a change."""
+"""Up to this number of tags, a change makes the page count them again at once."""
 NEW_ROWS_MAX = 10
 MERGED_S = 60.0
 PREVIEWS_MAX = COUNTS_MAX = 16
@@ -59,7 +59,7 @@ class _Tag:
 
 
 class DataPages:
-    """Their handlers."""
+    """The handlers of the pages of tags."""
 
     def __init__(self, frame: Frame, views: Views, readings: Readings) -> None:
         self._frame = frame
@@ -200,7 +200,7 @@ class DataPages:
         return _Tag(history, tag, files)
 
     async def _copies(self, name: str, *, is_polled: bool) -> Reading[TagCopies]:
-        """Counted at each visit, but seldom for an open tab: it asks many nodes."""
+        """The copies of a tag's blobs. Counting asks many nodes, so refreshes seldom repeat it."""
         known = self._counts.use(name) or Reading()
         is_settled = known.value and known.value.blobs and not known.value.lacking
         due = known.began + (RECOUNT_S if is_settled else RECOUNT_SOON_S)
@@ -210,7 +210,7 @@ class DataPages:
         read = partial(self._views.exports.copies, name)
         known = await self._readings.get(("copies", name), read, is_polled=is_polled, wait_s=WAIT_S)
         if not is_polled and known.began < now - RECOUNT_S:
-            known = Reading()  # that of an earlier visit
+            known = Reading()  # the count of an earlier visit
         self._counts.put(name, known)
         return known
 
@@ -230,7 +230,7 @@ class DataPages:
         return preview
 
     async def _size(self, name: str, page: FilePage, *, is_polled: bool) -> int:
-        """Of all files; -1 while it is unknown."""
+        """The total size of a tag's files; -1 while it is unknown."""
         sizes = {file.url: file.stored_bytes for file in page.files if file.kind != FileKind.LINK}
         if len(page.files) == page.total and -1 not in sizes.values():
             return sum(sizes.values())

@@ -27,12 +27,12 @@ T = TypeVar("T")
 REFRESH_HEADER = "X-Peerdisco-Refresh"
 """Marks the periodic requests of open tabs, which may share what was just made for another."""
 SHARED_S = 0.3
-"""For how long. All tabs of a browser refresh at the same moment."""
+"""How long refreshes share a result. All tabs of a browser refresh at the same moment."""
 SHARED_MAX = 32
 _SURVEY: web.RequestKey[tuple[ClusterView, Sequence[MemberView]]] = web.RequestKey("survey", tuple)
 _OFFERS: web.RequestKey[list[Offer]] = web.RequestKey("offers", list)
 STILL_S = 30.0
-"""A still page is rendered again after this time, for what surrounds it."""
+"""A page marked `still` is rendered again after this time, to update its frame."""
 
 PAGE_HEADERS = {
     "Content-Security-Policy": (
@@ -56,13 +56,13 @@ class Page:
         self.values: Mapping[str, object] = values
 
     def still(self, *, when: bool) -> Page:
-        """Say that time does not change it: refreshes then render it only for other values."""
+        """Mark the page as independent of time: a refresh renders it only if its values change."""
         self.is_still = when
         return self
 
 
 PageHandler = Callable[[web.Request], Awaitable[Page]]
-"""Its page may depend on the URL and the access of the request, but on nothing else of it."""
+"""Makes a page from the URL and the access level of a request, and from nothing else."""
 
 
 @dataclass(slots=True)

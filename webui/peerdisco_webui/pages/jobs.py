@@ -32,9 +32,9 @@ INPUTS_PER_PAGE = 50
 FILTERS = ("name", "owner", "state", "prefix")
 SEARCH_WAIT_S = 0.05
 PREVIEW_WAIT_S = 0.15
-"""A page that is no refresh waits so long for a preview; a reload has it in any case."""
+"""How long a newly opened page waits for a preview; a reload has it in any case."""
 STATUS_TIMEOUT_S = 1.0
-"""Then a page shows the last status that it knows, as during the election of a coordinator."""
+"""After this time a page shows the last known status, as while a coordinator is elected."""
 DETAILS_TIMEOUT_S = 1.5
 KNOWN_MAX = 32
 
@@ -43,7 +43,7 @@ Tab = Callable[[web.Request, JobView], Awaitable[Values]]
 
 
 class _Results(NamedTuple):
-    """The preview of a job's results; with a `tag`, of the one that it has written."""
+    """The preview of a job's results, or of the `tag` that the job has written."""
 
     preview: Preview
     tag: str = ""
@@ -51,7 +51,7 @@ class _Results(NamedTuple):
 
 
 class JobPages:
-    """Their handlers."""
+    """The handlers of the pages of jobs."""
 
     def __init__(
         self, frame: Frame, views: Views, progress: StageLoader, reports: StageReports
@@ -108,7 +108,7 @@ class JobPages:
         job, is_outdated = await self._status(request)
         values: Values = {}
         with contextlib.suppress(Unavailable, OSError):
-            # The overview does without each of its parts by itself.
+            # The overview handles the failure of each of its parts by itself.
             async with asyncio.timeout(None if tab == "overview" else DETAILS_TIMEOUT_S):
                 values = await values_of(request, job)
         values |= {"job": job, "tab": tab, "is_outdated": is_outdated, "is_loaded": bool(values)}
@@ -130,7 +130,7 @@ class JobPages:
         return known, False
 
     async def _overview(self, request: web.Request, job: JobView) -> Values:
-        """What a person came for: progress, why it failed, or the result. Then the stages."""
+        """The first tab of a job: its progress, error or result, and then its stages."""
         return {
             "results": await self._preview(request, job),
             "is_kept": await self._is_kept(job),
@@ -173,14 +173,14 @@ class JobPages:
                 self._previews[job.name] = job, preview
         tag = tag_name(preview.output)
         if preview.output.startswith(TAG) and not lists_code(tag):
-            with contextlib.suppress(ApiError, OSError):  # it may be gone, or have a token
+            with contextlib.suppress(ApiError, OSError):  # gone, or it has a read token
                 async with asyncio.timeout(DETAILS_TIMEOUT_S):
                     content = await exports.file_preview(tag, wait_s=wait_s)
                 return _Results(content, tag, preview.output)
         return _Results(preview, output=preview.output)
 
     async def _is_kept(self, job: JobView) -> bool:
-        """Whether it has left finished tasks, and they are not known to be dropped."""
+        """Whether a job has left finished tasks for resuming that are not known to be dropped."""
         if job.resumable_until <= self._frame.wall_time():
             return False
         try:

@@ -22,7 +22,7 @@ OF_DATA = (LayoutAction.DRAIN, LayoutAction.ADD, LayoutAction.REMOVE, LayoutActi
 
 
 class MachinePages:
-    """Their handlers."""
+    """The handlers of the pages that change machines."""
 
     def __init__(self, frame: Frame, views: Views) -> None:
         self._frame = frame
@@ -54,7 +54,7 @@ class MachinePages:
         )
 
     def _arrived(self, members: Sequence[MemberView], since: float, now: float) -> list[MemberView]:
-        """The newest first. A member counts once its facts are here, a moment after it joins."""
+        """The members that joined after a time, newest first, once their facts have arrived."""
         states = (MemberState.ALIVE, MemberState.SUSPECT)
         living = [one for one in members if one.state in states and one.version]
         known, first = (self._seen_at, now) if self._seen_at is not None else ({}, -math.inf)

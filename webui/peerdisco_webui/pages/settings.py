@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class SettingsPages:
-    """Its handlers."""
+    """The handlers of the settings page."""
 
     def __init__(self, frame: Frame, views: Views) -> None:
         self._frame = frame
@@ -57,7 +57,7 @@ class SettingsPages:
         )
 
     async def retention(self, request: web.Request) -> Page:
-        """The fields of the dialog that changes it."""
+        """The fields of the dialog that changes the retention of jobs."""
         del request
         return Page("retention.html", retention=await self._views.space.retention())
 
@@ -72,7 +72,7 @@ class SettingsPages:
 
 
 async def _briefly(response: Awaitable[T]) -> T | None:
-    """None if the nodes that have it do not respond."""
+    """Wait briefly for a response; None if the nodes that have the data do not respond."""
     try:
         async with asyncio.timeout(WAIT_S):
             return await response

@@ -27,7 +27,7 @@ SKEWED_SHOWN_MAX = 5
 REPORT_WAIT_S = 0.15
 """How long a page waits for a report before it is rendered with the previous one, or none."""
 SPANS_PER_S = 200
-"""A running job's report is kept for a second per so many spans, since making it takes time."""
+"""A running job's report is cached one second per this many spans: it is slow to make."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +35,10 @@ class Report:
     """What the macros of `stage_parts.html` show.
 
     Attributes:
-        stages: By their numbers; only those that have begun.
+        stages: The stages that have begun, by their numbers.
         spans: How many the timeline has.
         is_missing: Whether the job's nodes have not sent it, so far.
-        problem: Why not, if asking them has failed.
+        problem: The error, if asking those nodes has failed.
     """
 
     job: str = ""
@@ -96,7 +96,7 @@ def _report(times: JobTimeline, job: JobView) -> Report:
 
 
 class StagePages:
-    """Their handlers."""
+    """The handlers of the pages of stages and tasks."""
 
     def __init__(self, frame: Frame, views: Views, reports: StageReports) -> None:
         self._frame = frame

@@ -20,7 +20,7 @@ NODES_SHOWN = 12
 
 
 class StoragePages:
-    """Its handler."""
+    """The handler of the storage page."""
 
     def __init__(self, frame: Frame, views: Views, readings: Readings) -> None:
         self._frame = frame
@@ -55,7 +55,7 @@ class StoragePages:
         )
 
     async def _quotas(self, *, is_polled: bool) -> Reading[QuotaList]:
-        """The quotas of now, with their use as soon as that is counted."""
+        """The current quotas, with their use as soon as that is counted."""
         read = self._views.storage.quotas
         limits = await self._readings.get("quotas", partial(read, count=False), is_polled=is_polled)
         if limits.value is None or not limits.value.quotas:
@@ -67,7 +67,7 @@ class StoragePages:
 
 
 def _worst_first(nodes: Sequence[MemberView]) -> list[MemberView]:
-    """By whole percent, so that rows seldom change places."""
+    """Sort nodes, the worst first; free space counts in whole percent, so rows seldom swap."""
 
     def key(node: MemberView) -> tuple[bool, int, str]:
         is_known = node.total_bytes > 0 and node.free_bytes >= 0
