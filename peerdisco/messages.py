@@ -165,13 +165,13 @@ class Split(Message, frozen=True, array_like=True):
     Attributes:
         count: How many parts the file has.
         checksum: Of the version that all tasks must read; empty for a blob.
-        stamp: What its server calls that version, such as an ETag; may be empty.
+        validator: What its server calls that version, such as an ETag; may be empty.
         number: Which part this is, from 0.
     """
 
     count: int
     checksum: str = ""
-    stamp: str = ""
+    validator: str = ""
     number: int = 0
 
 

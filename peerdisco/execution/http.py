@@ -19,8 +19,7 @@ from yarl import URL
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import OtherVersion
 from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
-from peerdisco.spec.input_versions import version_of_document
-from peerdisco.spec.splits import CHANGED, stamp_of_headers
+from peerdisco.spec.input_versions import CHANGED, validator_of_headers, version_of_document
 from peerdisco_common.addresses import format_address
 from peerdisco_common.connection_errors import reason_of
 from peerdisco_common.proxies import parsed, proxy_for, via_proxy
@@ -64,11 +63,11 @@ class NoDocument(BadResponse):
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One version of a document whose server sends ranges; `stamp` is its validator."""
+    """One version of a document whose server sends ranges."""
 
     url: str
     size: int
-    stamp: str
+    validator: str
 
     async def pieces(
         self, config: ExecutionConfig, offset: int, size: int
@@ -77,7 +76,7 @@ class Document:
         last = offset + size - 1
         async with _response(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
             found = _range_in(response)
-            is_same = stamp_of_headers(response.headers.get) == self.stamp
+            is_same = validator_of_headers(response.headers.get) == self.validator
             if not (found and is_same and (found[0], found[2]) == (offset, self.size)):
                 raise OtherVersion("it was changed while it was being read")
             async for piece in response.content.iter_chunked(PIECE_BYTES):
@@ -87,49 +86,55 @@ class Document:
 
 
 async def open_http(
-    url: str, file: SpoolFile, config: ExecutionConfig, stamp: str, note: Note
+    url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note
 ) -> Document | None:
     """A large document that can be read in ranges; any other is copied, as by `fetch_http`."""
-    async with _response(url, _first_headers(stamp, in_ranges=True), config) as response:
-        found = stamp_of_headers(response.headers.get)
+    async with _response(url, _first_headers(validator, in_ranges=True), config) as response:
+        found = validator_of_headers(response.headers.get)
         if response.status == WHOLE:
-            await _copy(response, file, stamp)
+            await _copy(response, file, validator)
             note(_version(response, file.size))
             return None
         match _range_in(response):
             case (0, end, size) if end == size:
-                await _copy(response, file, stamp)
+                await _copy(response, file, validator)
                 if file.size != size:
                     raise BadResponse(f"the server sent {file.size} of {size} bytes")
                 note(_version(response, size))
                 return None
             case (0, _, size) if found:
-                _check(found, stamp)
+                _check(found, validator)
                 note(_version(response, size))
                 return Document(url, size, found)
-    await fetch_http(url, file, config, stamp, note)
+    await fetch_http(url, file, config, validator, note)
     return None
 
 
 async def fetch_http(
-    url: str, file: SpoolFile, config: ExecutionConfig, stamp: str = "", note: Note | None = None
+    url: str,
+    file: SpoolFile,
+    config: ExecutionConfig,
+    validator: str = "",
+    note: Note | None = None,
 ) -> None:
-    """Copy the document at a URL, in the version with this stamp if there is one.
+    """Copy the document at a URL, in the version with this validator if there is one.
 
     Raises OSError with a reason for the user.
     """
-    async with _response(url, _first_headers(stamp, in_ranges=False), config) as response:
-        await _copy(response, file, stamp)
+    async with _response(url, _first_headers(validator, in_ranges=False), config) as response:
+        await _copy(response, file, validator)
         if note is not None:
             note(_version(response, file.size))
 
 
-async def current_version(url: str, config: ExecutionConfig, stamp: str, *, in_ranges: bool) -> str:
+async def current_version(
+    url: str, config: ExecutionConfig, validator: str, *, in_ranges: bool
+) -> str:
     """What `open_http`, or else `fetch_http`, would note now. Raises OSError.
 
     It asks as they do, since an ETag depends on the coding. A compressed body hides its size.
     """
-    for headers in (_first_headers(stamp, in_ranges=in_ranges), {}):
+    for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
         async with _response(url, headers, config) as response:
             size = None
             if found := _range_in(response):
@@ -141,9 +146,9 @@ async def current_version(url: str, config: ExecutionConfig, stamp: str, *, in_r
     return ""
 
 
-def _first_headers(stamp: str, *, in_ranges: bool) -> dict[str, str]:
-    wanted = {"Range": f"bytes=0-{0 if stamp else SMALL_BYTES - 1}"} if in_ranges else {}
-    return wanted if stamp else wanted | GZIP
+def _first_headers(validator: str, *, in_ranges: bool) -> dict[str, str]:
+    wanted = {"Range": f"bytes=0-{0 if validator else SMALL_BYTES - 1}"} if in_ranges else {}
+    return wanted if validator else wanted | GZIP
 
 
 def _version(response: aiohttp.ClientResponse, size: int | None) -> str:
@@ -214,8 +219,8 @@ def _range_in(response: aiohttp.ClientResponse) -> tuple[int, int, int] | None:
     return int(found[1]), int(found[2]) + 1, int(found[3])
 
 
-def _check(found: str, stamp: str) -> None:
-    if stamp and found != stamp:
+def _check(found: str, validator: str) -> None:
+    if validator and found != validator:
         raise NoDocument(CHANGED)
 
 
@@ -223,9 +228,9 @@ def _coding(response: aiohttp.ClientResponse) -> str:
     return response.headers.get("Content-Encoding", "").strip().lower()
 
 
-async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, stamp: str) -> None:
+async def _copy(response: aiohttp.ClientResponse, file: SpoolFile, validator: str) -> None:
     """Copy a body, decompressed. Some servers name a charset as its coding, which is ignored."""
-    _check(stamp_of_headers(response.headers.get), stamp)
+    _check(validator_of_headers(response.headers.get), validator)
     coding = _coding(response)
     if coding == "br":
         raise NoDocument("the server sent Brotli, which was not requested and is not supported")

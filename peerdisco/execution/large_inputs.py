@@ -48,20 +48,20 @@ async def open_document(
     url: str, one: Input, downloads: Downloads, name: str, config: ExecutionConfig, note: Note
 ) -> Stream | SpoolFile:
     """A document as a stream, or its copy with this name. Raises OSError."""
-    stamp = one.split.stamp if one.split else ""
-    copy = partial(fetch_http, url, config=config, stamp=stamp, note=note)
+    validator = one.split.validator if one.split else ""
+    copy = partial(fetch_http, url, config=config, validator=validator, note=note)
     async with downloads.spool.creating(name) as file:
         if not _may_stream(url, one):
             await copy(file)
-        elif document := await open_http(url, file, config, stamp, note):
+        elif document := await open_http(url, file, config, validator, note):
             return downloads.add_file(document.size, partial(document.pieces, config), copy)
     return file
 
 
 async def document_version(url: str, one: Input, config: ExecutionConfig) -> str:
     """The version that `open_document` would note now. Raises OSError."""
-    stamp = one.split.stamp if one.split else ""
-    return await current_version(url, config, stamp, in_ranges=_may_stream(url, one))
+    validator = one.split.validator if one.split else ""
+    return await current_version(url, config, validator, in_ranges=_may_stream(url, one))
 
 
 def _may_stream(url: str, one: Input) -> bool:

@@ -17,10 +17,11 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.tagging.walking import expand
 from peerdisco.messages import Split
-from peerdisco.spec import splits
-from peerdisco.spec.splits import ReadAt
+from peerdisco.spec.input_versions import checksum, validator_of_headers, validator_of_info
+from peerdisco.spec.splits import footer_size
 from peerdisco.stores.urls import is_encoded, locate
 from peerdisco.worker.inputs.remote_inputs import current_info, open_exact
+from peerdisco_common.range_file import ReadAt, reading_at
 from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreign
 
@@ -35,7 +36,7 @@ PARTIAL_CONTENT = 206
 
 class _File(NamedTuple):
     size: int
-    stamp: str
+    validator: str
     read_at: ReadAt
 
 
@@ -53,7 +54,7 @@ def choose_splits(
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
         for entry in map(readable, islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX)):
-            # Replicas elsewhere than in DDFS have different stamps.
+            # Replicas elsewhere than in DDFS have different validators.
             is_one = len(entry) == 1 or (entry and entry[0].startswith(BLOB))
             # A signed URL may expire before the last split is read; a whole file is copied at once.
             may_expire = is_one and not size and entry[0].startswith(WEB) and "?" in entry[0]
@@ -85,16 +86,16 @@ class _Survey:
         """Servers that only the nodes may reach: each file there could cost a timeout."""
 
     def look_at(self, url: str) -> tuple[int, tuple[str, str] | None]:
-        """The size, 0 if unknown, and the checksum and the stamp of a file that can be split."""
+        """The size (0 if unknown), and the checksum and validator of a file that can be split."""
         server = "/".join(url.split("/")[:3])
         if server in self._unreachable:
             return 0, None
         try:
-            with self._opened(url) as (size, stamp, read_at):
-                if size <= self._small_bytes or not splits.footer_size(read_at, size):
+            with self._opened(url) as (size, validator, read_at):
+                if size <= self._small_bytes or not footer_size(read_at, size):
                     return size, None
                 is_blob = url.startswith(BLOB)  # which never changes
-                return size, ("" if is_blob else splits.checksum(read_at, size, stamp), stamp)
+                return size, ("" if is_blob else checksum(read_at, size, validator), validator)
         except Exception as error:  # the errors of fsspec's file systems have no common base
             is_answer = isinstance(error.__cause__ or error, FileNotFoundError | HTTPError)
             if not is_answer and not url.startswith(FILE):
@@ -109,7 +110,7 @@ class _Survey:
             yield _document(url)
         elif url.startswith(FILE) and (path := Path(file_path(url))).is_file():
             with path.open("rb") as file:
-                yield _File(path.stat().st_size, "", splits.reading_at(file))
+                yield _File(path.stat().st_size, "", reading_at(file))
         elif is_foreign(url):
             system, name = locate(url)
             if (size := system.size(name) or 0) <= self._small_bytes:  # from a pattern's listing
@@ -119,7 +120,7 @@ class _Survey:
                 yield _File(0, "", _nothing)
                 return
             with open_exact(system, name) as file:
-                yield _File(info["size"], splits.stamp_of_info(info), splits.reading_at(file))
+                yield _File(info["size"], validator_of_info(info), reading_at(file))
         else:
             yield _File(0, "", _nothing)
 
@@ -141,10 +142,10 @@ def _document(url: str) -> _File:
             return response.read(size) if response.status == PARTIAL_CONTENT else b""
 
     with web.get(url, TIMEOUT_S, {"Range": "bytes=0-0"}) as response:
-        stamp = splits.stamp_of_headers(response.headers.get)
+        validator = validator_of_headers(response.headers.get)
         size = response.headers.get("Content-Range", "").rpartition("/")[2]
         has_ranges = response.status == PARTIAL_CONTENT and size.isdecimal()
-    return _File(int(size) if has_ranges and stamp else 0, stamp, read_at)
+    return _File(int(size) if has_ranges and validator else 0, validator, read_at)
 
 
 def _nothing(_offset: int, _size: int) -> bytes:

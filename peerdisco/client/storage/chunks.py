@@ -18,7 +18,8 @@ from threading import Event
 from typing import TYPE_CHECKING, BinaryIO
 
 from peerdisco.client.errors import BadInput
-from peerdisco.spec.file_versions import Checksums, FileChanged, FileVersion
+from peerdisco.spec.input_versions import Checksums, FileChanged, FileVersion
+from peerdisco_common.range_file import RangeFile
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -54,7 +55,6 @@ class Piece:
         """
         with _errors_naming(self.path):
             file = self.path.open("rb", buffering=0)
-            file.seek(self.start)
             return io.BufferedReader(_Window(self, file, stopped), 1 << 20)
 
     def check(self) -> None:
@@ -138,48 +138,35 @@ def _errors_naming(path: Path) -> Iterator[None]:
         raise BadInput(f"cannot read {path}: {error.strerror}") from error
 
 
-class _Window(io.RawIOBase):
-    """A part of a file that looks like a whole one."""
+class _Window(RangeFile):
+    """A part of a file that looks like a whole one. It reads without a copy of the bytes."""
 
     def __init__(self, piece: Piece, file: io.FileIO, stopped: Event | None) -> None:
         self._path = piece.path
         self._version = piece.version
         self._file = file
         self._start = piece.start
-        self._stop = piece.stop
+        self.size = piece.stop - piece.start
         self._stopped = stopped
         self._checksums = Checksums()
         piece.read.append(self._checksums)
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int | None:
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
         if self._stopped is not None and self._stopped.is_set():
             raise Stopped
         view = memoryview(buffer).cast("B")
         with _errors_naming(self._path):
-            offset = self._file.tell()
-            left = max(0, self._stop - offset)
-            count = self._file.readinto(view[:left])
-            self._checksums.add(offset, view[: count or 0])
+            offset = self._file.seek(self._start + self.position)
+            left = max(0, self.size - self.position)
+            count = self._file.readinto(view[:left]) or 0
+            self.position += count
+            self._checksums.add(offset, view[:count])
             is_short = bool(left and view and not count)
             if is_short or (left and count == left):
                 self._version.check(self._file.fileno(), str(self._path), [self._checksums])
             if is_short:
                 raise FileChanged(str(self._path), "truncated")
         return count
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        base = {
-            io.SEEK_SET: self._start,
-            io.SEEK_CUR: self._file.tell(),
-            io.SEEK_END: self._stop,
-        }[whence]
-        return self._file.seek(base + offset) - self._start
 
     def close(self) -> None:
         self._file.close()

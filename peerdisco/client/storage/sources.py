@@ -17,7 +17,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.opening import open_url
 from peerdisco.client.storage.chunks import Piece, whole
-from peerdisco.spec.file_versions import FileChanged, unchanged
+from peerdisco.spec.input_versions import FileChanged, unchanged
 from peerdisco_common.rest.file_names import Part, file_name
 from peerdisco_common.urls import BLOB, DISCO, FILE, WEB, has_scheme
 

@@ -60,10 +60,8 @@ from peerdisco.dataflow.texts.decoding import origin_of, utf8
 from peerdisco.dataflow.texts.streams import READ_BYTES, measured
 from peerdisco.functions.commands import feeds_command
 from peerdisco.program.per_process import built
-from peerdisco.spec.file_versions import FileChanged, unchanged
-from peerdisco.spec.input_versions import InputVersions
+from peerdisco.spec.input_versions import CHANGED, FileChanged, InputVersions, checksum, unchanged
 from peerdisco.spec.job_options import BYTES
-from peerdisco.spec.splits import CHANGED, checksum, reading_at
 from peerdisco.util import call_reader
 from peerdisco.worker.inputs.early_ends import watched
 from peerdisco.worker.inputs.gauge import Gauge
@@ -74,6 +72,7 @@ from peerdisco.worker.inputs.remote_inputs import RemoteInputs
 from peerdisco.worker.inputs.split_rows import SplitRows
 from peerdisco.worker.messages import InputKind, LocalInput
 from peerdisco_common.plural import plural
+from peerdisco_common.range_file import reading_at
 from peerdisco_common.urls import FILE
 
 COUNT_MAX = (1 << 63) - 1
@@ -413,7 +412,7 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
         if remote is None:
             raise InputError(f"cannot read {local.url}: unsupported URL scheme for an input")
         with failures_naming(local.url):
-            return remote.open(local.url, local.split.stamp if local.split else "")
+            return remote.open(local.url, local.split.validator if local.split else "")
     failures: list[OSError] = []
     for path in (local.path, *local.replicas):
         try:
@@ -432,7 +431,7 @@ def _one_version(local: LocalInput, file: BinaryIO, versions: InputVersions) -> 
             versions.note_file(local.url, file)
         with unchanged(file, _name(local)) if is_local else nullcontext(file) as checked:
             if local.split and local.split.checksum:
-                found = checksum(reading_at(checked), _length(checked), local.split.stamp)
+                found = checksum(reading_at(checked), _length(checked), local.split.validator)
                 if found != local.split.checksum:
                     raise InputError(f"cannot read {_name(local)}: {CHANGED}")
                 checked.seek(0)

@@ -12,17 +12,15 @@ from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable, Sequence
 from itertools import accumulate
 from operator import itemgetter
-from typing import TYPE_CHECKING, BinaryIO, NoReturn
+from typing import BinaryIO, NoReturn
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
-from peerdisco.spec.file_versions import FileChanged
+from peerdisco.spec.input_versions import FileChanged
 from peerdisco.spec.output_index import Checksum, checksum_of, outputs_in
 from peerdisco.worker.inputs.ranged_file import open_ranged
 from peerdisco.worker.messages import Extent, ExtentWanted, InputKind, LocalInput, Stream
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
+from peerdisco_common.range_file import RangeFile
 
 HELD_BYTES_MAX = 4 << 20
 """A larger output is not held in memory: it is read once for its check, and again for its use."""
@@ -205,27 +203,13 @@ class _FileSource:
         """The node removes the files, with those of the attempt."""
 
 
-class _InputFile(io.RawIOBase):
-    """A large input as a seekable file."""
+class _InputFile(RangeFile):
+    """A large input as a file that behaves like the BytesIO of a small one."""
+
+    stops_at_start = True
 
     def __init__(self, streams: InputStreams, local: LocalInput) -> None:
-        self._streams = streams
-        self._local = local
-        self._position = 0
+        self._streams, self._local, self.size = streams, local, local.size
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        self._position = max(0, (0, self._position, self._local.size)[whence] + offset)
-        return self._position
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        with memoryview(buffer) as view:
-            data = self._streams.read(self._local, self._position, view.nbytes)
-            view[: len(data)] = data
-        self._position += len(data)
-        return len(data)
+    def read_at(self, offset: int, size: int) -> bytes:
+        return self._streams.read(self._local, offset, size)

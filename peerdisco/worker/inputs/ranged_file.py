@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
 from peerdisco.dataflow.formats import PARQUET, detect
 from peerdisco.dataflow.texts.streams import HEAD_BYTES, buffered
 from peerdisco.spec.disk_space import NO_SPACE
-from peerdisco.spec.file_versions import Checksums, FileChanged
+from peerdisco.spec.input_versions import Checksums, FileChanged
 from peerdisco.spec.library_notes import WHERE_NEEDED
+from peerdisco_common.range_file import RangeFile
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -88,11 +89,11 @@ def failures_naming(url: str) -> Iterator[None]:
         raise InputError(f"cannot read {url}: {reason}") from error
 
 
-class _RangedFile(io.RawIOBase):
+class _RangedFile(RangeFile):
     def __init__(self, source: RangeSource, url: str) -> None:
         self._source = source
         self._url = url
-        self._position = 0
+        self.size = source.size
         self._start, self._window = 0, memoryview(b"")
         self._fetched = 0
         self._checksums = Checksums()
@@ -104,23 +105,12 @@ class _RangedFile(io.RawIOBase):
     def name(self) -> _Path:
         return _Path(self)
 
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
     def fileno(self) -> int:
         return self.copied().fileno()
 
-    def tell(self) -> int:
-        return self._position
-
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        position = offset + (0, self._position, self._source.size)[whence]
-        if position < 0:
-            raise OSError(f"cannot seek to {position} in {self._url}")
-        self._position = position
+        """The copy follows, since a reader may use its descriptor."""
+        position = super().seek(offset, whence)
         if self._copy is not None:
             self._copy.seek(position)
         return position
@@ -128,10 +118,8 @@ class _RangedFile(io.RawIOBase):
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         """Fills the buffer, unless the file ends."""
         view, count = memoryview(buffer).cast("B"), 0
-        while count < len(view) and (part := self._next(len(view) - count)):
-            view[count : count + len(part)] = part
-            count += len(part)
-            self._position += len(part)
+        while count < len(view) and (added := super().readinto(view[count:])):
+            count += added
         return count
 
     def readall(self) -> bytes:
@@ -151,25 +139,24 @@ class _RangedFile(io.RawIOBase):
                 self._copy = self._source.copy()
                 if not self._checksums.match(self._copy.fileno()):
                     raise FileChanged("it", "changed")
-                self._copy.seek(self._position)
+                self._copy.seek(self.position)
         return self._copy
 
-    def _next(self, size: int) -> bytes | memoryview:
-        """Some bytes at the position, at most so many."""
+    def read_at(self, offset: int, size: int) -> bytes | memoryview:
         if self.failure is not None:
             raise self.failure
-        if self._copy is None and not 0 <= self._position - self._start < len(self._window):
-            self._fetch(size)
+        if self._copy is None and not 0 <= offset - self._start < len(self._window):
+            self._fetch(offset, size)
         if self._copy is not None:
-            self._copy.seek(self._position)
+            self._copy.seek(offset)
             return self._copy.read(size)
-        return self._window[self._position - self._start :][:size]
+        return self._window[offset - self._start :][:size]
 
-    def _fetch(self, size: int) -> None:
-        goes_on = self.reads_ahead and self._position == self._start + len(self._window)
+    def _fetch(self, offset: int, size: int) -> None:
+        goes_on = self.reads_ahead and offset == self._start + len(self._window)
         size = min(max(size, 2 * len(self._window)) if goes_on else size, RANGE_BYTES_MAX)
         block = self._source.block_bytes
-        start, end = self._position // block * block, -(-(self._position + size) // block) * block
+        start, end = offset // block * block, -(-(offset + size) // block) * block
         data = None
         if self._fetched < PASSES_MAX * self._source.size:
             with self._failing():

@@ -15,17 +15,19 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.files import Files
 from peerdisco.dataflow.texts.streams import READ_BYTES
-from peerdisco.spec.file_versions import FileChanged
-from peerdisco.spec.input_versions import InputVersions
-from peerdisco.spec.splits import CHANGED, stamp_of_info
+from peerdisco.spec.input_versions import (
+    CHANGED,
+    FileChanged,
+    InputVersions,
+    info_differs,
+    validator_of_info,
+)
 from peerdisco.stores.urls import is_encoded, locate
 from peerdisco.worker.inputs.ranged_file import STREAMED_BYTES_MIN, open_ranged
 
 Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
 
-VERSION_KEYS = ("size", "ETag", "etag", "generation", "version", "mtime", "modify", "created")
-"""What file systems call the metadata that change when a file is written, but not when read."""
 ENCODED_BYTES_MAX = 64 << 20
 """An object that its store unpacks has no ranges, and is read into memory."""
 
@@ -46,8 +48,8 @@ class RemoteInputs:
         self._schemes = schemes
         self._copies = 0
 
-    def open(self, url: str, stamp: str = "") -> BinaryIO:
-        """What is at a URL, in the version with this stamp if there is one.
+    def open(self, url: str, validator: str = "") -> BinaryIO:
+        """What is at a URL, in the version with this validator if there is one.
 
         Raises what its opener raises, OSError and ImportError.
         """
@@ -56,7 +58,7 @@ class RemoteInputs:
         if (opener := self._schemes.get(url.partition(":")[0])) is not None:
             _copy(opener(url), self._files, copy)
             return self._files.open_read(copy)
-        source = _Source(url, stamp, self._files, copy, partial(self.versions.note_info, url))
+        source = _Source(url, validator, self._files, copy, partial(self.versions.note_info, url))
         if not source.is_read_at_once and source.size >= STREAMED_BYTES_MIN and source.open():
             return open_ranged(source, url)
         return source.copy()
@@ -75,7 +77,7 @@ class _Source:
     def __init__(
         self,
         url: str,
-        stamp: str,
+        validator: str,
         files: Files,
         copy: str,
         note: Callable[[Mapping[str, Any]], None],
@@ -88,9 +90,9 @@ class _Source:
         self._before = self._info()
         if self._before.get("type") == "directory":  # s3fs would open it as an empty file
             raise IsADirectoryError("it is a folder; pass the files in it, as in FOLDER/*")
-        if stamp and self._before and stamp != stamp_of_info(self._before):
+        if validator and self._before and validator != validator_of_info(self._before):
             raise OSError(CHANGED)
-        self._has_stamp = bool(stamp)
+        self._has_validator = bool(validator)
         self.size: int = self._before.get("size") or 0
         self._is_encoded = is_encoded(self._before)
         if self._is_encoded and self.size > ENCODED_BYTES_MAX:
@@ -120,7 +122,7 @@ class _Source:
         while end < offset + size and (part := self._file.read(offset + size - end)):
             parts.append(part)
             end += len(part)
-        if self._has_changed(now := self._info()):
+        if info_differs(self._before, now := self._info()):
             if (now.get("size") or 0) <= self.size:
                 raise FileChanged("it", "changed")
             return None  # whether it has only grown is seen in a copy
@@ -137,9 +139,9 @@ class _Source:
             file = self._system.open(self._path, "rb")
         size = _copy(file, self._files, self._copy)
         after = self._info()
-        if self._has_changed(after):
+        if info_differs(self._before, after):
             has_grown = self.size < (after.get("size") or 0) >= size
-            if self._has_stamp or not (has_grown and self._begins()):
+            if self._has_validator or not (has_grown and self._begins()):
                 raise FileChanged("it", "changed")
         elif size == self.size and not self.is_read_at_once and self._goes_on():
             raise OSError(f"it has more than the {self.size} bytes that its store lists")
@@ -154,16 +156,12 @@ class _Source:
         self._note(info := current_info(self._system, self._path))
         return info
 
-    def _has_changed(self, now: Mapping[str, Any]) -> bool:
-        differs = any(self._before.get(key) != now.get(key) for key in VERSION_KEYS)
-        return bool(self._before and now and differs)
-
     def _goes_on(self) -> bool:
         """Whether a server has a byte after the listed end, although the file has not grown."""
         if self._system.async_impl:
             with suppress(Exception):  # the usual answer
                 more = self._system.cat_file(self._path, start=self.size, end=self.size + 1)
-                return len(more) == 1 and not self._has_changed(self._info())
+                return len(more) == 1 and not info_differs(self._before, self._info())
         return False
 
     def _begins(self) -> bool:
