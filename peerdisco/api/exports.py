@@ -271,7 +271,7 @@ class ExportsApi:
         if (found := listing.files.get(file)) is None:
             raise errors.NotFound(f"tag {tag!r} has no such file; it may have been changed")
         if _kind(found) is FileKind.LINK:
-            raise errors.Conflict(f"{found.entries[0][0]:.200} is no file of tag {tag!r}")
+            raise errors.Conflict(f"{found.entries[0][0]:.200} is not a file of tag {tag!r}")
         return file, [found]
 
     async def _results(self, job: JobView) -> Exported:

@@ -217,10 +217,10 @@ def verify(backups: Backups, chosen: str | None, whose: str | None, output: Prin
     "older_than_s",
     type=duration,
     metavar="DURATION",
-    help="Remove those that are older, as in 30d; with --keep, only those beyond both limits.",
+    help="Remove backups older than this, such as 30d; with --keep, only those beyond both.",
 )
 @_cluster
-@click.option("--dry-run", is_flag=True, help="Only say what would be removed.")
+@click.option("--dry-run", is_flag=True, help="Only list what would be removed.")
 @_without_cluster
 def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: Any) -> None:
     """Remove backups, and the blobs that no other one needs.

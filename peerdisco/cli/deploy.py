@@ -167,7 +167,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any
         _forget_default(targets, output)
     if failed:
         raise PeerdiscoError(
-            f"not done on {', '.join(failed)}; repeat the command once the cause is mended"
+            f"not done on {', '.join(failed)}; fix the cause, then repeat the command"
         )
 
 
@@ -218,7 +218,7 @@ def _hosts_and_options(words: Sequence[str]) -> tuple[list[Host], tuple[str, ...
     node = click.get_current_context().find_root().command
     context = click.Context(node, info_name="peerdisco")
     if rest := node.make_parser(context).parse_args(list(options))[1]:
-        raise click.UsageError(f"{rest[0]!r} is no option of a node: name all hosts before --")
+        raise click.UsageError(f"{rest[0]!r} is not an option of a node: name all hosts before --")
     if options:
         node.make_context("peerdisco", list(options)).close()  # refuses wrong values
     return hosts, options
@@ -249,7 +249,7 @@ def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
                 "wheel of your own, also name its folder in PIP_FIND_LINKS"
             )
         if package_name(line) == "peerdisco":
-            raise click.UsageError(f"leave out {option} {line}: --extras chooses parts of that")
+            raise click.UsageError(f"leave out {option} {line}: use --extras for its extras")
     return lines
 
 
@@ -260,7 +260,7 @@ def _variables(file: IO[str]) -> str:
     try:
         variables = parse_variables(file.read(), file.name)
     except UnicodeError:
-        raise click.UsageError(f"--env-file: {file.name} is no text in UTF-8") from None
+        raise click.UsageError(f"--env-file: {file.name} is not UTF-8 text") from None
     except StepFailed as error:
         raise click.UsageError(f"--env-file: {error}") from None
     return "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items())
@@ -290,7 +290,7 @@ def _summarize(rollout: Rollout, failed: Sequence[str], output: Printer) -> None
             summary["client_file"] = file = str(default_cluster.keep(status.facts.cluster, client))
             summary["is_default"] = is_default = default_cluster.adopt(client)
             if is_default:
-                lines.append(f"Your commands and programs use this cluster, by {user_file()}")
+                lines.append(f"Your commands and programs now use this cluster: see {user_file()}")
                 lines.append("  Check:   peerdisco status")
             else:
                 lines.append(f"  Use:     export PEERDISCO=$(cat {shlex.quote(file)})")

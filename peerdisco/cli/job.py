@@ -201,7 +201,7 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
     if not view.state.is_final:
         click.echo(f"coordinator: {view.coordinator or 'none at the moment'}")
     if view.items:
-        click.echo(f"{item_tally(view)}; the tasks that were cut from them so far:")
+        click.echo(f"{item_tally(view)}; the tasks that were made of them so far:")
     rows = [
         (stage.name, stage.pending, stage.waiting, stage.running, stage.done, stage.failed)
         for stage in (*view.sampling, *view.stages)
@@ -260,7 +260,7 @@ def tasks(
         if view.sampling:
             reason = f"has only sampled its keys, so it {reason} yet"
         elif view.ranges and stage in STAGE_NAMES:
-            reason = f"has sampled its keys, and only its events still tell of {stage!r}"
+            reason = f"has sampled its keys, and {stage!r} remains only in its events"
         raise click.UsageError(f"job {view.name} {reason}: use {', '.join(names)}")
     number = names.index(stage) if stage is not None else 0
     page = cluster.tasks(view.name, number, only=only, first=first, limit=limit)

@@ -30,7 +30,7 @@ COMMANDS = {
     "layout": ("peerdisco.cli.layout:layout", "Show and change which nodes store data."),
     "dht": ("peerdisco.cli.layout:dht", "Look up keys in the distributed hash table."),
     "raft": ("peerdisco.cli.raft:raft", "Inspect Raft groups, and recover one."),
-    "token": ("peerdisco.cli.token:token", "Give machines and programs access, and take it back."),
+    "token": ("peerdisco.cli.token:token", "Give machines and programs access, and revoke it."),
     "certificate": (
         "peerdisco.cli.cluster:certificate",
         "Print the certificate by which other programs verify nodes.",

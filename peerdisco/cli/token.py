@@ -21,7 +21,7 @@ _name = click.option("--name", default="", help="A name for `token list` and `to
 
 @click.group()
 def token() -> None:
-    """Give machines and programs access, and take it back."""
+    """Give machines and programs access, and revoke it."""
 
 
 @token.command()

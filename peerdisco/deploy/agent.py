@@ -126,7 +126,7 @@ class HostAgent:
         self._lock = (self._root / "lock").open("a")
         if not _wait(lambda: _try_lock(self._lock), LOCK_TIMEOUT_S):
             raise StepFailed(
-                f"another deployment is at work in {root}; is the machine named twice?"
+                f"another deployment is running in {root}; is the machine named twice?"
             )
         self._state = _load(self._root) or {"service": service, "machine": socket.gethostname()}
         if self._state["machine"] != socket.gethostname():
@@ -269,7 +269,7 @@ class HostAgent:
             return
         unit = self._unit()
         if unit.exists() and not self._has_unit():
-            raise StepFailed(f"{unit} is of a node that was installed by hand: remove that first")
+            raise StepFailed(f"{unit} runs a node that was installed by hand: remove that first")
         if self._service == "user":
             if not _lingers():
                 raise StepFailed(

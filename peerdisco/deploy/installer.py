@@ -84,7 +84,7 @@ def _choose_python(wanted: str) -> None:
     if other and os.path.realpath(other) != os.path.realpath(sys.executable):
         os.execv(other, [other, *sys.argv])  # noqa: S606
     if not OLDEST <= sys.version_info[:2] <= NEWEST:
-        raise StepFailed(f"it does not run on Python {PYTHON}: install Python {wanted}")
+        raise StepFailed(f"peerdisco does not run on Python {PYTHON}: install Python {wanted}")
     _say(f"this is Python {PYTHON}; jobs from Python {wanted} need that version here")
 
 

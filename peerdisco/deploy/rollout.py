@@ -262,7 +262,7 @@ class Rollout:
                 if not node.alive:
                     with suppress(NotFound):
                         self.cluster.change_layout(_removal(target, force=True))
-                return "the cluster notices that it has left"
+                return "the cluster has yet to notice that it has left"
         return self._unsafe([])
 
     def _wait(

@@ -173,7 +173,7 @@ class TargetHost:
             self.fail("no node is deployed there: leave out --upgrade to add one", "install")
         had = self.setup.packages if self.setup else ()
         if not upgrade and self.setup and self._packages() != had:
-            self.fail("other packages make another build: add --upgrade", "install")
+            self.fail("changing the packages needs a new build: add --upgrade", "install")
 
     def choose_build(self, builds: Builds, *, upgrade: bool) -> Build:
         """Choose the build: this installation, with the requested or the host's own packages."""
@@ -220,13 +220,13 @@ class TargetHost:
             self.done("install", f"has {_described(build)} already")
             return
         python = self._facts["python"]
-        missing, why = None, f"those here are not for Python {python} on {self._facts['system']}"
+        missing, why = None, f"ours are not for Python {python} on {self._facts['system']}"
         if build.fits(python, self._facts["system"]):
             self._send(build, name, with_libraries=True)
             try:
                 missing = self._call("check", build=name, modules=build.modules)
             except HostFailed as error:
-                why = f"those here do not work there ({str(error).splitlines()[-1].strip()})"
+                why = f"ours do not work there ({str(error).splitlines()[-1].strip()})"
         if missing is None:
             self._send(build, name, with_libraries=False)
             self._fetch(build, name, f"libraries from its index, since {why}", has_libraries=False)
@@ -340,7 +340,7 @@ class TargetHost:
         try:
             archive = build.fetched_archive(wanted, self._facts["python"], platform)
         except PeerdiscoError as error:
-            raise HostFailed(f"{refusal}\nNor can this machine get them: {error}") from None
+            raise HostFailed(f"{refusal}\nThis machine cannot fetch them either: {error}") from None
         self._send(build, name, with_libraries=has_libraries)  # without what has failed halfway
         self._unpack(name, archive)
 

@@ -48,8 +48,8 @@ async def check_directory(disk: Disk, config: NodeConfig) -> None:
         )
     if not config.seeds and not await known_addresses(disk):
         raise ConfigurationError(
-            "an ephemeral node stores nothing, so it cannot found a cluster. Start a lasting node "
-            "first, and give this one its `peerdisco token join` with --join-file."
+            "an ephemeral node stores nothing, so it cannot found a cluster. Start a permanent "
+            "node first, and give this one its `peerdisco token join` with --join-file."
         )
     if not is_marked:
         await disk.write(MARK_PATH, b"")

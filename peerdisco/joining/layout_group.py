@@ -376,7 +376,7 @@ class LayoutGroup:
         is higher than all of them.
         """
         if self._is_ephemeral:
-            raise Dropped("an ephemeral node cannot keep the layout: keep a lasting node instead")
+            raise Dropped("an ephemeral node cannot keep the layout: keep a permanent node instead")
         epoch, voters = self._storage.layout.epoch, self._storage.layout.voters
         lost = tuple(voter for voter in voters if voter != self._me.id)
         recovery = Recovery(epoch + 1, epoch, 0, epoch, lost)

@@ -43,7 +43,7 @@ class _Seen(NamedTuple):
 
 
 _SPACE = {
-    "ok": _News("disk_ok", "has room on its disk again", Level.GOOD),
+    "ok": _News("disk_ok", "has free disk space again", Level.GOOD),
     "low": _News("disk_low", "is low on disk space", Level.WARNING),
     "read-only": _News("disk_full", "has a full disk, and takes no data", Level.DANGER),
 }

@@ -1,7 +1,7 @@
 """Errors in Disco's format: a status code and a line of text.
 
 Errors that Disco had keep its text, since programs show and compare it; others have the status and
-the message of `rest/errors.py`.
+the message of `peerdisco_common.rest.errors`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The interface that the pages need from a node.
 
-A node passes in one value of each Protocol. Everything that can fail raises an `ApiError` of
-`rest/errors.py`, or OSError for a transient failure. `status` and `members` are local snapshots and
-send no message; everything else may call other nodes and has its own timeout.
+A node passes in one value of each Protocol. Everything that can fail raises an `ApiError`, or
+OSError for a transient failure. `status` and `members` are local snapshots and send no message;
+everything else may call other nodes and has its own timeout.
 """
 
 from __future__ import annotations

@@ -128,7 +128,7 @@ class DeploymentsApi:
         self.deployments()  # updates the count of running deployments
         waiting = self.deployment(name)
         if waiting.state is not DeployState.UNKNOWN_KEY:
-            raise Conflict(f"the deployment to {waiting.host} waits for no confirmation")
+            raise Conflict(f"the deployment to {waiting.host} is not waiting for a confirmation")
         if fingerprint != waiting.fingerprint:
             raise Conflict(f"{waiting.host} has shown another key: {waiting.fingerprint}")
         again = Deployment(id=name, host=waiting.host, started=waiting.started)

@@ -95,7 +95,7 @@ def _cluster(facts: ClusterFacts, members: Sequence[MemberView]) -> Iterator[Met
         {state.value: states[state] for state in MemberState},
     )
     permanent = sum(not one.ephemeral and one.state is not MemberState.LEFT for one in members)
-    yield _one("lasting_members", "Those that are not ephemeral, and have not left.", permanent)
+    yield _one("lasting_members", "Permanent nodes that have not left.", permanent)
     yield _by(
         "level",
         "verdict",
@@ -136,17 +136,17 @@ def _work(usage: Usage) -> Iterator[Metric]:
 
 
 def _storage(usage: Usage) -> Iterator[Metric]:
-    yield _one("disk_size_bytes", "File system of the data directory.", usage.disk_bytes)
-    yield _one("disk_free_bytes", "Its space that is left for data.", usage.disk_free_bytes)
+    yield _one("disk_size_bytes", "Size of the data's file system.", usage.disk_bytes)
+    yield _one("disk_free_bytes", "Disk space that is left for data.", usage.disk_free_bytes)
     yield _by(
         "state",
         "disk_state",
-        "1 for how this node reacts to its free space, else 0.",
+        "1 for the state of this node's disk space, else 0.",
         {state.value: state == usage.disk_state for state in SpaceState},
     )
     yield _one("stored_bytes_total", "Copies of blobs written here.", usage.stored_bytes)
     yield _one("repair_pending_blobs", "Copies that repair has yet to send.", usage.repair_blobs)
-    yield _one("repair_pending_bytes", "Size of these copies.", usage.repair_bytes)
+    yield _one("repair_pending_bytes", "Bytes that repair has yet to send.", usage.repair_bytes)
     yield _one("repair_sent_bytes_total", "Copies that repair has sent.", usage.repaired_bytes)
     yield _one("corrupt_blobs", "Corrupt copies that are not replaced yet.", usage.corrupt_blobs)
 
@@ -169,7 +169,7 @@ def _machine(usage: Usage) -> Iterator[Metric]:
     yield _one("machine_memory_bytes", "Memory of the machine.", usage.memory_bytes)
     yield _one(
         "machine_memory_available_bytes",
-        "Its memory that programs can still get.",
+        "Memory of the machine that programs can still get.",
         usage.memory_available_bytes,
     )
     yield _one(

@@ -3,7 +3,7 @@
 Tags have Disco's format, and errors are plain text with Disco's codes. This is a stateless adapter
 over `/api/v1`. Differences, because there is no master and blobs are named by their content:
 
-- URLs of blobs contain the hash (`rest/disco_urls.py`). Any node serves them, so their host is the
+- URLs of blobs contain the hash. Any node serves them, so their host is the
   node that responds.
 - `new_blob` returns one URL (`blobs.py`).
 - Only the latest incarnation of a tag can be read, with the read token of the tag.

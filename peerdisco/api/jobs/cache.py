@@ -11,9 +11,9 @@ from peerdisco.api.failures import translated
 from peerdisco.api.jobs.jobs import translated_jobs
 from peerdisco.coordination.details.messages import TaskDetail, TaskFilter, TasksRequest
 from peerdisco.coordination.details.reader import DetailReader
-from peerdisco.reuse.entries import Entries, Heading
+from peerdisco.reuse.entries import EntryTags, Heading
 from peerdisco.reuse.names import RESUME_TAG, plain_name
-from peerdisco.reuse.rows import Entry
+from peerdisco.reuse.rows import EncodedEntry
 from peerdisco_common.background import each
 from peerdisco_common.rest import errors
 from peerdisco_common.rest.cache import CachedStage, CacheList, Dropped, KeptFor
@@ -30,7 +30,7 @@ TASK_MAX = 10**9
 class CacheApi:
     """The stored outputs of all jobs."""
 
-    def __init__(self, entries: Entries, details: DetailReader) -> None:
+    def __init__(self, entries: EntryTags, details: DetailReader) -> None:
         self._entries = entries
         self._details = details
 
@@ -61,7 +61,7 @@ class CacheApi:
             headings = [one for one in headings if one.stage == stage]
         else:
             _check_not_shared(request.query.get("job", ""), headings)
-        dropped: list[list[Entry]] = []
+        dropped: list[list[EncodedEntry]] = []
         with translated():
             for one in headings:
                 if keys is None:
@@ -157,7 +157,7 @@ def _check_drop(request: web.Request) -> None:
         if not value:
             raise errors.BadRequest(f"{name} must not be empty")
     if ("job" in query) == query_flag(request, "all"):
-        raise errors.BadRequest("say what to drop: either job=NAME or all=1")
+        raise errors.BadRequest("specify what to drop: either job=NAME or all=1")
     if "task" in query and "input" in query:
         raise errors.BadRequest("select either a task or an input")
     if ("task" in query or "input" in query) and "job" not in query:

@@ -178,8 +178,8 @@ class TimeLine extends HTMLElement {
     if (!this.data) return;
     const { picture, height } = this;
     const longest = Math.max(0, ...this.rows.map((row) => row.name.length));
-    const room = Math.min(longest, Math.floor(((picture.clientWidth || 1000) * NAMES_SHARE) / NAME_WIDTH));
-    this.#left = 24 + room * NAME_WIDTH;
+    const space = Math.min(longest, Math.floor(((picture.clientWidth || 1000) * NAMES_SHARE) / NAME_WIDTH));
+    this.#left = 24 + space * NAME_WIDTH;
     const width = this.#width + this.#left + RIGHT;
     picture.replaceChildren();
     picture.setAttribute("viewBox", `0 0 ${width} ${height}`);
@@ -187,7 +187,7 @@ class TimeLine extends HTMLElement {
     this.#drawAxis();
     this.rows.forEach((row, index) => {
       make(picture, "line", { x1: 0, x2: width, y1: row.top, y2: row.top, class: "border" });
-      make(picture, "text", { x: 8, y: row.top + row.height / 2 + 4 }, (index === this.#row ? "▸ " : "") + shortened(row.name, room));
+      make(picture, "text", { x: 8, y: row.top + row.height / 2 + 4 }, (index === this.#row ? "▸ " : "") + shortened(row.name, space));
       row.bars.forEach((bar, number) => this.#drawBar(bar, row.top + MARK + row.lanes[number] * LANE));
     });
     const note = this.#withLinks ? this.#drawLinks() : "";
@@ -218,10 +218,10 @@ class TimeLine extends HTMLElement {
     for (const [at, name] of this.data.phases) {
       if (!this.#sees(at)) continue;
       line(at, "phase");
-      const room = name.length * 6.5, x = Math.min(this.#x(at) + 3, this.#left + this.#width + RIGHT - room);
+      const space = name.length * 6.5, x = Math.min(this.#x(at) + 3, this.#left + this.#width + RIGHT - space);
       if (x < free) continue;
       make(axis, "text", { x, y: 27 }, name);
-      free = x + room;
+      free = x + space;
     }
   }
 
@@ -232,9 +232,9 @@ class TimeLine extends HTMLElement {
     make(group, "title", {}, `${text}\n${this.#clock(start, 2)} to ${this.#clock(end, 2)}`);
     const shape = make(group, "rect", { x, y, width, height: BAR, rx: 2, class: look });
     if (hue >= 0) tint(shape, hue);
-    const room = Math.floor((width - 8) / 6);
-    if (text.length <= room) make(group, "text", { x: x + 4, y: y + 10 }, text);
-    else if (room > 8) make(group, "text", { x: x + 4, y: y + 10 }, `${text.slice(0, room - 1)}…`);
+    const space = Math.floor((width - 8) / 6);
+    if (text.length <= space) make(group, "text", { x: x + 4, y: y + 10 }, text);
+    else if (space > 8) make(group, "text", { x: x + 4, y: y + 10 }, `${text.slice(0, space - 1)}…`);
   }
 
   #drawMark(mark) {
