@@ -1,1 +1,1 @@
-"""What every other package may import. It imports none of them, and knows nothing of a cluster."""
+"""What every other package may import. It imports none of them, and holds no cluster state."""
