@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, Output, Stage
-from peerdisco.spec.output_index import DATA, INDEX, Entry, count_of, entry_at
+from peerdisco.spec.output_index import DATA, INDEX, IndexEntry, count_of, entry_at
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
@@ -90,7 +90,7 @@ def task(stage: str, number: int, inputs: list[LocalInput], partitions: int) -> 
     return RunTask(assignment, "pack", tuple(inputs), f"{stage}-{number}", MEMORY_BYTES_MAX)
 
 
-def reduce_task(label: int, outputs: list[tuple[int, Entry]], partitions: int) -> RunTask:
+def reduce_task(label: int, outputs: list[tuple[int, IndexEntry]], partitions: int) -> RunTask:
     """As a node runs it that holds all outputs; each is given with the number of its map."""
     inputs, streams = [], []
     for stream, (number, entry) in enumerate(outputs, 1):
@@ -112,7 +112,7 @@ def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, fl
     service = Service(LocalFiles(root))
 
     start = time.process_time()
-    by_label: dict[int, list[tuple[int, Entry]]] = {}
+    by_label: dict[int, list[tuple[int, IndexEntry]]] = {}
     shuffled = 0
     for number, local in enumerate(inputs):
         run(service, task("map", number, [local], partitions))

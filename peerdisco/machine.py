@@ -45,7 +45,7 @@ class Space:
     where: str = ""
 
 
-class Writer(Protocol):
+class FileWriter(Protocol):
     """A new file that is being written from its beginning."""
 
     async def write(self, chunks: Sequence[bytes]) -> None:
@@ -71,7 +71,7 @@ class Disk(Protocol):
     async def write(self, path: str, data: bytes) -> None:
         """Replace a small file atomically and durably: temporary file, sync, rename, sync."""
 
-    async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> Writer:
+    async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> FileWriter:
         """A writer for a new, empty file; an existing file is replaced.
 
         A `durable` file will be synced, so syncing may begin while it is still being written. A
@@ -107,7 +107,7 @@ class Disk(Protocol):
         """
 
 
-class Store(Protocol):
+class MetadataStore(Protocol):
     """A durable ordered map from bytes to bytes with atomic batches.
 
     Reads see committed batches only. The first commit or read that the disk fails poisons the
@@ -138,7 +138,7 @@ class Store(Protocol):
         """Finish what was accepted and release the files. Idempotent."""
 
 
-class Output(Protocol):
+class PrintSink(Protocol):
     """Receives what a process prints."""
 
     def write(self, data: bytes, /) -> object:
@@ -148,7 +148,7 @@ class Output(Protocol):
 class Process(Protocol):
     """A process for tasks of one job, which exchanges length-framed messages with the node."""
 
-    async def send(self, frame: bytes, output: Output) -> None:
+    async def send(self, frame: bytes, output: PrintSink) -> None:
         """Hand a frame to the worker; `output` gets what is printed from now on.
 
         Raises ConnectionError when it is gone.
@@ -496,7 +496,7 @@ class Machine:
     """
 
     disk: Disk
-    open_store: Callable[[str], Store]
+    open_store: Callable[[str], MetadataStore]
     processes: Processes
     rng: Callable[[str], random.Random]
     entropy: Callable[[int], bytes]

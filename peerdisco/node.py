@@ -36,9 +36,9 @@ from peerdisco.joining.identity import Identity, load_identity
 from peerdisco.joining.joining import GRANT_LIFE_S, join_routes, with_addresses
 from peerdisco.joining.layout_group import LayoutGroup
 from peerdisco.joining.reachability import Reachability
-from peerdisco.machine import C, Machine, Store, with_overrides
+from peerdisco.machine import C, Machine, MetadataStore, with_overrides
 from peerdisco.peers import Peers
-from peerdisco.reuse.entries import Entries
+from peerdisco.reuse.entries import EntryTags
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
 from peerdisco.status.facts import (
     BUILD_KEY,
@@ -150,8 +150,8 @@ class Node:
         machine: Machine,
         config: NodeConfig,
         identity: Identity,
-        log: Store,
-        index: Store,
+        log: MetadataStore,
+        index: MetadataStore,
         datagrams: Datagrams,
     ) -> None:
         self.config = config
@@ -183,7 +183,7 @@ class Node:
         self.storage = self._make_storage(log, index, datagrams)
         tokens = TokenList(self.storage.registers, machine.disk, machine.wall_time)
         self.access = ClientAccess(machine, config, identity.secret, tokens)
-        self.entries = Entries(self.storage, machine.wall_time, machine.entropy)
+        self.entries = EntryTags(self.storage, machine.wall_time, machine.entropy)
         self.layout_group = LayoutGroup(
             StorageNode(me, config.zone, config.capacity),
             config.stores,
@@ -255,7 +255,7 @@ class Node:
             says_ephemeral,
         )
 
-    def _make_groups(self, log: Store, datagrams: Datagrams) -> Groups:
+    def _make_groups(self, log: MetadataStore, datagrams: Datagrams) -> Groups:
         return Groups(
             self.identity.node_id,
             log,
@@ -265,7 +265,9 @@ class Node:
             generation=self.identity.generation,
         )
 
-    def _make_storage(self, log: Store, index: Store, datagrams: Datagrams) -> Storage:
+    def _make_storage(
+        self, log: MetadataStore, index: MetadataStore, datagrams: Datagrams
+    ) -> Storage:
         site = Site(
             me=self.identity.node_id,
             log=log,
@@ -613,7 +615,7 @@ def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
     return None
 
 
-def _store_failed(node: str, stores: Iterable[Store]) -> StoreFailed | None:
+def _store_failed(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
     """The error for the operator once a store has failed, whichever component noticed it."""
     for failure in filter(None, (store.failure for store in stores)):
         return StoreFailed(

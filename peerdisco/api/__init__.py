@@ -49,7 +49,7 @@ from peerdisco.execution.config import ExportConfig
 from peerdisco.joining.identity import Identity
 from peerdisco.joining.layout_group import LayoutGroup
 from peerdisco.machine import Machine, with_overrides
-from peerdisco.reuse.entries import Entries
+from peerdisco.reuse.entries import EntryTags
 from peerdisco.status.feed import Feed
 from peerdisco.status.load import Loads
 from peerdisco.status.lookout import Lookout
@@ -89,7 +89,7 @@ class Api:
         membership: Membership,
         raft: Inspector,
         storage: Storage,
-        entries: Entries,
+        entries: EntryTags,
         layout_group: LayoutGroup,
         pauses: Pauses,
         slots: Slots,

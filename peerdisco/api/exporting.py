@@ -25,10 +25,10 @@ from peerdisco.machine import Exporter, StartExporter
 from peerdisco.spec.export_messages import (
     READ_BYTES_MAX,
     Export,
+    ExportPiece,
     FromExporter,
     Open,
     Opened,
-    Piece,
     Read,
     Refusal,
 )
@@ -134,10 +134,10 @@ class Exporting:
         return cached.preview if cached else PENDING
 
     async def _make(self, key: str, find: Callable[[], Awaitable[Exported]]) -> None:
-        pieces: list[Piece] = []
+        pieces: list[ExportPiece] = []
         limit_s, life_s = self._config.preview_timeout_s, float("inf")
 
-        async def take(piece: Piece) -> None:
+        async def take(piece: ExportPiece) -> None:
             pieces.append(piece)
 
         try:
@@ -163,7 +163,7 @@ class Exporting:
         """Stream a download. After its first byte, any failure breaks the connection."""
         response, config = web.StreamResponse(), self._config
 
-        async def take(piece: Piece) -> None:
+        async def take(piece: ExportPiece) -> None:
             if not response.prepared:
                 name = f"{subject.stem}.{FORMATS[piece.form]}" if piece.form else ""
                 response.headers.update(download_headers(name or subject.name))
@@ -213,7 +213,7 @@ class Exporting:
         finally:
             self._downloads.release()
 
-    async def _run(self, subject: Exported, take: Callable[[Piece], Awaitable[None]]) -> None:
+    async def _run(self, subject: Exported, take: Callable[[ExportPiece], Awaitable[None]]) -> None:
         """Run an exporter process, and return after it has sent its last piece."""
         reader = self._reader(subject)
         async with self._start(self._config.memory_bytes_max) as process:
@@ -224,7 +224,7 @@ class Exporting:
                         await process.send(encode(await reader.open(message.source)))
                     case Read():
                         await process.send(await reader.read(message))
-                    case Piece():
+                    case ExportPiece():
                         await take(message)
                         if message.is_last:
                             return

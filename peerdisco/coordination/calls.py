@@ -14,7 +14,7 @@ from peerdisco.coordination.details.messages import (
     Description,
     DescriptionRequest,
     JobErrors,
-    Survey,
+    JobSurvey,
     TaskPage,
     TasksRequest,
 )
@@ -73,7 +73,7 @@ BUNDLE = Method("job/bundle", BundleRequest, BundleContents)
 ADD_ITEMS = Method("job/add_items", AddItems, DoneBatches)
 DONE_BATCHES = Method("job/done_batches", DoneRequest, DoneBatches)
 TASKS = Method("job/tasks", TasksRequest, TaskPage)
-SURVEY = Method("job/survey", JobRequest, Survey)
+SURVEY = Method("job/survey", JobRequest, JobSurvey)
 ERRORS = Method("job/errors", JobRequest, JobErrors)
 DESCRIPTION = Method("job/description", DescriptionRequest, Description)
 HEARTBEAT = Method("job/exchange", Heartbeat, HeartbeatResponse)

@@ -26,7 +26,7 @@ from peerdisco.coordination.details.messages import (
     Description,
     DescriptionRequest,
     JobErrors,
-    Survey,
+    JobSurvey,
     TaskPage,
     TasksRequest,
 )
@@ -455,7 +455,7 @@ class JobGroups:
         hosted = self._hosted[request.job]
         return await hosted.details.page(hosted.replica.state, self._ports.wall_time(), request)
 
-    async def _survey(self, request: JobRequest) -> Survey:
+    async def _survey(self, request: JobRequest) -> JobSurvey:
         hosted = self._hosted[request.job]
         return await hosted.details.survey(hosted.replica.state, self._ports.wall_time())
 

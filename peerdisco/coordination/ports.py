@@ -10,7 +10,7 @@ from peerdisco.execution import Runner
 from peerdisco.joining.entrance import ClusterMembers
 from peerdisco.messages import JobSpec
 from peerdisco.peers import Peers
-from peerdisco.reuse.entries import Entries
+from peerdisco.reuse.entries import EntryTags
 from peerdisco.status.pauses import Pauses
 from peerdisco_dht import Blobs, Registers, StorageError, Tags, Usage
 from peerdisco_election import Groups, RaftError
@@ -42,7 +42,7 @@ class Ports:
     blobs: Blobs
     tags: Tags
     usage: Usage
-    entries: Entries
+    entries: EntryTags
     execution: Runner
     pauses: Pauses
     wall_time: Callable[[], float]

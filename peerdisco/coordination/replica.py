@@ -18,16 +18,16 @@ from msgspec.structs import replace
 
 from peerdisco.coordination.state.giving_up import on_newer_release
 from peerdisco.coordination.state.log_events import (
-    Entry,
     EventBatch,
     JobEnded,
+    JobLogEntry,
     JobPhase,
     JobRestarted,
     JobSubmitted,
     LogEvent,
 )
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Snapshot
+from peerdisco.coordination.state.tasks import JobSnapshot
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import WIRE
 from peerdisco_common.codec import decode, encode
@@ -87,11 +87,11 @@ class JobReplica:
         if not wire:
             return commands(events)
         died = (_died(events[-1].at),)
-        return [encode(Entry(died, wire, newer)) for newer in commands(events)]
+        return [encode(JobLogEntry(died, wire, newer)) for newer in commands(events)]
 
     def apply(self, index: int, command: bytes) -> None:  # noqa: ARG002 - election's signature
         """Apply a committed entry. Raises BadMessage when this version does not know its events."""
-        entry = decode(command, Entry)
+        entry = decode(command, JobLogEntry)
         batch: EventBatch = entry
         if entry.newer and entry.wire <= self._wire:
             batch, self._restarted_on = decode(entry.newer, EventBatch), entry.wire
@@ -107,13 +107,13 @@ class JobReplica:
         dead = JobState()
         apply(dead, JobSubmitted(state.spec, state.pack, state.submitted_at, self._restarted_on))
         apply(dead, _died(state.submitted_at))
-        return encode(replace(decode(dead.snapshot(), Snapshot), newer=state.snapshot()))
+        return encode(replace(decode(dead.snapshot(), JobSnapshot), newer=state.snapshot()))
 
     def restore(self, data: bytes) -> None:
         """Replace all state by that of a snapshot."""
-        image, self._restarted_on = decode(data, Snapshot), 0
+        image, self._restarted_on = decode(data, JobSnapshot), 0
         if image.newer and image.wire <= self._wire:
-            image, self._restarted_on = decode(image.newer, Snapshot), image.wire
+            image, self._restarted_on = decode(image.newer, JobSnapshot), image.wire
         self.state = JobState.of(image)
         self._on_change()
 

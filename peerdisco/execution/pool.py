@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.lasting import Hold, in_the_way
-from peerdisco.machine import Output, Process, Processes
+from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.worker.messages import (
     Completed,
     ExtentWanted,
@@ -65,7 +65,7 @@ class _Worker:
     idle_since: float = 0.0
 
 
-class Pool:
+class WorkerPool:
     """The task processes of this node.
 
     Attributes:
@@ -118,7 +118,7 @@ class Pool:
                     await self._processes.close()
 
     async def execute(
-        self, request: RunTask, output: Output, respond: Respond, devices: tuple[int, ...] = ()
+        self, request: RunTask, output: PrintSink, respond: Respond, devices: tuple[int, ...] = ()
     ) -> Completed:
         """Run a task; cancelling kills its process. `output` gets what it prints.
 
@@ -169,7 +169,7 @@ class Pool:
         processes.forget(pack)
 
     async def _execute(
-        self, request: RunTask, hold: Hold, output: Output, respond: Respond
+        self, request: RunTask, hold: Hold, output: PrintSink, respond: Respond
     ) -> Completed:
         pack, frame = request.assignment.pack, encode(request)
         timeout_s = request.assignment.timeout_s
@@ -277,7 +277,7 @@ class Pool:
         self,
         worker: _Worker,
         frame: bytes,
-        output: Output,
+        output: PrintSink,
         respond: Respond,
         timeout_s: float,
     ) -> Completed | None:

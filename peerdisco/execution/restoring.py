@@ -1,4 +1,4 @@
-"""`Restorer`: makes stored outputs those of an attempt, and stores an attempt's for the cache.
+"""`OutputRestorer`: restores stored outputs for an attempt, and stores new ones for the cache.
 
 Kept outputs become segments of this node again: from their blob, which has the index and then the
 data, or from the segments of a job that has failed. Results are pinned for the new job. Every byte
@@ -18,7 +18,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.paths import segment_url, split_segment_url
 from peerdisco.execution.segments import DAMAGED, SegmentMissing
 from peerdisco.execution.shuffle.client import ShuffleClient
-from peerdisco.execution.shuffle.messages import Selection
+from peerdisco.execution.shuffle.messages import OutputSelection
 from peerdisco.execution.spool import read_file
 from peerdisco.machine import Disk
 from peerdisco.messages import Assignment, Finished, Member, Output, Stored
@@ -43,7 +43,7 @@ SILENT_S = 30.0
 Pieces = AsyncGenerator[bytes, None]
 
 
-class Restorer:
+class OutputRestorer:
     """Moves the bytes of stored outputs. Its methods raise OSError, and what the blobs raise."""
 
     def __init__(
@@ -159,7 +159,7 @@ class Restorer:
         yield index
         paths = tuple((f"{directory}/{at}", outcome.digest) for at in range(count_of(index)))
         size = sum(one.size for one in outcome.outputs)
-        async with aclosing(self._shuffle.read(node, Selection(paths), 0, size)) as pieces:
+        async with aclosing(self._shuffle.read(node, OutputSelection(paths), 0, size)) as pieces:
             async for piece in pieces:
                 yield piece
 

@@ -40,15 +40,15 @@ from peerdisco.execution.paths import (
     pack_name,
     work_directory,
 )
-from peerdisco.execution.pool import NoSlot, Pool, WorkerLost
+from peerdisco.execution.pool import NoSlot, WorkerLost, WorkerPool
 from peerdisco.execution.publishing import Publisher, PublishFailed
-from peerdisco.execution.restoring import Restorer
-from peerdisco.execution.reusing import AddEntries, Attempt, Reuser
+from peerdisco.execution.restore_or_run import AddEntries, Reuser, RunnableAttempt
+from peerdisco.execution.restoring import OutputRestorer
 from peerdisco.execution.shuffle.server import FindBundle
 from peerdisco.execution.spool import Spool, SpoolFull
 from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
 from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
-from peerdisco.execution.totals import Totals
+from peerdisco.execution.totals import ByteTotals
 from peerdisco.machine import Machine, OnProgress, Prepared
 from peerdisco.messages import (
     YIELDED,
@@ -68,7 +68,7 @@ from peerdisco.messages import (
 )
 from peerdisco.peers import Peers
 from peerdisco.spec.disk_space import says_no_space
-from peerdisco.spec.resources import Taken, reserved, taken_by, task_variables
+from peerdisco.spec.resources import Reserved, reserved, taken_by, task_variables
 from peerdisco.worker.messages import (
     Check,
     Extent,
@@ -267,13 +267,13 @@ class Runner:
         self._offered = Capacity(0, memory_bytes, len(gpus), labels)
         self._gpus = gpus
         self._client = client
-        self._pool = Pool(machine.processes, config, memory_bytes)
+        self._pool = WorkerPool(machine.processes, config, memory_bytes)
         self._stager = Stager(me, disk, rpc, blobs, services.find_bundle, config)
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
         self._job_blobs = JobBlobs(disk, blobs, config)
         self._publisher = Publisher(me, disk, blobs)
         self._discarder = Discarder(disk, machine.processes, blobs, config)
-        restorer = Restorer(me, disk, blobs, self.shuffle, config)
+        restorer = OutputRestorer(me, disk, blobs, self.shuffle, config)
         self._reuser = Reuser(name, machine, restorer, self._versions, services.add_entries, config)
         self._prepared: dict[str, Prepared] = {}
         self._running: dict[int, Running] = {}
@@ -289,7 +289,7 @@ class Runner:
         self._runs = 0
         self.installation, self.installer = machine.installation, machine.installer
         self.ended = (0, 0, 0)
-        self.totals = Totals()
+        self.totals = ByteTotals()
         self._busy_s = 0.0
 
     @property
@@ -387,7 +387,7 @@ class Runner:
         """The attempts that run now, oldest first."""
         return list(self._running.values())
 
-    def taken(self) -> Taken:
+    def taken(self) -> Reserved:
         """What these attempts have of the node."""
         tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
         return taken_by(tasks, self.capacity)
@@ -491,7 +491,7 @@ class Runner:
                 await self._ready.wait()
         except TimeoutError:
             return self._failed(ErrorKind.NODE, "the node is not ready to run tasks")
-        attempt = Attempt(running.assignment, target, run, self._services.side_result)
+        attempt = RunnableAttempt(running.assignment, target, run, self._services.side_result)
         try:
             return await self._reuser.run(attempt)
         except OSError as error:

@@ -29,7 +29,7 @@ from peerdisco.spec.output_index import (
     INDEX,
     PAGE_BYTES,
     Checksum,
-    Entry,
+    IndexEntry,
     IndexPart,
     Pages,
     count_of,
@@ -85,7 +85,7 @@ class LocalSegments:
         """By their digests, the least recently used first."""
         self._index_bytes = 0
         self._pages: BoundedDict[str, Pages] = BoundedDict(PAGED_MAX)
-        self._checked: BoundedDict[str, tuple[int, Entry]] = BoundedDict(CHECKED_MAX)
+        self._checked: BoundedDict[str, tuple[int, IndexEntry]] = BoundedDict(CHECKED_MAX)
         """Segments that were intact, by their paths: the size of their file, and their place."""
 
     def serve(self, rpc: Peers) -> None:
@@ -137,7 +137,7 @@ class LocalSegments:
             raise SegmentMissing("its index is damaged")
         return part.between(first, last)
 
-    async def _locate(self, path: str, digest: str) -> tuple[str, Entry]:
+    async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
         """The file of a segment, and where it is there. Without a digest, as it was checked."""
         directory, _, name = path.rpartition("/")
         if digest:
@@ -147,7 +147,7 @@ class LocalSegments:
             return f"{directory}/{DATA}", entry_at(index, int(name))
         if (checked := self._checked.use(path)) is not None and checked[1].checksum:
             return f"{directory}/{DATA}", checked[1]
-        return path, Entry(0, 0, await self._size(path), 0, b"")
+        return path, IndexEntry(0, 0, await self._size(path), 0, b"")
 
     def _remember(self, digest: str, index: bytes) -> None:
         self._index_bytes += 0 if digest in self._indexes else len(index)

@@ -6,7 +6,7 @@ import errno
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 
-from peerdisco.machine import Disk, Writer
+from peerdisco.machine import Disk, FileWriter
 
 PIECE_BYTES = 1 << 20
 
@@ -72,7 +72,7 @@ class SpoolFile:
         path: Relative to the data directory.
     """
 
-    def __init__(self, spool: Spool, path: str, writer: Writer) -> None:
+    def __init__(self, spool: Spool, path: str, writer: FileWriter) -> None:
         self._spool = spool
         self._writer = writer
         self.path = path

@@ -35,7 +35,7 @@ from peerdisco.execution.segments import (
     SegmentRead,
 )
 from peerdisco.execution.shuffle.client import BundleUnknown, OutputsMissing, ShuffleClient
-from peerdisco.execution.shuffle.messages import Selection
+from peerdisco.execution.shuffle.messages import OutputSelection
 from peerdisco.execution.shuffle.server import FindBundle, ShuffleServer
 from peerdisco.execution.spool import Spool, SpoolFile, SpoolFull
 from peerdisco.execution.stamps import FIXED, Notes, can_change
@@ -207,7 +207,9 @@ class Stager:
         unreadable: list[Unreadable] = []
 
         async def stage(bundle: Bundle) -> None:
-            selection = Selection((), assignment.job, assignment.stage, bundle.id, bundled.labels)
+            selection = OutputSelection(
+                (), assignment.job, assignment.stage, bundle.id, bundled.labels
+            )
             blame = partial(self._blame_bundle, bundle, selection)
             try:
                 table, stream = await self.shuffle.open(bundle.node, selection, staging.downloads)
@@ -223,7 +225,7 @@ class Stager:
         return unreadable
 
     async def _blame_bundle(
-        self, bundle: Bundle, selection: Selection, error: Exception | None
+        self, bundle: Bundle, selection: OutputSelection, error: Exception | None
     ) -> list[Unreadable]:
         cause = await self.shuffle.diagnose(bundle.node, selection, error)
         urls, reasons = (segment_url(bundle.node, ""),), (str(cause),)
@@ -239,9 +241,11 @@ class Stager:
     ) -> Sequence[LocalInput | Unreadable]:
         """Indexed outputs of one node. If any is unreadable, the others are not opened."""
         outputs = tuple((split_segment_url(one.urls[0])[1], one.digest) for one in inputs)
-        blame = partial(self._blame_outputs, node, Selection(outputs), inputs)
+        blame = partial(self._blame_outputs, node, OutputSelection(outputs), inputs)
         try:
-            table, stream = await self.shuffle.open(node, Selection(outputs), staging.downloads)
+            table, stream = await self.shuffle.open(
+                node, OutputSelection(outputs), staging.downloads
+            )
         except OSError as error:
             found = {one.input: one for one in await blame(error)}
             return [found.get(one) or LocalInput(one.urls[0], InputKind.RECORDS) for one in inputs]
@@ -255,7 +259,11 @@ class Stager:
         return staged
 
     async def _blame_outputs(
-        self, node: str, selection: Selection, inputs: Sequence[Input], error: Exception | None
+        self,
+        node: str,
+        selection: OutputSelection,
+        inputs: Sequence[Input],
+        error: Exception | None,
     ) -> list[Unreadable]:
         cause = await self.shuffle.diagnose(node, selection, error)
         reasons = (f"segment: {cause}",)

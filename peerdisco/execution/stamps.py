@@ -1,7 +1,7 @@
 """A `Stamp`: what a task's outputs depend on beside its key and its functions.
 
 The node notes it while the task runs, and restores stored outputs only where their stamp still
-holds. Most tasks have an empty one. Next: `reusing.py`.
+holds. Most tasks have an empty one. Next: `restore_or_run.py`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from peerdisco.messages import Assignment, Finished
 
 
 @dataclass(slots=True)
-class Totals:
+class ByteTotals:
     """Bytes, as stored, of the attempts that have succeeded.
 
     Attributes:

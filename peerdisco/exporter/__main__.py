@@ -15,7 +15,7 @@ from peerdisco.dataflow import errors
 from peerdisco.exporter.downloads import download
 from peerdisco.exporter.link import Link, Sources
 from peerdisco.exporter.previews import preview
-from peerdisco.spec.export_messages import Export, Piece, Refusal
+from peerdisco.spec.export_messages import Export, ExportPiece, Refusal
 from peerdisco.worker.process.children import die_with_parent
 from peerdisco_common.codec import decode
 from peerdisco_common.rest.file_names import printable_name
@@ -42,7 +42,7 @@ def main(descriptor: int, memory_bytes_max: int) -> None:
     sources = Sources(link, export.sources)
     try:
         if export.is_preview:
-            link.send(Piece(msgspec.json.encode(preview(export, sources)), is_last=True))
+            link.send(ExportPiece(msgspec.json.encode(preview(export, sources)), is_last=True))
         else:
             download(export, sources, link)
     except Exception as error:

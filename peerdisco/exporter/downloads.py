@@ -18,7 +18,7 @@ from peerdisco.dataflow.writing.formulas import Formulas
 from peerdisco.dataflow.writing.texts import TextWriter
 from peerdisco.exporter import contents
 from peerdisco.exporter.link import Link, Sources
-from peerdisco.spec.export_messages import Export, Piece
+from peerdisco.spec.export_messages import Export, ExportPiece
 from peerdisco.spec.written_output import PARQUET
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def _write_parquet(content: Content, file: BinaryIO) -> None:
 class _Sink(io.RawIOBase):
     """Only `finish` completes a download, so a writer that cleans up after a failure cannot."""
 
-    def __init__(self, send: Callable[[Piece], None], form: str) -> None:
+    def __init__(self, send: Callable[[ExportPiece], None], form: str) -> None:
         self._send = send
         self._form = form
         self._held = bytearray()
@@ -113,10 +113,10 @@ class _Sink(io.RawIOBase):
         for start in range(0, len(view), PIECE_BYTES):
             self._held += view[start : start + PIECE_BYTES]
             if len(self._held) >= PIECE_BYTES:
-                self._send(Piece(bytes(self._held), self._form))
+                self._send(ExportPiece(bytes(self._held), self._form))
                 self._held.clear()
         self._size += len(view)
         return len(view)
 
     def finish(self) -> None:
-        self._send(Piece(bytes(self._held), self._form, is_last=True))
+        self._send(ExportPiece(bytes(self._held), self._form, is_last=True))

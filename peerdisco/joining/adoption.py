@@ -11,7 +11,7 @@ from __future__ import annotations
 from peerdisco.errors import ConfigurationError, JoinRefused
 from peerdisco.joining.entrance import ROSTER_PATH, SEEDS_PATH, Seeds
 from peerdisco.joining.identity import GENERATION_PATH, KEY_PATH, load_secret, save_secret
-from peerdisco.machine import Disk, Machine, Store
+from peerdisco.machine import Disk, Machine, MetadataStore
 from peerdisco.security.secrets import ClusterSecret
 from peerdisco.security.tokens import Token
 from peerdisco_common.addresses import Address
@@ -101,7 +101,7 @@ async def holds_data(machine: Machine) -> bool:
     return False
 
 
-def _holds_data(store: Store) -> bool:
+def _holds_data(store: MetadataStore) -> bool:
     start = b""
     while rows := store.scan(start, END, limit=BATCH_ROWS):
         if any(not key.startswith(AGREEMENT) for key, _ in rows):
@@ -110,6 +110,6 @@ def _holds_data(store: Store) -> bool:
     return False
 
 
-async def _clear(store: Store) -> None:
+async def _clear(store: MetadataStore) -> None:
     while rows := store.scan(b"", END, limit=BATCH_ROWS):
         await store.commit([(key, None) for key, _ in rows])

@@ -1,4 +1,4 @@
-"""`Entries`: the stored outputs of tasks, in one tag for each stage.
+"""`EntryTags`: the stored outputs of tasks, in one tag for each stage.
 
 A tag names the blobs of its entries, so garbage collection keeps them. It also *owns* them: purging
 a job leaves them, and removing an entry deletes them at once unless another owner has them too. So
@@ -7,7 +7,7 @@ whoever stores a blob for an entry gives the tag's name as its owner.
 Writers only append (`rows.py`). Expired entries are never returned, and leave the tag when it is
 rewritten: by the sweep (`sweeper.py`), or by a reader who finds it mostly waste.
 
-A node has one `Entries`, which coordination gets as `Ports.entries`.
+A node has one `EntryTags`, which coordination gets as `Ports.entries`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from peerdisco.reuse.names import (
     plain_name,
     resume_tag,
 )
-from peerdisco.reuse.rows import Entry, Row, Table, characters, use_rows
+from peerdisco.reuse.rows import EncodedEntry, Row, Table, characters, use_rows
 from peerdisco_common.background import each
 from peerdisco_common.urls import REUSE_TAG
 from peerdisco_dht import (
@@ -97,7 +97,7 @@ class Heading:
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
+class TagContents:
     """One version of a tag.
 
     Attributes:
@@ -106,10 +106,10 @@ class Contents:
 
     tag: Tag
     table: Table
-    live: list[Entry]
+    live: list[EncodedEntry]
 
 
-class Entries:
+class EntryTags:
     """Reads and writes entries, from any node. Methods raise StorageError."""
 
     def __init__(
@@ -165,7 +165,7 @@ class Entries:
         Raises NotCached if the tag is gone or full, or a quota is exceeded.
         """
         now = self._wall_time()
-        new = [Entry.of(await self._with_blobs(tag, one), now) for one in entries]
+        new = [EncodedEntry.of(await self._with_blobs(tag, one), now) for one in entries]
         try:
             found, rows = await self._admit(tag, new)
         except NotCached:
@@ -189,12 +189,14 @@ class Entries:
         It counts against quotas, but is never refused: its bytes are stored already.
         """
         tag, now = resume_tag(spec.name, stage), self._wall_time()
-        if rows := await _fitting([Entry.of(one, now) async for one in in_steps(entries)], 0):
+        if rows := await _fitting(
+            [EncodedEntry.of(one, now) async for one in in_steps(entries)], 0
+        ):
             caller = Caller(name=spec.owner)
             await self._tags.replace(tag, rows, owner=tag, missing_ok=True, caller=caller)
             await self._describe(tag, None, spec, stage, spec.name, spec.resumable_s)
 
-    async def drop(self, tag: str, *, if_version: int | None = None) -> list[Entry]:
+    async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
         """Delete a tag and the blobs that only it has; the entries that it had, if it was there."""
         contents, caller = None, await self._caller(tag)
         with suppress(Unavailable):  # one that has lost a segment must be removable too
@@ -224,7 +226,7 @@ class Entries:
         found = await self._head(tag)
         return Heading.of(found) if found else None
 
-    async def contents(self, tag: str) -> Contents | None:
+    async def contents(self, tag: str) -> TagContents | None:
         """All of a tag; None if there is none."""
         try:
             found = await self._tags.get(tag, caller=await self._caller(tag))
@@ -234,9 +236,9 @@ class Entries:
         async for row in in_steps(found.urls):
             table.take(row)
         since = self._wall_time() - Heading.of(found).keep_s
-        return Contents(found, table, [one for one in table.entries.values() if one.at > since])
+        return TagContents(found, table, [one for one in table.entries.values() if one.at > since])
 
-    async def remove(self, tag: str, keys: Collection[bytes]) -> list[Entry]:
+    async def remove(self, tag: str, keys: Collection[bytes]) -> list[EncodedEntry]:
         """Remove some entries, and the blobs that only they have; those that were there."""
         for _ in range(REWRITES_MAX):
             contents = await self.contents(tag)
@@ -288,7 +290,7 @@ class Entries:
             await self._storage.blobs.put_bytes(data, owner=tag)
         return replace(stored, outcome=replace(stored.outcome, logged_results=()))
 
-    async def _admit(self, tag: str, new: Sequence[Entry]) -> tuple[Tag, list[Row]]:
+    async def _admit(self, tag: str, new: Sequence[EncodedEntry]) -> tuple[Tag, list[Row]]:
         """The tag, and the rows that fit into it. Raises NotCached."""
         if (found := await self._head(tag)) is None:
             raise NotCached("the stage's cache was dropped, or a quota does not allow its tag")
@@ -300,11 +302,11 @@ class Entries:
             raise NotCached(f"{quota}; see `peerdisco ddfs quota show`") from None
         return found, rows
 
-    async def _rewrite(self, contents: Contents, kept: Sequence[Entry]) -> None:
+    async def _rewrite(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
         name, rows = contents.tag.name, [one.row async for one in in_steps(kept)]
         await self._tags.rewrite(name, rows, contents.tag.version, caller=await self._caller(name))
 
-    async def _release_rest(self, contents: Contents, kept: Sequence[Entry]) -> None:
+    async def _release_rest(self, contents: TagContents, kept: Sequence[EncodedEntry]) -> None:
         """Release the blobs that the tag named, except those of the entries that it keeps."""
         blobs: dict[str, None] = {}
         async for row in in_steps(contents.tag.urls):
@@ -335,7 +337,7 @@ class Entries:
         return Caller(self._token, owner)
 
 
-async def _fitting(entries: Sequence[Entry], rows_before: int) -> list[Row]:
+async def _fitting(entries: Sequence[EncodedEntry], rows_before: int) -> list[Row]:
     """The rows of those entries that are within the limits of a tag."""
     rows: list[Row] = []
     async for entry in in_steps(entries):

@@ -35,7 +35,7 @@ Row = tuple[str, ...]
 
 
 @dataclass(slots=True)
-class Entry:
+class EncodedEntry:
     """A `Stored` that is not decoded.
 
     Attributes:
@@ -51,7 +51,7 @@ class Entry:
     blobs: tuple[str, ...]
 
     @classmethod
-    def of(cls, stored: Stored, at: float) -> Entry:
+    def of(cls, stored: Stored, at: float) -> EncodedEntry:
         """The entry of a task's outputs."""
         outcome = stored.outcome
         files: list[Output | SideResults] = [*outcome.outputs]
@@ -85,7 +85,7 @@ class Table:
     """
 
     def __init__(self) -> None:
-        self.entries: dict[bytes, Entry] = {}
+        self.entries: dict[bytes, EncodedEntry] = {}
         self.characters = 0
         self.written = 0
         self._uses: dict[bytes, float] = {}
@@ -96,7 +96,9 @@ class Table:
         with suppress(ValueError):
             match row[0].split(":") if row else ():
                 case [kind, at, size, key, data] if kind == STORED:
-                    entry = Entry(bytes.fromhex(key), _time(at), int(size), data, tuple(row[1:]))
+                    entry = EncodedEntry(
+                        bytes.fromhex(key), _time(at), int(size), data, tuple(row[1:])
+                    )
                     entry.at = max(entry.at, self._uses.get(_short(entry.key), 0.0))
                     self.entries.setdefault(entry.key, entry)
                     self.written += 1

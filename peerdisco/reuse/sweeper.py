@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from peerdisco.reuse.entries import Entries
+from peerdisco.reuse.entries import EntryTags
 from peerdisco_dht import StorageError
 
 logger = logging.getLogger(__name__)
@@ -43,7 +43,7 @@ class Sweeper:
 
     def __init__(
         self,
-        entries: Entries,
+        entries: EntryTags,
         is_first: Callable[[], bool],
         wall_time: Callable[[], float],
         config: ReuseConfig,

@@ -73,7 +73,7 @@ class Read(Message, frozen=True, array_like=True, tag=True):
     size: int
 
 
-class Piece(Message, frozen=True, array_like=True, tag=True):
+class ExportPiece(Message, frozen=True, array_like=True, tag="Piece"):
     """The next bytes of a download, or a whole preview as JSON.
 
     Attributes:
@@ -93,7 +93,7 @@ class Refusal(Message, frozen=True, array_like=True, tag=True):
     trace: str = ""
 
 
-FromExporter = Open | Read | Piece | Refusal
+FromExporter = Open | Read | ExportPiece | Refusal
 
 
 def image_type(head: bytes) -> str:

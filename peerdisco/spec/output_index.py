@@ -28,12 +28,12 @@ KEY_BYTES = 17
 """A label as bytes that sort like it; see `limits.LABEL_DIGITS_MAX`."""
 _KEY_OF_0 = 1 << (8 * KEY_BYTES - 1)
 ENTRY = struct.Struct(f">{KEY_BYTES}sQQQ{CHECKSUM_BYTES}s?")
-"""The fields of an `Entry`, with its label as a key."""
+"""The fields of an `IndexEntry`, with its label as a key."""
 PAGE_BYTES = 256 * ENTRY.size
 _SECTION = struct.Struct(">IIIB")
 
 
-class Entry(NamedTuple):
+class IndexEntry(NamedTuple):
     """One output in the data file; `by_url` is that of `Output`."""
 
     label: int
@@ -92,10 +92,10 @@ def count_of(index: bytes) -> int:
     return len(index) // ENTRY.size
 
 
-def entry_at(index: bytes, position: int) -> Entry:
+def entry_at(index: bytes, position: int) -> IndexEntry:
     """One entry."""
     key, *rest = ENTRY.unpack_from(index, position * ENTRY.size)
-    return Entry(label_of(key), *rest)
+    return IndexEntry(label_of(key), *rest)
 
 
 def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Output, ...]:

@@ -39,7 +39,7 @@ Variables = tuple[tuple[str, str], ...]
 _LABEL = re.compile(r"[\w./-]+(=[\w./:+-]+)?", re.ASCII)
 
 
-class Taken(NamedTuple):
+class Reserved(NamedTuple):
     """What the running tasks of a node have; `gpus` are the thousandths of each device."""
 
     slots: int
@@ -68,7 +68,7 @@ def tasks_at_once(need: Resources, capacity: Capacity) -> int:
     return min(counts)
 
 
-def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacity) -> Taken:
+def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacity) -> Reserved:
     """The sum of these tasks' resources; each comes with the numbers of its devices."""
     slots, memory_bytes, gpus = 0, 0, [0] * capacity.gpus
     for asked, devices in tasks:
@@ -76,7 +76,7 @@ def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacit
         slots, memory_bytes = slots + has.slots, memory_bytes + has.memory_bytes
         for device in devices:
             gpus[device] += min(asked.gpus, GPU)
-    return Taken(slots, memory_bytes, tuple(gpus))
+    return Reserved(slots, memory_bytes, tuple(gpus))
 
 
 def resources_of(spec: JobSpec, stage: int) -> Resources:

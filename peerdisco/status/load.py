@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import asdict, replace
 
-from peerdisco.spec.resources import Taken
+from peerdisco.spec.resources import Reserved
 from peerdisco.status.facts import LOAD_KEY, NodeLoad, NodeUse, load_of
 from peerdisco_common.addresses import Address
 from peerdisco_common.codec import BadMessage, decode, encode
@@ -48,7 +48,7 @@ class TaskCounts(Protocol):
     def ended(self) -> tuple[int, int, int]:
         """How many attempts have ended so far, as in `NodeUse`."""
 
-    def taken(self) -> Taken:
+    def taken(self) -> Reserved:
         """What the running attempts have of the node."""
 
 

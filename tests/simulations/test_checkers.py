@@ -24,7 +24,7 @@ from peerdisco.config import NodeConfig
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import JobStatus
-from peerdisco.coordination.state.tasks import Snapshot, input_task
+from peerdisco.coordination.state.tasks import JobSnapshot, input_task
 from peerdisco.execution.runner import Runner
 from peerdisco.node import Node
 from peerdisco.worker.tasks import Task
@@ -468,7 +468,7 @@ def test_a_snapshot_by_an_older_version_has_the_same_state():
     assert newer != older
     same, also, other = (
         encode(
-            Snapshot(
+            JobSnapshot(
                 *(None, "", 0.0, None, (), [], {}, {}, 0, JobPhase.ACTIVE, (), None, None, 0.0),
                 *([], 0, "", 1),
                 blocks=[[block]],

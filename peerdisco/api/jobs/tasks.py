@@ -9,10 +9,10 @@ from aiohttp import web
 from peerdisco.api.jobs.jobs import translated_jobs
 from peerdisco.api.masking import Mask, mask_for, masked
 from peerdisco.coordination.details.messages import (
+    JobSurvey,
     SlowTask,
     Span,
     Spread,
-    Survey,
     TaskDetail,
     TaskFilter,
     TasksRequest,
@@ -105,7 +105,7 @@ class TasksApi:
             slow=tuple(self._slow(survey, one) for one in survey.slow),
         )
 
-    def _stage(self, survey: Survey, number: int) -> StageTimes:
+    def _stage(self, survey: JobSurvey, number: int) -> StageTimes:
         stage = survey.stages[number]
         slow = stage.slow or [one for one in survey.slow if one.stage == number]  # earlier releases
         return StageTimes(
@@ -160,7 +160,7 @@ class TasksApi:
             backup=attempt.backup,
         )
 
-    def _span(self, survey: Survey, span: Span, mask: Mask) -> SpanView:
+    def _span(self, survey: JobSurvey, span: Span, mask: Mask) -> SpanView:
         return SpanView(
             node=self._name(span.node),
             started_at=span.since,
@@ -176,7 +176,7 @@ class TasksApi:
             stage_number=span.stage,
         )
 
-    def _slow(self, survey: Survey, task: SlowTask) -> SlowTaskView:
+    def _slow(self, survey: JobSurvey, task: SlowTask) -> SlowTaskView:
         stage = survey.stages[task.stage]
         return SlowTaskView(
             stage=stage.name,

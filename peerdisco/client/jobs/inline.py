@@ -33,7 +33,7 @@ from peerdisco.client.transport.connection import Body
 from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.session import Session
 from peerdisco.client.warnings import warn
-from peerdisco.coordination.state.grouping import Part, group
+from peerdisco.coordination.state.grouping import TaskOutput, group
 from peerdisco.coordination.state.kept_outputs import node_of, output_address
 from peerdisco.dataflow.record_stream import Batch, RecordWriter
 from peerdisco.jobpack import Pack, parse, payload
@@ -108,7 +108,7 @@ class InlineJob:
         runner = self.cluster.runner(spec, functions)
         inputs = list(split_inputs(_first_inputs(self.cluster, spec), spec))
         runner.sample(inputs)
-        parts = [Part(number, 0) for number in range(len(inputs))]
+        parts = [TaskOutput(number, 0) for number in range(len(inputs))]
         before, made = 1, {(number, 0): [one] for number, one in enumerate(inputs)}
         stages = []
         for stage, step in enumerate(spec.stages):
@@ -121,7 +121,7 @@ class InlineJob:
             for number, one in enumerate(groups):
                 read = [part for source in one.sources for part in sources[source]]
                 for output in runner.run(stage, number, one.label, read):
-                    parts.append(Part(number, output.label))
+                    parts.append(TaskOutput(number, output.label))
                     made.setdefault((number, output.label), []).append(output)
             before = len(groups)
             stages.append(StageView(name=step.name, done=before))
@@ -211,7 +211,7 @@ def _task_inputs(
     """The label and the inputs that a task had in the cluster. Raises NotFound and BadJob."""
     if stage:
         places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
-        parts = [Part(one.task, one.label, node_of(url)) for one, url in places]
+        parts = [TaskOutput(one.task, one.label, node_of(url)) for one, url in places]
         read = [Input((url,), one.label, producer=one.task) for one, url in places]
         if spec.auto_partitions:
             for task in cluster.tasks(spec.name, stage, first=number, limit=1).tasks:
@@ -222,7 +222,7 @@ def _task_inputs(
         read = list(_first_inputs(cluster, spec))
         if len(read) != view.inputs:  # nodes of earlier releases do not split
             read = list(split_inputs(read, spec))
-        parts = [Part(place, 0) for place in range(len(read))]
+        parts = [TaskOutput(place, 0) for place in range(len(read))]
     step = spec.stages[stage]
     groups = group(step.grouping, parts, predecessors=1)
     if not 0 <= number < len(groups):

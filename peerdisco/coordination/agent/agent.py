@@ -25,7 +25,7 @@ from typing import NamedTuple
 from peerdisco.coordination import calls
 from peerdisco.coordination.agent.leftovers import Leftovers
 from peerdisco.coordination.agent.preparation import Preparation
-from peerdisco.coordination.agent.slots import Claim, Shares, SlotQueue
+from peerdisco.coordination.agent.slots import Shares, SlotClaim, SlotQueue
 from peerdisco.coordination.errors import JobOver, JobRefused, JobUnreachable, NoSuchJob
 from peerdisco.coordination.leader_client import LeaderClient, Route
 from peerdisco.coordination.outputs import OutputReader
@@ -40,8 +40,8 @@ from peerdisco.coordination.state.messages import (
     InputsRequest,
     Offer,
     ReadyState,
-    Report,
     Requirements,
+    TaskReport,
 )
 from peerdisco.messages import (
     RETURNED,
@@ -112,8 +112,8 @@ class _Job:
     name: str
     route: Route
     heard_at: float
-    claims: dict[Resources, Claim]
-    claim: Claim
+    claims: dict[Resources, SlotClaim]
+    claim: SlotClaim
     running: dict[int, asyncio.Future[None]] = field(default_factory=dict)
     lost: bool = False
     is_paused: bool = False
@@ -268,7 +268,7 @@ class Agent:
                 return
             now = asyncio.get_running_loop().time()
             route = Route(offer.leader, offer.voters)
-            claim = Claim(
+            claim = SlotClaim(
                 name=offer.job,
                 submitted=offer.submitted,
                 priority=offer.priority,
@@ -439,7 +439,7 @@ class Agent:
             sent.update(job.reports)
             now = asyncio.get_running_loop().time()
             reports = tuple(
-                Report(number, one.outcome, now - one.began_at, now - one.ended_at)
+                TaskReport(number, one.outcome, now - one.began_at, now - one.ended_at)
                 for number, one in sent.items()
             )
             running = tuple(job.running)
@@ -518,7 +518,7 @@ class Agent:
                 job.running[assignment.attempt] = self._spawn(self._run(job, claim, assignment))
         self._wake_next(job)
 
-    async def _run(self, job: _Job, claim: Claim, assignment: Assignment) -> None:
+    async def _run(self, job: _Job, claim: SlotClaim, assignment: Assignment) -> None:
         """Run one attempt. Its report replaces it in the same step of the event loop."""
         number = assignment.attempt
         outcome: Outcome | None = None
@@ -550,14 +550,16 @@ class Agent:
             job.wake.set()
             self._wake_next(job)
 
-    def _wait_s(self, claim: Claim, assignment: Assignment) -> float:
+    def _wait_s(self, claim: SlotClaim, assignment: Assignment) -> float:
         """How long an attempt may wait here. Those that came with restored ones may all be long."""
         if not (claim.is_restoring and assignment.queued_s_max):
             return assignment.queued_s_max
         config = self._config
         return config.slot_work_s if assignment.stored is None else config.queued_s_max
 
-    def _set_width(self, claim: Claim, last: Assignment, outcome: Outcome, took_s: float) -> None:
+    def _set_width(
+        self, claim: SlotClaim, last: Assignment, outcome: Outcome, took_s: float
+    ) -> None:
         """Set how many attempts of the job a slot takes, by the duration of the last one.
 
         A slow attempt delays those queued behind it, until they go back or get backups. Batches are

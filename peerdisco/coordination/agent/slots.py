@@ -38,7 +38,7 @@ STALE_RANKS_MAX = 64
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Claim:
+class SlotClaim:
     """A job's use of a node and its demand, for those of its tasks that need the same.
 
     Attributes:
@@ -83,9 +83,9 @@ class Claim:
         """How many it runs or has asked for at a time; a half empty slot counts as free."""
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
-    def for_need(self, need: Resources) -> Claim:
+    def for_need(self, need: Resources) -> SlotClaim:
         """A new claim of the same job."""
-        return Claim(
+        return SlotClaim(
             name=self.name,
             submitted=self.submitted,
             priority=self.priority,
@@ -102,12 +102,12 @@ class _Line:
     """
 
     def __init__(self) -> None:
-        self.claims: dict[str, Claim] = {}
+        self.claims: dict[str, SlotClaim] = {}
         self.equals: Counter[float] = Counter()
         self._queue: list[Rank] = []
         """Their ranks as a heap; some are out of date."""
 
-    def place(self, claim: Claim, rank: Rank | None) -> None:
+    def place(self, claim: SlotClaim, rank: Rank | None) -> None:
         """Add a claim, move it, or with None remove it."""
         if claim.rank is not None:
             self.equals[claim.rank[0]] -= 1
@@ -124,7 +124,7 @@ class _Line:
             self._queue = [one.rank for one in self.claims.values() if one.rank is not None]
             heapify(self._queue)
 
-    def first(self) -> tuple[Rank, Claim]:
+    def first(self) -> tuple[Rank, SlotClaim]:
         """The claim with the smallest rank; there is one."""
         while True:
             rank = self._queue[0]
@@ -146,26 +146,26 @@ class Shares:
         self._capacity = capacity
         self._policy = policy
         self._slots_taken = self._memory_taken = 0
-        self._on_gpus: dict[Claim, None] = {}
+        self._on_gpus: dict[SlotClaim, None] = {}
         self._crowding = 0
         """How many claims have more attempts here than fit into all slots."""
         self._lines: dict[Resources, _Line] = {}
         self._tickets = 0
         self._nested = 0
         """How many claims of nested jobs wait."""
-        self._holding: list[Claim] = []
+        self._holding: list[SlotClaim] = []
 
-    def update(self, claim: Claim) -> None:
+    def update(self, claim: SlotClaim) -> None:
         """Account for a new or changed claim."""
         self._count(claim, claim.tasks)
         self._place(claim, claim.has_work and not claim.asking and self._may_have(claim))
 
-    def remove(self, claim: Claim) -> None:
+    def remove(self, claim: SlotClaim) -> None:
         """Remove a claim."""
         self._count(claim, 0)
         self._place(claim, is_waiting=False)
 
-    def resize(self, capacity: Capacity, claims: Iterable[Claim]) -> None:
+    def resize(self, capacity: Capacity, claims: Iterable[SlotClaim]) -> None:
         """Change the number of slots; `claims` must be all claims on this node."""
         self._capacity = capacity
         self._slots_taken = self._memory_taken = self._crowding = 0
@@ -174,7 +174,7 @@ class Shares:
             claim.counted = claim.seated = 0
             self.update(claim)
 
-    def free_for(self, claim: Claim) -> int:
+    def free_for(self, claim: SlotClaim) -> int:
         """How many further tasks a claim may run now, so that all that want some get some."""
         self.update(claim)
         has_all = claim.counted * claim.need.slots >= self._capacity.slots
@@ -194,16 +194,16 @@ class Shares:
         """Whether other jobs wait for a slot."""
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
 
-    def is_holding(self, claim: Claim) -> bool:
+    def is_holding(self, claim: SlotClaim) -> bool:
         """Whether free resources are kept for a claim, as of the last `next` or `free_for`."""
         return claim in self._holding
 
-    def next(self) -> list[Claim]:
+    def next(self) -> list[SlotClaim]:
         """The claims that hold resources, and those that may ask for some now.
 
         While more wait than can run, that is one of a line: the next follows when it has asked.
         """
-        found: list[Claim] = []
+        found: list[SlotClaim] = []
         for line, free in self._divide().items():
             (place, *_), first = line.first()
             if free < line.equals[place]:
@@ -247,7 +247,7 @@ class Shares:
         """What is free when all attempts have begun that are here or asked for."""
         memory_bytes = self._capacity.memory_bytes - self._memory_taken
         free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus)
-        coming: list[Claim] = []
+        coming: list[SlotClaim] = []
         for claim in self._on_gpus:
             begun = [devices for devices in claim.running.values() if devices]
             for devices in begun:
@@ -257,11 +257,11 @@ class Shares:
             free.take_gpus(claim.need.gpus, free.pick(claim.need.gpus, claim.recent))
         return free
 
-    def _may_have(self, claim: Claim) -> bool:
+    def _may_have(self, claim: SlotClaim) -> bool:
         """The coordinator may not know yet that the node has less than it had."""
         return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
 
-    def _count(self, claim: Claim, tasks: int) -> None:
+    def _count(self, claim: SlotClaim, tasks: int) -> None:
         if tasks == claim.counted == claim.seated:
             return
         need, slots = reserved(claim.need, self._capacity), self._capacity.slots
@@ -276,7 +276,7 @@ class Shares:
         elif need.gpus:
             del self._on_gpus[claim]
 
-    def _place(self, claim: Claim, is_waiting: bool) -> None:
+    def _place(self, claim: SlotClaim, is_waiting: bool) -> None:
         rank = self._rank(claim) if is_waiting else None
         if rank == claim.rank:
             return
@@ -289,7 +289,7 @@ class Shares:
         if not line.claims:
             del self._lines[claim.need]
 
-    def _rank(self, claim: Claim) -> Rank:
+    def _rank(self, claim: SlotClaim) -> Rank:
         """Jobs in the order of the policy: the smallest is next."""
         place = self._policy.place(claim.priority, claim.submitted)
         return (place, len(claim.running) * claim.need.slots, claim.submitted, claim.name)
@@ -297,7 +297,7 @@ class Shares:
 
 _Grant = tuple[Resources, Devices]
 """What is reserved for an attempt."""
-_Key = tuple[float, Claim]
+_Key = tuple[float, SlotClaim]
 """A claim, after its place by the policy."""
 
 
@@ -322,7 +322,7 @@ class SlotQueue:
         self._admit()
 
     @asynccontextmanager
-    async def slot(self, claim: Claim, wait_s: float = 0.0) -> AsyncIterator[Devices | None]:
+    async def slot(self, claim: SlotClaim, wait_s: float = 0.0) -> AsyncIterator[Devices | None]:
         """Wait until an attempt fits, and reserve what it needs within the block.
 
         Gives its devices; or None, and reserves nothing, after `wait_s` unless that is 0.
@@ -341,7 +341,7 @@ class SlotQueue:
                 claim.recent = tuple(dict.fromkeys((*grant[1], *claim.recent)))
             self._release(grant)
 
-    async def _wait(self, claim: Claim, wait_s: float) -> _Grant | None:
+    async def _wait(self, claim: SlotClaim, wait_s: float) -> _Grant | None:
         loop = asyncio.get_running_loop()
         mine: asyncio.Future[_Grant | None] = loop.create_future()
         key = self._policy.place(claim.priority, claim.submitted), claim

@@ -7,7 +7,7 @@ from collections.abc import Generator
 from typing import TypeVar
 
 from peerdisco.coordination.details.messages import (
-    Survey,
+    JobSurvey,
     TaskArchive,
     TaskFilter,
     TaskPage,
@@ -32,7 +32,7 @@ class LiveDetails:
         self._surveyor = Surveyor()
         self._turn = asyncio.Lock()
 
-    async def survey(self, state: JobState, now: float) -> Survey:
+    async def survey(self, state: JobState, now: float) -> JobSurvey:
         """A survey of all attempts. `now` is wall time."""
         async with self._turn:
             return await _in_steps(self._surveyor.survey(state, now))
@@ -40,7 +40,7 @@ class LiveDetails:
     async def page(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
         """A page of tasks of one stage; empty when it has not begun."""
         is_ranked = request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST)
-        found = await self.survey(state, now) if is_ranked else Survey(now)
+        found = await self.survey(state, now) if is_ranked else JobSurvey(now)
         stage = request.stage
         if not 0 <= stage < len(state.stages):
             return TaskPage((), 0)

@@ -172,7 +172,7 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     retry: bool = False
 
 
-class Survey(Message, frozen=True, array_like=True):
+class JobSurvey(Message, frozen=True, array_like=True):
     """A survey of a job's attempts.
 
     Attributes:
@@ -197,7 +197,7 @@ class TaskArchive(Message, frozen=True, array_like=True):
         blocks: For each stage its tasks, encoded in blocks of `BLOCK_TASKS`.
     """
 
-    survey: Survey
+    survey: JobSurvey
     blocks: tuple[tuple[bytes, ...], ...]
 
 

@@ -8,7 +8,7 @@ from peerdisco.coordination.details.description import described
 from peerdisco.coordination.details.messages import (
     Description,
     DescriptionRequest,
-    Survey,
+    JobSurvey,
     TaskArchive,
     TaskDetail,
     TaskPage,
@@ -43,7 +43,7 @@ class DetailReader:
         self._leader_client = LeaderClient(ports, config)
         self._cache: BoundedDict[str, TaskArchive] = BoundedDict(CACHED_MAX)
 
-    async def survey(self, job: str) -> Survey:
+    async def survey(self, job: str) -> JobSurvey:
         """A survey of all attempts of a job."""
         try:
             return await self._leader_client.call(
@@ -108,7 +108,7 @@ class DetailReader:
             if record.tasks_blob:
                 limit = RECORD_BYTES_MAX
                 data = await self._ports.blobs.read(record.tasks_blob, limit_bytes=limit)
-            archive = decode(data, TaskArchive) if data else TaskArchive(Survey(0.0), ())
+            archive = decode(data, TaskArchive) if data else TaskArchive(JobSurvey(0.0), ())
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"cannot read the tasks of job {job!r}: {error}") from None
         self._cache[job] = archive

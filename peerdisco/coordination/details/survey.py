@@ -12,11 +12,11 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from peerdisco.coordination.details.lanes import FOLDED_FROM, Lanes, folded
-from peerdisco.coordination.details.messages import SlowTask, Span, Spread, StageSurvey, Survey
+from peerdisco.coordination.details.messages import JobSurvey, SlowTask, Span, Spread, StageSurvey
 from peerdisco.coordination.details.tasks import running_attempt
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Task
+from peerdisco.coordination.state.tasks import JobTask
 
 STEP_TASKS = 500
 """Tasks looked at in one step: a few milliseconds."""
@@ -58,7 +58,7 @@ class Surveyor:
         self._lanes = Lanes()
         self._unplaced: list[Span] = []
 
-    def survey(self, state: JobState, now: float) -> Generator[None, None, Survey]:
+    def survey(self, state: JobState, now: float) -> Generator[None, None, JobSurvey]:
         """Catch up with the state; returns the survey. `now` is wall time."""
         opened = list(state.stages)  # it may change between two steps
         names = [state.stage_name(number) for number in range(len(opened))]
@@ -86,7 +86,7 @@ class Surveyor:
             for of_node in folded(every):
                 shown += of_node
                 yield
-        return Survey(
+        return JobSurvey(
             at=now,
             stages=stages,
             spans=tuple(shown),
@@ -101,7 +101,7 @@ class _SeenStage:
     def __init__(self, number: int, name: str, opened_at: float) -> None:
         self.name, self.opened_at = name, opened_at
         self._number = number
-        self._tasks: list[list[Task]] = []
+        self._tasks: list[list[JobTask]] = []
         """As they were last seen, a list for each step."""
         self._measures: tuple[list[float], ...] = ([], [], [], [])
         """Those of `Spread`, of each success."""
@@ -110,7 +110,7 @@ class _SeenStage:
         self._largest: list[_Success] = []
         self._failed: list[int] = []
 
-    def catch_up(self, tasks: Sequence[Task]) -> Iterator[list[Span]]:
+    def catch_up(self, tasks: Sequence[JobTask]) -> Iterator[list[Span]]:
         """Count the attempts that have ended since the last time; yields their spans in steps."""
         for step, start in enumerate(range(0, len(tasks), STEP_TASKS)):
             if step == len(self._tasks):
@@ -138,7 +138,7 @@ class _SeenStage:
     def _count(
         self,
         number: int,
-        task: Task,
+        task: JobTask,
         seen: Sequence[TaskAttempt],
         spans: list[Span],
         successes: list[_Success],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from peerdisco.coordination.details.messages import (
-    Survey,
+    JobSurvey,
     TaskDetail,
     TaskFilter,
     TaskPage,
@@ -16,7 +16,7 @@ from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import has_keys, key_of
-from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, Task
+from peerdisco.coordination.state.tasks import BY_NODE, READING_ALL, Attempt, JobTask
 from peerdisco.messages import Grouping
 from peerdisco_common.urls import SEGMENT
 
@@ -26,7 +26,7 @@ RESULTS_SHOWN_MAX = 10
 
 def task_page(
     request: TasksRequest,
-    survey: Survey,
+    survey: JobSurvey,
     running: Sequence[int],
     tasks: int,
     read: Callable[[int], TaskDetail],
@@ -76,7 +76,7 @@ def _may_be_stored(state: JobState, stage: int) -> bool:
     return state.phase is not JobPhase.READY or state.spec.reuse is not None
 
 
-def _state(state: JobState, stage: int, number: int, task: Task) -> TaskState:
+def _state(state: JobState, stage: int, number: int, task: JobTask) -> TaskState:
     if task.done:
         return TaskState.DONE
     if task.running:
@@ -93,7 +93,7 @@ def running_attempt(number: int, attempt: Attempt) -> TaskAttempt:
     return TaskAttempt(number, node, since, 0.0, AttemptState.RUNNING, backup=backup)
 
 
-def _input(state: JobState, stage: int, task: Task) -> tuple[str, str, int]:
+def _input(state: JobState, stage: int, task: JobTask) -> tuple[str, str, int]:
     """A task's inputs: a description, their node if they are grouped by node, and their number."""
     assert state.spec is not None
     sources = len(task.sources)

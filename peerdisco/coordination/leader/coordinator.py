@@ -24,7 +24,7 @@ from peerdisco.coordination.inputs.lister import InputLister
 from peerdisco.coordination.inputs.pins import InputPins
 from peerdisco.coordination.inputs.resolving import locator, named_inputs, names_tag
 from peerdisco.coordination.leader.finalizer import Finalizer
-from peerdisco.coordination.leader.reusing import Reusing
+from peerdisco.coordination.leader.stored_outputs import StoredOutputs
 from peerdisco.coordination.leader.summing import Summing
 from peerdisco.coordination.ports import RAFT_ERRORS, Ports
 from peerdisco.coordination.replica import JobGroup, command
@@ -54,7 +54,7 @@ from peerdisco.coordination.state.messages import (
     StatusRequest,
 )
 from peerdisco.coordination.state.said import has_new_lines, with_said
-from peerdisco.coordination.state.tasks import Stage
+from peerdisco.coordination.state.tasks import StageState
 from peerdisco.coordination.state.view import done_batches, job_status, without_items
 from peerdisco.coordination.voters import VoterUpkeep
 from peerdisco.messages import BundleContents, Finished, MoreInputs, TaskError
@@ -437,13 +437,13 @@ class Coordinator:
         self._changed.ring()
         self._finalizer.take_over(spawn)
         spawn(self._list_inputs(core))
-        reusing = Reusing(core, self._ports, self._config)
-        spawn(self._reuse(core, reusing))
+        stored = StoredOutputs(core, self._ports, self._config)
+        spawn(self._reuse(core, stored))
         pins = InputPins(self._job, self._ports, is_new=is_new)
         spawn(pins.keep(self._replica, self._config.keep_inputs_after_s))
         spawn(self._end_abandoned(core))
         logger.info("event=coordinating job=%s term=%d", self._job, self._group.term)
-        return await self._turns(core, partial(self._close, pins, reusing), spawn)
+        return await self._turns(core, partial(self._close, pins, stored), spawn)
 
     async def _begin(self) -> bool:
         """Commit that this node coordinates now; False when that failed.
@@ -513,7 +513,7 @@ class Coordinator:
     def _sum(self, core: CoordinatorCore, spawn: Spawn) -> None:
         """Have the nodes sum a stage that lacks it; stop if it has lost outputs meanwhile."""
 
-        async def ask(number: int, stage: Stage, changes: int) -> None:
+        async def ask(number: int, stage: StageState, changes: int) -> None:
             summing = Summing(self._ports, self._config)
             sums = await summing.run(stage)
             core.summed(number, changes, sums, summing.lost)
@@ -637,13 +637,13 @@ class Coordinator:
         if error is not None:
             self._dead(core, error)
 
-    async def _reuse(self, core: CoordinatorCore, reusing: Reusing) -> None:
+    async def _reuse(self, core: CoordinatorCore, stored: StoredOutputs) -> None:
         """Read the stored outputs that the job may take, as soon as it is known."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.reusable.is_awaited and core.spec.reuse is not None and not core.ended:
             is_open = self._replica.state.recipe_changes is not None
-            await reusing.read(core.spec, core.spec.reuse, is_open=is_open)
+            await stored.read(core.spec, core.spec.reuse, is_open=is_open)
             self._work.set()
 
     def _dead(self, core: CoordinatorCore, error: TaskError) -> None:
@@ -658,9 +658,9 @@ class Coordinator:
 
     # The end.
 
-    async def _close(self, pins: InputPins, reusing: Reusing) -> None:
+    async def _close(self, pins: InputPins, stored: StoredOutputs) -> None:
         async with background() as spawn:
-            renewal = spawn(reusing.renew())
+            renewal = spawn(stored.renew())
             closed = await self._finalizer.close(self._committed_status, pins, is_new=self._is_new)
             await renewal
         self._closed = closed

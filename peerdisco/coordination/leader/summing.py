@@ -14,7 +14,7 @@ from operator import add
 from peerdisco.coordination.ports import Ports
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.bundles import Placed, by_holder, members_of
-from peerdisco.coordination.state.tasks import Stage
+from peerdisco.coordination.state.tasks import StageState
 from peerdisco.execution.shuffle.client import decode_summed
 from peerdisco.messages import Sums
 
@@ -38,7 +38,7 @@ class Summing:
         self._others: dict[int, list[int]] = {}
         self.lost: list[int] = []
 
-    async def run(self, stage: Stage) -> Sums:
+    async def run(self, stage: StageState) -> Sums:
         """The sums of a stage whose tasks are done; they are incomplete if any is lost."""
         async with asyncio.TaskGroup() as group:
             for (node, _), tasks in by_holder(stage).items():

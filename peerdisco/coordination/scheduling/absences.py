@@ -14,7 +14,7 @@ from peerdisco.coordination.scheduling.batching import CommitBatcher
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.log_events import Assigned, AttemptEnded, LogEvent
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Task, TaskKey
+from peerdisco.coordination.state.tasks import JobTask, TaskKey
 from peerdisco.messages import Finished
 
 
@@ -52,7 +52,7 @@ class Absences:
                 yield Assigned(*key, attempt, task.holder, wall)
                 yield AttemptEnded(attempt, _outcome_of(task), wall)
 
-    def _left_behind(self) -> dict[TaskKey, Task]:
+    def _left_behind(self) -> dict[TaskKey, JobTask]:
         """The tasks that are to run again only because their node was lost, as they were before."""
         draft = self._draft
         if not draft.keeps_results or draft.wire >= self._config.wire:
@@ -65,7 +65,7 @@ class Absences:
         }
 
 
-def _outcome_of(task: Task) -> Finished:
+def _outcome_of(task: JobTask) -> Finished:
     return Finished(
         task.outputs,
         task.records_in,

@@ -60,14 +60,14 @@ from peerdisco.coordination.state.log_events import (
     RangesFixed,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, Report
+from peerdisco.coordination.state.messages import AddItems, Heartbeat, HeartbeatResponse, TaskReport
 from peerdisco.coordination.state.output_stage import delays_kill
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     BY_NODE,
     LOSSES_MAX,
     Attempt,
-    Stage,
+    StageState,
     TaskKey,
     has_output,
 )
@@ -324,7 +324,7 @@ class CoordinatorCore:
         return True
 
     @property
-    def wants_sums(self) -> tuple[int, Stage] | None:
+    def wants_sums(self) -> tuple[int, StageState] | None:
         """The stage whose outputs are to be summed now, with its number."""
         stages = () if self._draft.ended else enumerate(self._draft.stages)
         return next(((n, stage) for n, stage in stages if stage.lacks_sums and stage.is_done), None)
@@ -570,7 +570,7 @@ class CoordinatorCore:
             return None
         return attempt.task
 
-    def _times(self, report: Report) -> tuple[float, float]:
+    def _times(self, report: TaskReport) -> tuple[float, float]:
         """When an attempt began and ended, by this node's clock."""
         if not report.began_s:
             return 0.0, 0.0

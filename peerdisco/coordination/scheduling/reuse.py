@@ -2,7 +2,7 @@
 
 They are only hints for the nodes, which restore them or run the task (`execution/restoring.py`). So
 none of this is in the log, and a new coordinator reads them again
-(`coordination/leader/reusing.py`). Part of `core.py`.
+(`leader/stored_outputs.py`). Part of `core.py`.
 """
 
 from __future__ import annotations

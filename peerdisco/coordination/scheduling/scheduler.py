@@ -44,7 +44,7 @@ from itertools import islice, takewhile
 from peerdisco.coordination.scheduling.placement import Placement
 from peerdisco.coordination.scheduling.reuse import Reusable
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import Attempt, Idle, Task, TaskKey
+from peerdisco.coordination.state.tasks import Attempt, Idle, JobTask, TaskKey
 from peerdisco.messages import ErrorKind, Grouping, Input, Resources
 
 ELSEWHERE_FACTOR = 8
@@ -423,7 +423,7 @@ class Scheduler:
             due = max(due, wait.since + min(longest, self._config.retry_elsewhere_max_s))
         return due
 
-    def _pause_after(self, task: Task, stage: int) -> float:
+    def _pause_after(self, task: JobTask, stage: int) -> float:
         """How long a task has to wait after its last attempt, whatever the node."""
         config, of_user = self._config, task.failures.get(ErrorKind.USER, 0)
         others = sum(task.failures.values()) - of_user

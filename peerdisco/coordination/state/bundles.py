@@ -16,7 +16,7 @@ from operator import attrgetter, itemgetter
 
 from blake3 import blake3
 
-from peerdisco.coordination.state.tasks import Stage, Task
+from peerdisco.coordination.state.tasks import JobTask, StageState
 from peerdisco.messages import Bundle, BundleContents, Member
 from peerdisco_common.codec import encode
 
@@ -28,17 +28,17 @@ ID_BYTES = 12
 
 _version, _digest = attrgetter("finished_version"), attrgetter("digest")
 
-Placed = tuple[int, int, Task]
+Placed = tuple[int, int, JobTask]
 """A task's place in the order of its stage, its number, and the task."""
 Holding = tuple[str, bool]
 """The node of some tasks, and whether they have finished after a certain version."""
 
 
-def _holding(task: Task, since: int) -> Holding:
+def _holding(task: JobTask, since: int) -> Holding:
     return task.holder, task.finished_version > since
 
 
-def by_holder(stage: Stage, since: int = 0) -> dict[Holding, list[Placed]]:
+def by_holder(stage: StageState, since: int = 0) -> dict[Holding, list[Placed]]:
     """The tasks that have outputs, in their order."""
     held: dict[Holding, list[Placed]] = {}
     tasks = stage.tasks
@@ -62,7 +62,7 @@ class Bundles:
         encoded: For an Assignment.
     """
 
-    def __init__(self, before: Stage, stage: Stage) -> None:
+    def __init__(self, before: StageState, stage: StageState) -> None:
         self._starts = tuple(stage.tasks[number].label for number in stage.numbers)
         self._readers = blake3(encode(self._starts)).digest()
         self._since = stage.opened_version
@@ -71,7 +71,7 @@ class Bundles:
         self._tasks: dict[str, list[Placed]] = {}
         self._put(by_holder(before, self._since))
 
-    def renew(self, before: Stage, finished: Collection[int]) -> None:
+    def renew(self, before: StageState, finished: Collection[int]) -> None:
         """Some tasks have run again. Only the bundles that had or get them change."""
         changed: dict[Holding, list[Placed]] = {}
         for task in (one for n in finished for one in (self._known[n], before.tasks[n])):
@@ -101,7 +101,7 @@ class Bundles:
         """What a bundle contains; nothing if it is not one of these."""
         return BundleContents(members_of(self._tasks.get(bundle, [])), self._starts)
 
-    def held(self, bundle: str, tasks: Sequence[Task]) -> list[int]:
+    def held(self, bundle: str, tasks: Sequence[JobTask]) -> list[int]:
         """The tasks in a bundle whose outputs still count, given the current ones."""
         return [
             number

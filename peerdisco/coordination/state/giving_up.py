@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from peerdisco.coordination.state.tasks import Task
+from peerdisco.coordination.state.tasks import JobTask
 from peerdisco.messages import RETURNED, ErrorKind, Failed, JobSpec, Outcome, TaskError
 from peerdisco.spec.wire_versions import Feature, supports
 
@@ -76,7 +76,7 @@ def is_fault_of_node(error: TaskError) -> bool:
     return error.kind is ErrorKind.NODE and not (error.is_transient or error.out_of_memory)
 
 
-def is_permanent(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool:
+def is_permanent(task: JobTask, error: TaskError, spec: JobSpec, wire: int) -> bool:
     """Whether a task that just failed with this error should not be retried."""
     count = task.failures[error.kind]
     if error.kind is ErrorKind.NODE:
@@ -90,7 +90,7 @@ def is_permanent(task: Task, error: TaskError, spec: JobSpec, wire: int) -> bool
     return sum(task.failures.values()) - task.failures.get(ErrorKind.NODE, 0) > retries
 
 
-def is_unloadable_everywhere(task: Task, error: TaskError, able: Collection[str]) -> bool:
+def is_unloadable_everywhere(task: JobTask, error: TaskError, able: Collection[str]) -> bool:
     """Whether no node can load a task's functions, so that a job's extra retries are futile."""
     if not error.is_unloadable or task.done or task.failures.get(error.kind, 0) <= RETRIES:
         return False
@@ -109,7 +109,7 @@ def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) ->
 
 
 def out_of_memory(
-    name: str, task: Task, error: TaskError, nodes: int, allowed: int
+    name: str, task: JobTask, error: TaskError, nodes: int, allowed: int
 ) -> TaskError | None:
     """The error of a task that ran out of memory on enough of the cluster's nodes.
 

@@ -1,8 +1,8 @@
 """How the outputs of one stage become the tasks of the next (Disco's five groupings).
 
-Pure functions over `Part`s, the labelled outputs of a stage's tasks. Every part goes to exactly one
-group, and the order of the groups depends only on the parts, so that all voters of a job compute
-the same tasks.
+Pure functions over *parts*, the labelled outputs of a stage's tasks (`TaskOutput`). Every part goes
+to exactly one group, and the order of the groups depends only on the parts, so that all voters of a
+job compute the same tasks.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ import msgspec
 from msgspec.structs import replace
 
 from peerdisco.coordination.state.partitions import label_ranges
-from peerdisco.coordination.state.tasks import BY_NODE, Stage, Task
+from peerdisco.coordination.state.tasks import BY_NODE, JobTask, StageState
 from peerdisco.messages import Grouping
 
 
-class Part(msgspec.Struct, frozen=True, gc=False):
+class TaskOutput(msgspec.Struct, frozen=True, gc=False):
     """One output of one task of the stage before.
 
     There may be a million at a time, so it is a Struct that the garbage collector ignores.
@@ -50,12 +50,14 @@ class InputGroup:
     sources: tuple[tuple[int, int], ...]
     last_label: int | None = None
 
-    def task(self) -> Task:
+    def task(self) -> JobTask:
         """A new task for it."""
-        return Task(self.label, self.node, self.sources, last_label=self.last_label)
+        return JobTask(self.label, self.node, self.sources, last_label=self.last_label)
 
 
-def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> list[InputGroup]:
+def group(
+    grouping: Grouping, parts: Sequence[TaskOutput], *, predecessors: int
+) -> list[InputGroup]:
     """The groups of a stage.
 
     Args:
@@ -79,7 +81,7 @@ def group(grouping: Grouping, parts: Sequence[Part], *, predecessors: int) -> li
             assert_never(grouping)
 
 
-def group_bundles(grouping: Grouping, before: Stage, *, auto: bool) -> list[InputGroup]:
+def group_bundles(grouping: Grouping, before: StageState, *, auto: bool) -> list[InputGroup]:
     """The groups of a stage that reads bundles; with `auto`, adjacent labels are joined."""
     if grouping is Grouping.GROUP_ALL:
         return group_all((), predecessors=sum(not task.is_void for task in before.tasks))
@@ -90,7 +92,10 @@ def group_bundles(grouping: Grouping, before: Stage, *, auto: bool) -> list[Inpu
 
 
 def grow(
-    grouping: Grouping, parts: Sequence[Part], tasks: list[Task], known: dict[tuple[int, str], int]
+    grouping: Grouping,
+    parts: Sequence[TaskOutput],
+    tasks: list[JobTask],
+    known: dict[tuple[int, str], int],
 ) -> list[int]:
     """Group the parts of one more producer into the tasks of a concurrent stage.
 
@@ -108,7 +113,7 @@ def grow(
         if grouping is not Grouping.SPLIT:
             number = known.setdefault(place, number)
         if number == len(tasks):
-            tasks.append(Task(*place, found.sources))
+            tasks.append(JobTask(*place, found.sources))
         elif grouping in BY_NODE:
             sources = (*tasks[number].sources, *found.sources)
             tasks[number] = replace(tasks[number], sources=sources)
@@ -118,34 +123,36 @@ def grow(
     return changed
 
 
-def split(parts: Sequence[Part]) -> list[InputGroup]:
+def split(parts: Sequence[TaskOutput]) -> list[InputGroup]:
     """One group for each part, in the order of the parts."""
     return [InputGroup(part.label, part.node, ((part.producer, part.label),)) for part in parts]
 
 
-def group_label(parts: Sequence[Part]) -> list[InputGroup]:
+def group_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
     """One group for each label, in label order."""
     return _gather(parts, lambda part: (part.label, ""))
 
 
-def group_node(parts: Sequence[Part]) -> list[InputGroup]:
+def group_node(parts: Sequence[TaskOutput]) -> list[InputGroup]:
     """One group for each node, in node order; its label is 0."""
     return _gather(parts, lambda part: (0, part.node))
 
 
-def group_node_label(parts: Sequence[Part]) -> list[InputGroup]:
+def group_node_label(parts: Sequence[TaskOutput]) -> list[InputGroup]:
     """One group for each pair of label and node, in that order."""
     return _gather(parts, lambda part: (part.label, part.node))
 
 
-def group_all(parts: Sequence[Part], *, predecessors: int) -> list[InputGroup]:
+def group_all(parts: Sequence[TaskOutput], *, predecessors: int) -> list[InputGroup]:
     """A single group of all parts: even of none, if the stage before had a task at all."""
     if predecessors == 0:
         return []
     return [InputGroup(0, "", tuple((part.producer, part.label) for part in parts))]
 
 
-def _gather(parts: Sequence[Part], key: Callable[[Part], tuple[int, str]]) -> list[InputGroup]:
+def _gather(
+    parts: Sequence[TaskOutput], key: Callable[[TaskOutput], tuple[int, str]]
+) -> list[InputGroup]:
     groups: dict[tuple[int, str], list[tuple[int, int]]] = {}
     for part in parts:
         groups.setdefault(key(part), []).append((part.producer, part.label))

@@ -1,4 +1,4 @@
-"""`History`: the events of a job that users see, the latest of each kind.
+"""`JobHistory`: the events of a job that users see, the latest of each kind.
 
 Events of the job itself, lines that its tasks print and warnings about its data have separate
 limits, so that a print loop cannot displace the reason why a task failed. All are numbered in one
@@ -37,7 +37,7 @@ REUSED = "Tasks: "
 
 
 @dataclass(slots=True)
-class History:
+class JobHistory:
     """The events of a job.
 
     Attributes:
@@ -56,11 +56,11 @@ class History:
     column_orders: dict[str, int] = field(default_factory=dict)
     errors: tuple[ErrorGroup, ...] = ()
 
-    def muted(self) -> History:
+    def muted(self) -> JobHistory:
         """A copy that records nothing."""
         kinds = [*self.events], [*self.printed], [*self.warnings]
         orders, errors = {**self.column_orders}, self.errors
-        return History(
+        return JobHistory(
             *kinds, self.events_total, is_muted=True, column_orders=orders, errors=errors
         )
 

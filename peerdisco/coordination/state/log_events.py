@@ -248,7 +248,7 @@ class NodeChecked(Message, frozen=True, array_like=True, tag="node_checked"):
 class JobRestarted(Message, frozen=True, array_like=True, tag="restarted"):
     """No node of the job's release is left: all tasks run again, on the release with this version.
 
-    Voters of older releases never decode this event or any after it, see `Entry`.
+    Voters of older releases never decode this event or any after it, see `JobLogEntry`.
     """
 
     wire: int
@@ -307,7 +307,7 @@ class EventBatch(Message, frozen=True, array_like=True):
     events: tuple[LogEvent, ...]
 
 
-class Entry(EventBatch, frozen=True, array_like=True):
+class JobLogEntry(EventBatch, frozen=True, array_like=True):
     """A log entry as it is read, also one of a job that was restarted on a newer release.
 
     Attributes:

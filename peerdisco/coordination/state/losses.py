@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import READING_ALL, Task, TaskKey
+from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
 from peerdisco.messages import Grouping
 
 
@@ -41,7 +41,9 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
             state.history.add_event(at, "", message, reopened, state.stage_name(number))
 
 
-def _needed_by(readers: Sequence[Task], grouping: Grouping, producers: Sequence[Task]) -> list[int]:
+def _needed_by(
+    readers: Sequence[JobTask], grouping: Grouping, producers: Sequence[JobTask]
+) -> list[int]:
     """Producers of which some reader that is not done reads anything, each once."""
     waiting = [task for task in readers if not task.done]
     if grouping not in READING_ALL:

@@ -494,7 +494,7 @@ class BundleRequest(JobRequest, frozen=True, array_like=True):
     bundle: str
 
 
-class Report(Message, frozen=True, array_like=True):
+class TaskReport(Message, frozen=True, array_like=True):
     """The outcome of an attempt.
 
     Attributes:
@@ -530,7 +530,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     number: int
     slots: int
     running: tuple[int, ...] = ()
-    reports: tuple[Report, ...] = ()
+    reports: tuple[TaskReport, ...] = ()
     wire: int = 1
     printed: tuple[Printed, ...] = ()
     width: int = 1

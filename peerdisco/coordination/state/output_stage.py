@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peerdisco.coordination.state.tasks import Stage
+from peerdisco.coordination.state.tasks import StageState
 from peerdisco.messages import Input, JobSpec
 from peerdisco.spec.written_output import is_commit, is_tag
 
@@ -16,7 +16,7 @@ KILL_DELAY_S_MAX = 60.0
 """How long a kill waits for a commit that has begun: half of the parts may be in the folder."""
 
 
-def stored_outputs(stage: Stage) -> list[Input]:
+def stored_outputs(stage: StageState) -> list[Input]:
     """The outputs of a complete stage that are blobs, in the order of results.
 
     They name no producer, so a reader that cannot reach them waits instead of having them remade.
@@ -28,12 +28,12 @@ def stored_outputs(stage: Stage) -> list[Input]:
     ]
 
 
-def is_committing(spec: JobSpec | None, stages: Sequence[Stage]) -> bool:
+def is_committing(spec: JobSpec | None, stages: Sequence[StageState]) -> bool:
     """Whether the commit has opened, so that no earlier task may run again."""
     return spec is not None and is_commit(spec, len(stages) - 1)
 
 
-def delays_kill(spec: JobSpec | None, stages: Sequence[Stage], wall: float) -> bool:
+def delays_kill(spec: JobSpec | None, stages: Sequence[StageState], wall: float) -> bool:
     """Whether parts may be on their way into a folder."""
     if spec is None or not is_committing(spec, stages) or is_tag(spec.output):
         return False

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
-from peerdisco.coordination.state.grouping import InputGroup, Part, group, group_bundles
-from peerdisco.coordination.state.tasks import READING_ALL, Stage, Task
+from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles
+from peerdisco.coordination.state.tasks import READING_ALL, JobTask, StageState
 from peerdisco.messages import Grouping
 
 
@@ -35,7 +35,9 @@ class Revision:
     order: list[int] = field(default_factory=list)
 
 
-def revise(grouping: Grouping, before: Stage, stage: Stage, *, auto: bool = False) -> Revision:
+def revise(
+    grouping: Grouping, before: StageState, stage: StageState, *, auto: bool = False
+) -> Revision:
     """The changes that let a stage read exactly the outputs that the one before has now."""
     assert before.complete
     changed = {number for number, task in enumerate(before.tasks) if task.is_changed}
@@ -59,7 +61,7 @@ def revise(grouping: Grouping, before: Stage, stage: Stage, *, auto: bool = Fals
     return revision
 
 
-def _groups(grouping: Grouping, before: Stage, stage: Stage) -> list[InputGroup]:
+def _groups(grouping: Grouping, before: StageState, stage: StageState) -> list[InputGroup]:
     """The groups of a stage. A task that ran again elsewhere stays in the group of its first node.
 
     Otherwise the task of its new node would have to run again, too.
@@ -67,19 +69,19 @@ def _groups(grouping: Grouping, before: Stage, stage: Stage) -> list[InputGroup]
     nodes = {source: task.node for task in stage.tasks if task.node for source, _ in task.sources}
     producers = [number for number in before.numbers if not before.tasks[number].is_void]
     parts = [
-        Part(number, label, nodes.get(number, before.tasks[number].holder))
+        TaskOutput(number, label, nodes.get(number, before.tasks[number].holder))
         for number in producers
         for label in before.tasks[number].labels
     ]
     return group(grouping, parts, predecessors=len(producers))
 
 
-def _key(grouping: Grouping, one: Task | InputGroup) -> Hashable:
+def _key(grouping: Grouping, one: JobTask | InputGroup) -> Hashable:
     """What a task and its group have in common."""
     return one.sources if grouping is Grouping.SPLIT else (one.label, one.node)
 
 
-def _is_outdated(grouping: Grouping, task: Task, found: InputGroup, changed: set[int]) -> bool:
+def _is_outdated(grouping: Grouping, task: JobTask, found: InputGroup, changed: set[int]) -> bool:
     if task.is_void:
         return True
     if grouping in READING_ALL:

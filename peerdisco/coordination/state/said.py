@@ -10,14 +10,14 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from peerdisco.coordination.state.history import PRINTED_MAX, History
+from peerdisco.coordination.state.history import PRINTED_MAX, JobHistory
 from peerdisco.coordination.state.messages import DoneBatches, DoneRequest, Event
 from peerdisco.spec.call_warnings import CALL_WARNING
 
 PRINTED = "MSG: "
 
 
-def has_new_lines(history: History, request: DoneRequest) -> bool:
+def has_new_lines(history: JobHistory, request: DoneRequest) -> bool:
     """Whether a request need not wait for a batch, since it asks for lines that are there."""
     if request.said_after < 0 or not (request.with_lines and history.printed):
         return False

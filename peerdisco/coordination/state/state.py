@@ -14,7 +14,7 @@ import msgspec
 
 from peerdisco.coordination.state.bundles import Bundles
 from peerdisco.coordination.state.giving_up import out_of_memory
-from peerdisco.coordination.state.history import History
+from peerdisco.coordination.state.history import JobHistory
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.items import Items
 from peerdisco.coordination.state.kept_outputs import (
@@ -31,9 +31,9 @@ from peerdisco.coordination.state.tasks import (
     READING_ALL,
     Attempt,
     Idle,
-    Snapshot,
-    Stage,
-    Task,
+    JobSnapshot,
+    JobTask,
+    StageState,
     TaskKey,
     Totals,
     holds_segments,
@@ -63,7 +63,7 @@ HISTORY = ("events", "events_total", "printed", "warnings", "column_orders", "er
 """The fields of a snapshot that are attributes of the state's history."""
 COPIED = tuple(
     name
-    for name in Snapshot.__struct_fields__
+    for name in JobSnapshot.__struct_fields__
     if name not in (*HISTORY, "listed", "blocks", "newer")
 )
 """Those that are attributes of the state itself."""
@@ -105,7 +105,7 @@ class JobState:
     """
 
     def __init__(self) -> None:
-        self.history = History()
+        self.history = JobHistory()
         self.spec: JobSpec | None = None
         self.pack = ""
         self.logged_pack = b""
@@ -118,7 +118,7 @@ class JobState:
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
         self.input_nodes: tuple[str, ...] = ()
-        self.stages: list[Stage] = []
+        self.stages: list[StageState] = []
         self.attempts: dict[int, Attempt] = {}
         self.lost_attempts: dict[int, Attempt] = {}
         self.attempts_given = 0
@@ -140,7 +140,7 @@ class JobState:
         self.attempts_on: dict[str, dict[int, None]] = {}
         self.segments_on: dict[str, None] = {}
         self.with_side_results: dict[TaskKey, None] = {}
-        self.left_behind: dict[TaskKey, Task] = {}
+        self.left_behind: dict[TaskKey, JobTask] = {}
         self.blocks = TaskBlocks()
         self.common_inputs: dict[int, bytes] = {}
         self.equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = {}
@@ -269,7 +269,7 @@ class JobState:
             return False  # results that were ready never shrink
         return self.grouping(0) is Grouping.SPLIT and bool(self.spec.options.max_failed_inputs)
 
-    def task(self, key: TaskKey) -> Task:
+    def task(self, key: TaskKey) -> JobTask:
         """The task with this stage and number."""
         return self.stages[key[0]].tasks[key[1]]
 
@@ -582,7 +582,7 @@ class JobState:
 
     # Changes that keep the indexes and caches right; for `transitions.py`.
 
-    def change_task(self, stage: int, number: int, **changes: object) -> Task:
+    def change_task(self, stage: int, number: int, **changes: object) -> JobTask:
         """Replace a task by a changed copy, since drafts share the tasks."""
         tasks = self.stages[stage].tasks
         if self.equal_tasks and changes.get("digest", tasks[number].digest) != tasks[number].digest:
@@ -671,18 +671,18 @@ class JobState:
             stages = [msgspec.structs.replace(stage, tasks=[]) for stage in self.stages]
             listed = self.inputs.pieces
             values |= {"inputs": None, "listed": listed, "stages": stages, "blocks": blocks}
-        return encode(Snapshot(**values))
+        return encode(JobSnapshot(**values))
 
     @classmethod
     def restored(cls, data: bytes) -> Self:
         """The state of a snapshot. Raises BadMessage."""
-        return cls.of(decode(data, Snapshot))
+        return cls.of(decode(data, JobSnapshot))
 
     @classmethod
-    def of(cls, image: Snapshot) -> Self:
+    def of(cls, image: JobSnapshot) -> Self:
         """The state of a decoded snapshot. Raises BadMessage."""
         state = cls()
-        state.history = History(**{name: getattr(image, name) for name in HISTORY})
+        state.history = JobHistory(**{name: getattr(image, name) for name in HISTORY})
         for name in COPIED:
             setattr(state, name, getattr(image, name))
         if image.listed is not None:
@@ -704,7 +704,7 @@ class JobState:
         return state
 
 
-def _outputs_of(stage: Stage, numbers: Sequence[int]) -> tuple[KeptOutput, ...]:
+def _outputs_of(stage: StageState, numbers: Sequence[int]) -> tuple[KeptOutput, ...]:
     return tuple(
         KeptOutput(number, task.holder, output, task.digest)
         for number in numbers

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from peerdisco.coordination.state.tasks import Task, input_task
+from peerdisco.coordination.state.tasks import JobTask, input_task
 from peerdisco_common.codec import decode, encode
 
 BLOCK_TASKS = 100
@@ -38,7 +38,7 @@ class TaskBlocks:
         if (stage, task // BLOCK_TASKS) in self._blocks:
             self.changed(stage, task)
 
-    def finished(self, stage: int, task: int, tasks: Sequence[Task]) -> None:
+    def finished(self, stage: int, task: int, tasks: Sequence[JobTask]) -> None:
         """A task is done: encode its block if it was the last one there."""
         block = task // BLOCK_TASKS
         start = block * BLOCK_TASKS
@@ -46,7 +46,7 @@ class TaskBlocks:
         if all(one.done for one in reversed(tasks[start : start + BLOCK_TASKS])):
             self._blocks[stage, block] = _encoded(tasks, start)
 
-    def encode(self, stage: int, tasks: Sequence[Task], *, of_inputs: bool) -> list[bytes]:
+    def encode(self, stage: int, tasks: Sequence[JobTask], *, of_inputs: bool) -> list[bytes]:
         """All blocks of a stage.
 
         With `of_inputs` its tasks follow from the inputs: a block that never changed is empty.
@@ -63,16 +63,16 @@ class TaskBlocks:
             blocks.append(block)
         return blocks
 
-    def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[Task]:
+    def decode(self, stage: int, blocks: Sequence[bytes], inputs: int) -> Iterator[JobTask]:
         """The tasks of a stage; `inputs` is how many the job has. Raises BadMessage."""
         for number, block in enumerate(blocks):
             if block:
                 self._blocks[stage, number] = block
-                yield from decode(block, tuple[Task, ...])
+                yield from decode(block, tuple[JobTask, ...])
             else:
                 start = number * BLOCK_TASKS
                 yield from map(input_task, range(start, min(start + BLOCK_TASKS, inputs)))
 
 
-def _encoded(tasks: Sequence[Task], start: int) -> bytes:
+def _encoded(tasks: Sequence[JobTask], start: int) -> bytes:
     return encode(tuple(tasks[start : start + BLOCK_TASKS]))

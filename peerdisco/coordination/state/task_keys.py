@@ -15,7 +15,7 @@ from blake3 import blake3
 
 from peerdisco.coordination.state.kept_outputs import output_address
 from peerdisco.coordination.state.state import JobState
-from peerdisco.coordination.state.tasks import READING_ALL, Task, TaskKey
+from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
 from peerdisco.messages import Finished, Input, Stored
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
@@ -110,7 +110,7 @@ def _common_inputs(state: JobState, stage: int) -> bytes:
     return state.common_inputs[stage]
 
 
-def _outcome(task: Task) -> Finished:
+def _outcome(task: JobTask) -> Finished:
     return Finished(
         task.outputs,
         task.records_in,

@@ -80,7 +80,7 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return TaskAttempt(number, self.node, began, until, end_state, why, self.backup)
 
 
-class Task(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One task. Invariant: `done` implies that `outputs` are what its consumers read.
 
     Attributes:
@@ -177,7 +177,7 @@ class Task(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.losses >= LOSSES_MAX or self.starved >= STARVED_MAX
 
 
-class Stage(msgspec.Struct, array_like=True):
+class StageState(msgspec.Struct, array_like=True):
     """An opened stage.
 
     Attributes:
@@ -198,7 +198,7 @@ class Stage(msgspec.Struct, array_like=True):
         changes: How often a task has made a new version of its outputs, while it was bundled.
     """
 
-    tasks: list[Task]
+    tasks: list[JobTask]
     opened_at: float
     done: int = 0
     failed: int = 0
@@ -251,7 +251,7 @@ class Totals:
     since: float = math.inf
     until: float = 0.0
 
-    def add(self, task: Task, times: int = 1) -> None:
+    def add(self, task: JobTask, times: int = 1) -> None:
         """Another task is done; with -1, it is not any more."""
         self.records_in += times * task.records_in
         self.records_out += times * task.records_out
@@ -301,7 +301,7 @@ class Idle:
         self.again[number] = None
 
 
-class Snapshot(msgspec.Struct, frozen=True, array_like=True):
+class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """All of a state that cannot be derived, as stored on disk. For `newer` see `replica.py`."""
 
     spec: JobSpec | None
@@ -309,7 +309,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     submitted_at: float
     inputs: tuple[Input, ...] | None
     input_nodes: tuple[str, ...]
-    stages: list[Stage]
+    stages: list[StageState]
     attempts: dict[int, Attempt]
     lost_attempts: dict[int, Attempt]
     attempts_given: int
@@ -344,9 +344,9 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
     errors: tuple[ErrorGroup, ...] = ()
 
 
-def input_task(number: int) -> Task:
+def input_task(number: int) -> JobTask:
     """A new task that reads one of the job's inputs."""
-    return Task(0, "", ((number, 0),))
+    return JobTask(0, "", ((number, 0),))
 
 
 def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
@@ -364,12 +364,12 @@ def end_state_of(outcome: Outcome) -> tuple[AttemptState, str]:
             return AttemptState.LOST, "its inputs were lost"
 
 
-def holds_segments(task: Task) -> bool:
+def holds_segments(task: JobTask) -> bool:
     """Whether some output of a task exists only on its node."""
     return any(output.url.startswith(SEGMENT) for output in task.outputs)
 
 
-def has_output(task: Task, url: str) -> bool:
+def has_output(task: JobTask, url: str) -> bool:
     """Whether a URL is that of an output of a task, listed or not."""
     directory = url.rpartition("/")[0]
     return any(
@@ -379,7 +379,7 @@ def has_output(task: Task, url: str) -> bool:
 
 
 def sources_of(
-    task: Task, grouping: Grouping, producers: Sequence[Task], numbers: Collection[int]
+    task: JobTask, grouping: Grouping, producers: Sequence[JobTask], numbers: Collection[int]
 ) -> Iterable[tuple[int, int]]:
     """(producer, label) of the inputs that a task has from some producers; labels may be empty."""
     match grouping:
@@ -390,7 +390,7 @@ def sources_of(
     return (source for source in task.sources if source[0] in numbers)
 
 
-def output_as_inputs(task: Task, producer: int, label: int) -> list[Input]:
+def output_as_inputs(task: JobTask, producer: int, label: int) -> list[Input]:
     """The outputs of a task under one label, as inputs; none when the label is empty."""
     outputs = task.outputs
     position = bisect_left(outputs, label, key=lambda output: output.label)

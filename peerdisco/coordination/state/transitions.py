@@ -27,7 +27,7 @@ from peerdisco.coordination.state.announcements import (
 from peerdisco.coordination.state.bundles import TASKS_LISTED_MAX
 from peerdisco.coordination.state.disks import apply_release
 from peerdisco.coordination.state.giving_up import MEMORY_FAILURES, is_permanent, lacks_too_many
-from peerdisco.coordination.state.grouping import InputGroup, Part, group, group_bundles, grow
+from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles, grow
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.items import Items, may_be_of_item
 from peerdisco.coordination.state.log_events import (
@@ -65,8 +65,8 @@ from peerdisco.coordination.state.tasks import (
     PAST_MAX,
     Attempt,
     Idle,
-    Stage,
-    Task,
+    JobTask,
+    StageState,
     TaskKey,
     end_state_of,
     holds_segments,
@@ -271,13 +271,13 @@ def _opened(state: JobState, event: StageOpened) -> None:
     if event.stage != state.next_stage:
         return
     if event.stage == 0 and state.grows:
-        state.stages.append(Stage([], event.at))
+        state.stages.append(StageState([], event.at))
         state.idle.append(Idle(()))
         _grow(state, event.at)
         return
     if state.is_concurrent(event.stage):
         before = state.stages[-1]
-        state.stages.append(Stage([], event.at, is_growing=not before.complete))
+        state.stages.append(StageState([], event.at, is_growing=not before.complete))
         state.idle.append(Idle(()))
         for number, task in enumerate(before.tasks):
             if task.done:
@@ -292,8 +292,8 @@ def _opened(state: JobState, event: StageOpened) -> None:
         groups = group(grouping, _parts(state), predecessors=predecessors)
     tasks = [found.task() for found in groups]
     if state.spec is not None and is_commit(state.spec, event.stage):
-        tasks = [Task(0, "", ())]  # also without any part
-    state.stages.append(Stage(tasks, event.at, opened_version=state.version))
+        tasks = [JobTask(0, "", ())]  # also without any part
+    state.stages.append(StageState(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
     add_opened(state, event.stage, event.at)
 
@@ -435,7 +435,7 @@ def _complete(
         _add_complete(state, attempt.stage, at)
 
 
-def _bundle(state: JobState, number: int, task: Task) -> None:
+def _bundle(state: JobState, number: int, task: JobTask) -> None:
     """A task has new outputs: its stage may be large by now, and its sums are outdated."""
     stage = state.stages[number]
     is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(one.count for one in task.outputs)
@@ -528,7 +528,7 @@ def _pass_on(state: JobState, stage: int, number: int) -> None:
         return
     state.change_task(stage, number, passed_on=True)
     grouping, tasks = state.grouping(following), state.stages[following].tasks
-    parts = [Part(number, label, task.holder) for label in task.labels]
+    parts = [TaskOutput(number, label, task.holder) for label in task.labels]
     first = len(tasks)
     state.blocks.grows(following, first)
     for changed in grow(grouping, parts, tasks, state.tasks_by_group(following)):
@@ -725,17 +725,19 @@ def _after_end(state: JobState, event: LogEvent) -> None:
 # Helpers.
 
 
-def _parts(state: JobState) -> list[Part]:
+def _parts(state: JobState) -> list[TaskOutput]:
     """The parts that the next stage groups: outputs of the last stage, or the job's inputs."""
     if not state.stages:
         inputs = state.inputs or ()
         if state.is_sampling:
-            return [Part(number, 0) for number in sampled(range(len(inputs)))]
+            return [TaskOutput(number, 0) for number in sampled(range(len(inputs)))]
         nodes = state.input_nodes or [""] * len(inputs)  # listed only for groupings by node
         placed = enumerate(zip(inputs, nodes, strict=True))
-        return [Part(number, item.label, node) for number, (item, node) in placed if item.urls]
+        return [
+            TaskOutput(number, item.label, node) for number, (item, node) in placed if item.urls
+        ]
     return [
-        Part(producer, label, task.holder)
+        TaskOutput(producer, label, task.holder)
         for producer in state.stages[-1].numbers
         for task in (state.stages[-1].tasks[producer],)
         for label in task.labels

@@ -24,8 +24,8 @@ from peerdisco.execution.shuffle.messages import (
     SUM_METHOD,
     WORKING,
     Head,
-    Read,
-    Selection,
+    OutputSelection,
+    ReadRequest,
     Summed,
     SumRequest,
 )
@@ -62,7 +62,7 @@ class ShuffleClient:
         self._config = config
 
     async def open(
-        self, node: str, selection: Selection, downloads: Downloads
+        self, node: str, selection: OutputSelection, downloads: Downloads
     ) -> tuple[bytes, Stream]:
         """The table of a selection, and its stream. Raises OSError; see `diagnose`."""
         if node == self._me:
@@ -71,7 +71,7 @@ class ShuffleClient:
             return head.table, downloads.local(selected.extents)
 
         async def begin() -> tuple[bytes, Stream]:
-            request = Read(selection, 0, downloads.window_bytes, is_first=True)
+            request = ReadRequest(selection, 0, downloads.window_bytes, is_first=True)
             pieces = self._exchange(node, READ_METHOD, request, downloads.turns)
             head = await _head(pieces)
             return head.table, await downloads.add(head.size, read, begun=pieces)
@@ -82,19 +82,21 @@ class ShuffleClient:
     async def read(
         self,
         node: str,
-        selection: Selection,
+        selection: OutputSelection,
         offset: int,
         size: int,
         turns: asyncio.Semaphore | None = None,
     ) -> AsyncGenerator[bytes, None]:
         """A range of a selection's stream, unchecked. Raises OSError."""
-        request = Read(selection, offset, size)
+        request = ReadRequest(selection, offset, size)
         async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
             await _head(pieces)
             async for piece in pieces:
                 yield piece
 
-    async def diagnose(self, node: str, selection: Selection, error: Exception | None) -> Exception:
+    async def diagnose(
+        self, node: str, selection: OutputSelection, error: Exception | None
+    ) -> Exception:
         """The cause of an error in reading a selection; None stands for a wrong checksum.
 
         It is OutputsMissing if tasks must run again, and LookupError if all is intact on its node.
@@ -103,7 +105,7 @@ class ShuffleClient:
             error, TimeoutError | ConnectionRefusedError | BundleUnknown | OutputsMissing
         ):
             return error
-        request = Read(selection, verifies=True, was_damaged=error is None)
+        request = ReadRequest(selection, verifies=True, was_damaged=error is None)
         try:
             async with aclosing(self._exchange(node, READ_METHOD, request)) as pieces:
                 await _head(pieces)

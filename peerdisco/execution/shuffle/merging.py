@@ -14,7 +14,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from peerdisco.machine import Disk, Writer
+from peerdisco.machine import Disk, FileWriter
 from peerdisco.messages import Member
 from peerdisco.spec.output_index import DATA, ENTRY, key_of, section, span_of
 from peerdisco.worker.messages import Extent
@@ -124,7 +124,7 @@ class Merge:
                 total += size
         yield range(start, len(self._sizes))
 
-    async def _copy(self, readers: range, merged: MergedFile, file: Writer) -> None:
+    async def _copy(self, readers: range, merged: MergedFile, file: FileWriter) -> None:
         read = await self._read(readers)
         attempts = [task.member.attempt.encode() for task in self._tasks]
         pieces: list[bytes] = []

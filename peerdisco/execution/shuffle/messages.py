@@ -17,7 +17,7 @@ WORKING, DONE = b".", b"+"
 LENGTH_BYTES = 4
 
 
-class Selection(Message, frozen=True, array_like=True):
+class OutputSelection(Message, frozen=True, array_like=True):
     """Outputs on one node. Read one after the other they are a stream, always of the same bytes.
 
     Attributes:
@@ -33,7 +33,7 @@ class Selection(Message, frozen=True, array_like=True):
     labels: tuple[int, int] | None = None
 
 
-class Read(Message, frozen=True, array_like=True):
+class ReadRequest(Message, frozen=True, array_like=True):
     """Requests a range of a selection's stream; it may end before `size`.
 
     Attributes:
@@ -42,7 +42,7 @@ class Read(Message, frozen=True, array_like=True):
         was_damaged: Whether the reader has got bytes with a wrong checksum.
     """
 
-    selection: Selection
+    selection: OutputSelection
     offset: int = 0
     size: int = 0
     is_first: bool = False

@@ -26,8 +26,8 @@ from peerdisco.execution.shuffle.messages import (
     SUM_METHOD,
     WORKING,
     Head,
-    Read,
-    Selection,
+    OutputSelection,
+    ReadRequest,
     Summed,
     SumRequest,
 )
@@ -155,15 +155,15 @@ class ShuffleServer:
             merged_directory(job, stage) for stage in dict.fromkeys(one.stage for one in bundles)
         ]
 
-    async def select(self, selection: Selection) -> Selected:
+    async def select(self, selection: OutputSelection) -> Selected:
         """Where a selection is on this node's disk. Raises OSError."""
         selected = Selected()
-        async for _ in self._select(Read(selection), selected):
+        async for _ in self._select(ReadRequest(selection), selected):
             pass
         return selected
 
     async def _serve_read(self, _peer: str, body: bytes) -> AsyncGenerator[bytes, None]:
-        request, selected = decode(body, Read), Selected()
+        request, selected = decode(body, ReadRequest), Selected()
         async with aclosing(self._paced(self._select(request, selected))) as signs:
             async for sign in signs:
                 yield sign
@@ -220,7 +220,7 @@ class ShuffleServer:
                     yield WORKING
                     since = loop.time()
 
-    async def _select(self, request: Read, selected: Selected) -> AsyncGenerator[None, None]:
+    async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
         """Fill `selected`, in steps."""
         selection = request.selection
         for number, (path, digest) in enumerate(selection.outputs):
@@ -254,7 +254,7 @@ class ShuffleServer:
             bundle.unmerge()
 
     async def _add(
-        self, member: Member, part: IndexPart, request: Read, selected: Selected
+        self, member: Member, part: IndexPart, request: ReadRequest, selected: Selected
     ) -> AsyncGenerator[None, None]:
         if not (count := count_of(part.entries)):
             return
@@ -308,11 +308,11 @@ class ShuffleServer:
         lost.append(member.task)
         return b""
 
-    def _unmerge(self, selection: Selection) -> None:
+    def _unmerge(self, selection: OutputSelection) -> None:
         if (bundle := self._bundles.get((selection.job, selection.bundle))) is not None:
             bundle.unmerge()
 
-    def _bundle(self, selection: Selection) -> _Bundle:
+    def _bundle(self, selection: OutputSelection) -> _Bundle:
         key = selection.job, selection.bundle
         bundle = self._bundles.use(key)
         if bundle is None or (bundle.prepared.is_set() and bundle.groups is None):
@@ -324,7 +324,7 @@ class ShuffleServer:
                 bundle.preparing.add_done_callback(lambda _: bundle.prepared.set())
         return bundle
 
-    async def _prepare(self, selection: Selection, bundle: _Bundle) -> None:
+    async def _prepare(self, selection: OutputSelection, bundle: _Bundle) -> None:
         contents = await self._find_bundle(selection.job, selection.stage, selection.bundle)
         if contents is None:
             return

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from peerdisco.machine import Output
+from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
 from peerdisco.worker.process.handover import OWNER_VARIABLE, Descriptors, ProcessRequest, send
@@ -211,7 +211,7 @@ class HostProcess:
         self._frames = frames
         self._received = b""
         self._output = output
-        self._printed: Output | None = None
+        self._printed: PrintSink | None = None
         self._status = status
         self._partial_report = b""
         self._on_fresh = on_fresh
@@ -224,7 +224,7 @@ class HostProcess:
         os.set_blocking(status, False)
         self._loop.add_reader(status, self._read_status)
 
-    async def send(self, frame: bytes, output: Output) -> None:
+    async def send(self, frame: bytes, output: PrintSink) -> None:
         if self._ended.done():
             raise ConnectionResetError("the process has exited")
         if self._printed is None:

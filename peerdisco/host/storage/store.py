@@ -1,7 +1,7 @@
 """The metadata store over SQLite: one writer thread, group commit, checkpoints off the commit path.
 
 There is no SQL above this file, so the simulated twin cannot drift from it. The guarantees are
-those of `peerdisco.machine.Store`.
+those of `peerdisco.machine.MetadataStore`.
 """
 
 from __future__ import annotations

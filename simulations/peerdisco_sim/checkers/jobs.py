@@ -23,10 +23,10 @@ from peerdisco.coordination.state.log_events import (
     AttemptEnded,
     AttemptLost,
     CoordinatorElected,
-    Entry,
     EventBatch,
     InputsResolved,
     JobEnded,
+    JobLogEntry,
     JobRestarted,
     JobSubmitted,
     LogEvent,
@@ -186,7 +186,7 @@ class JobChecker:
     def _applies(self, job: str, replica: JobReplica, index: int, command: bytes) -> taps.Observer:
         if not self.rules.is_new(job, index):
             return lambda _: None
-        for event in decode(decode(command, Entry).newer or command, EventBatch).events:
+        for event in decode(decode(command, JobLogEntry).newer or command, EventBatch).events:
             self._event(job, event)
             self._kept.applied(job, event)
             if job in self._smooth and _is_setback(event):

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 import msgspec
 
 from peerdisco.coordination.catalog.job_records import PREFIX
-from peerdisco.coordination.state.tasks import Snapshot as JobSnapshot
-from peerdisco.coordination.state.tasks import Task
+from peerdisco.coordination.state.tasks import JobSnapshot, JobTask
 from peerdisco.messages import Input
 from peerdisco.node import Node
 from peerdisco.status.facts import LAYOUT_GROUP as LAYOUT
@@ -238,7 +237,7 @@ def _state(group: str, data: bytes) -> object:
         snapshot = decode(data, JobSnapshot)
         inputs = [decode(piece, tuple[Input, ...]) for piece, _ in snapshot.listed or ()]
         tasks = [
-            [decode(block, tuple[Task, ...]) if block else () for block in stage]
+            [decode(block, tuple[JobTask, ...]) if block else () for block in stage]
             for stage in snapshot.blocks or ()
         ]
         return msgspec.structs.replace(snapshot, listed=None, blocks=None), inputs, tasks

@@ -265,7 +265,7 @@ def sync(inode: Inode, path: str) -> Steps[None]:
 
 
 class SimWriter:
-    """The `peerdisco.machine.Writer` of a simulated disk."""
+    """The `peerdisco.machine.FileWriter` of a simulated disk."""
 
     def __init__(self, disk: SimDisk, path: str, inode: Inode) -> None:
         self._disk = disk

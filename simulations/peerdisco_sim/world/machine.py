@@ -6,7 +6,7 @@ and entropy are new at every boot and follow from `seed/node/boot/name`.
 
 from __future__ import annotations
 
-from peerdisco.machine import Machine, SettingLookup, Store, default_setting
+from peerdisco.machine import Machine, MetadataStore, SettingLookup, default_setting
 from peerdisco_sim.network.transport_security import PlaintextSecurity
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.libraries import SimInstallation
@@ -58,7 +58,7 @@ def disk_of(node: SimNode) -> SimDisk:
     return disk
 
 
-def open_store(node: SimNode, name: str) -> Store:
+def open_store(node: SimNode, name: str) -> MetadataStore:
     """The node's store of that name, created on first use."""
     key = f"store {name}"
     if key not in node.devices:

@@ -19,7 +19,7 @@ from contextlib import redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from peerdisco.machine import Output
+from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.files import SimFiles
@@ -204,7 +204,7 @@ class SimProcess:
         """The number of the process in the simulated world."""
         return self._pid
 
-    async def send(self, frame: bytes, output: Output) -> None:
+    async def send(self, frame: bytes, output: PrintSink) -> None:
         self._check_alive()
         self._printed.output = output
         self._inbox.append(bytes(frame))
@@ -366,7 +366,7 @@ class _Printed(io.TextIOBase):
 
     def __init__(self) -> None:
         super().__init__()
-        self.output: Output | None = None
+        self.output: PrintSink | None = None
 
     def write(self, text: str) -> int:
         if self.output is not None:

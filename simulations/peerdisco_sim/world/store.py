@@ -112,7 +112,7 @@ class StoreFile:
 
 
 class SimStore:
-    """The `peerdisco.machine.Store` of a simulated node."""
+    """The `peerdisco.machine.MetadataStore` of a simulated node."""
 
     def __init__(self, file: StoreFile) -> None:
         self._file = file

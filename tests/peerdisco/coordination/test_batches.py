@@ -13,7 +13,7 @@ from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state import items
 from peerdisco.coordination.state.log_events import EventBatch, JobPhase
-from peerdisco.coordination.state.messages import AddItems, Heartbeat, Report
+from peerdisco.coordination.state.messages import AddItems, Heartbeat, TaskReport
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
@@ -88,7 +88,7 @@ class Cluster:
         while self.ends and self.ends[0][0] <= self.now:
             _, attempt, node, outcome = heappop(self.ends)
             self.running[node].remove(attempt)
-            self.reports[node].append(Report(attempt, outcome))
+            self.reports[node].append(TaskReport(attempt, outcome))
 
     def begin(self, node, assignment):
         batch, took, done = assignment.batch, 0.0, 0

@@ -23,7 +23,7 @@ from peerdisco.coordination.state.log_events import (
     NodeLost,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, Report
+from peerdisco.coordination.state.messages import Heartbeat, HeartbeatResponse, TaskReport
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
@@ -76,7 +76,7 @@ class Lead:
     ):
         self.numbers[node] += 1
         outcomes = {**{number: outcome(node, number) for number in done}, **failed}
-        reports = tuple(Report(*report) for report in outcomes.items())
+        reports = tuple(TaskReport(*report) for report in outcomes.items())
         request = Heartbeat("j", session, self.numbers[node], slots, running, reports)
         assert self.core.heartbeat(node, request, self.now)
 

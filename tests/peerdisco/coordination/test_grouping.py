@@ -6,19 +6,24 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.state.grouping import InputGroup, Part, group
+from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group
 from peerdisco.messages import Grouping
 
 PARTS = st.lists(
     st.builds(
-        Part,
+        TaskOutput,
         producer=st.integers(0, 5),
         label=st.integers(0, 4),
         node=st.sampled_from(["a", "b", "c", ""]),
     ),
     max_size=30,
 )
-EXAMPLE = [Part(0, 0, "b"), Part(0, 1, "b"), Part(1, 1, "a"), Part(2, 0, "b")]
+EXAMPLE = [
+    TaskOutput(0, 0, "b"),
+    TaskOutput(0, 1, "b"),
+    TaskOutput(1, 1, "a"),
+    TaskOutput(2, 0, "b"),
+]
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from peerdisco.coordination.state.history import (
     MORE_WARNINGS,
     PRINTED_MAX,
     WARNINGS_MAX,
-    History,
+    JobHistory,
     numbered,
 )
 from peerdisco.coordination.state.messages import Event
@@ -14,7 +14,7 @@ from peerdisco.spec.column_orders import order_of
 
 
 def test_a_print_loop_pushes_out_neither_events_nor_warnings():
-    history = History()
+    history = JobHistory()
     history.add_event(1.0, "", "New job initialized!")
     history.warn(1.0, ("a.txt is not UTF-8",), "n0")
     history.add_printed(2.0, "map:0", map(str, range(PRINTED_MAX + 50)), "n0")
@@ -28,7 +28,7 @@ def test_a_print_loop_pushes_out_neither_events_nor_warnings():
 
 
 def test_a_warning_is_told_once_and_of_too_many_kinds_only_that():
-    history = History()
+    history = JobHistory()
     for task in range(3):
         history.warn(1.0, [f"file {n}" for n in range(WARNINGS_MAX + task)], f"n{task}")
     messages = [event.message for event in history.merged()]
@@ -36,7 +36,7 @@ def test_a_warning_is_told_once_and_of_too_many_kinds_only_that():
 
 
 def test_events_are_bounded():
-    history = History()
+    history = JobHistory()
     for number in range(EVENTS_MAX + 5):
         history.add_event(1.0, "", str(number))
     assert EVENTS_MAX == len(history.events)
@@ -51,7 +51,7 @@ def test_events_that_the_first_release_kept_are_numbered_by_their_place():
 
 def test_a_warning_about_other_lines_of_the_same_file_is_the_same_warning():
     """Each task reads a part of it."""
-    history = History()
+    history = JobHistory()
     history.warn(1.0, ("log-1: line 5 is not valid UTF-8",), "n0")
     history.warn(
         2.0, ("log-1: line 70 is not valid UTF-8", "log-2: line 5 is not valid UTF-8"), "n1"
@@ -63,7 +63,7 @@ def test_a_warning_about_other_lines_of_the_same_file_is_the_same_warning():
 
 
 def test_columns_in_another_order_than_an_earlier_task_had_are_a_warning():
-    history = History()
+    history = JobHistory()
     for columns, count in (("kxy", 0), ("xky", 0), ("kyx", 1), ("yxk", 1)):
         history.compare_orders(1.0, [order_of("sales", ["k"], columns)], "n0")
         assert count == len(history.merged())

@@ -6,7 +6,7 @@ from peerdisco.coordination.replica import JobReplica, command
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import InputList
-from peerdisco.coordination.state.messages import Heartbeat, Report
+from peerdisco.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.coordination.state.view import job_status
 from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, Stage
 from peerdisco_common.codec import encode
@@ -94,7 +94,11 @@ def test_a_job_whose_inputs_are_listed_anew_can_be_described():
     first.listed(INPUTS[:2], (), 100.0, is_last=False)
     (old,) = commit(first, replica, Heartbeat("j", "s", 1, slots=1, wire=2))
     done = Finished((), side_results=SideResults("blob:b3-x", 1, ("key",)))
-    commit(first, replica, Heartbeat("j", "s", 2, 0, reports=(Report(old.attempt, done),), wire=2))
+    commit(
+        first,
+        replica,
+        Heartbeat("j", "s", 2, 0, reports=(TaskReport(old.attempt, done),), wire=2),
+    )
     first.listed(INPUTS[2:4], (), 100.0, is_last=False)
     commit(first, replica)
     assert job_status("j", replica.state, coordinator="", term=1, voters=()).side_results

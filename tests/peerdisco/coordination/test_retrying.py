@@ -15,7 +15,7 @@ from peerdisco.coordination.state.log_events import (
     JobSubmitted,
     StageOpened,
 )
-from peerdisco.coordination.state.messages import Heartbeat, Report
+from peerdisco.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
 from peerdisco.messages import (
@@ -185,7 +185,7 @@ def turns(error):
         turn = core.turn(ALIVE, 100.0 * number, 0.0)
         (given,) = turn.responses[0].response.assignments
         assert 9.0 == given.timeout_s, "the cluster's default"
-        reports = (Report(given.attempt, outcome),)
+        reports = (TaskReport(given.attempt, outcome),)
         core.heartbeat(node, Heartbeat("j", "s", 2, 0, (), reports, wire=2), 0.0)
         found.append(core.turn(ALIVE, 100.0 * number + 1, 0.0).faulty)
     return found

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.coordination.state.messages import Heartbeat, Report
+from peerdisco.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import finished_tasks
 from peerdisco.coordination.state.transitions import apply
@@ -67,7 +67,7 @@ class Run:
             for one, outcome in outcomes.items():
                 if one.cache and not one.stored:
                     self.made[one.stage][one.cache.key] = Stored(one.cache.key, outcome, 1.0)
-            given = self.beat(Report(one.attempt, outcome) for one, outcome in outcomes.items())
+            given = self.beat(TaskReport(one.attempt, outcome) for one, outcome in outcomes.items())
         return self
 
     def outcome(self, given):

@@ -5,13 +5,13 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from peerdisco.coordination.agent.slots import Claim, Shares
+from peerdisco.coordination.agent.slots import Shares, SlotClaim
 from peerdisco.coordination.scheduling.config import Policy
 from peerdisco.messages import Capacity
 
 
 def claims(shares, count):
-    made = [Claim(name=f"j{number}", submitted=float(number)) for number in range(count)]
+    made = [SlotClaim(name=f"j{number}", submitted=float(number)) for number in range(count)]
     for claim in made:
         shares.update(claim)
     return made

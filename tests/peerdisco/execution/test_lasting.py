@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from peerdisco import per_process
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.lasting import Hold
-from peerdisco.execution.pool import Pool
+from peerdisco.execution.pool import WorkerPool
 from peerdisco.messages import GPU, Failed, Resources
 from tests.peerdisco.execution.test_pool import no_answer, request_of, started
 
@@ -48,7 +48,7 @@ def run(world, node):
 
 
 async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=2, worker_tasks_max=1))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=2, worker_tasks_max=1))
     for _ in range(2):
         await run(pool, "one")
         await run(pool, "one", stage=1)
@@ -59,8 +59,8 @@ async def test_it_takes_no_task_of_another_stage_or_job_even_with_the_same_pack(
 
 
 async def test_it_survives_pauses_up_to_a_time_of_its_own(node, run, until):
-    pool = Pool(node.processes, ExecutionConfig(worker_idle_s=0.001))
-    brief = Pool(node.processes, ExecutionConfig(worker_idle_s=0.001, lasting_idle_s=0.02))
+    pool = WorkerPool(node.processes, ExecutionConfig(worker_idle_s=0.001))
+    brief = WorkerPool(node.processes, ExecutionConfig(worker_idle_s=0.001, lasting_idle_s=0.02))
     services = [asyncio.ensure_future(one.supervise()) for one in (pool, brief)]
     await run(pool, "one")
     await run(brief, "other")
@@ -72,7 +72,7 @@ async def test_it_survives_pauses_up_to_a_time_of_its_own(node, run, until):
 
 
 async def test_none_is_started_ahead_after_a_failure(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
     service = asyncio.ensure_future(pool.supervise())
     for _ in range(3):
         await run(pool, "one", kind=Broken)
@@ -82,14 +82,14 @@ async def test_none_is_started_ahead_after_a_failure(node, run):
 
 
 async def test_a_task_on_another_device_replaces_the_process(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
     for device in (0, 0, 1):
         await run(pool, "one", (device,), gpus=GPU)
     assert [False, True] == started(node)
 
 
 async def test_only_those_make_way_whose_share_of_a_device_is_needed(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=4))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=4))
     await run(pool, "elsewhere", (1,), gpus=GPU)
     for job in ("first", "second", "first"):
         await run(pool, job, (0,), gpus=GPU // 2)
@@ -102,7 +102,7 @@ async def test_only_those_make_way_whose_share_of_a_device_is_needed(node, run):
 
 
 async def test_they_make_way_for_reserved_memory(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=4), memory_bytes=10 << 30)
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=4), memory_bytes=10 << 30)
     await run(pool, "unknown")
     for job in ("first", "second", "third"):
         await run(pool, job, memory_bytes=4 << 30)
@@ -114,7 +114,7 @@ async def test_they_make_way_for_reserved_memory(node, run):
 
 
 async def test_a_node_keeps_a_limited_number_of_idle_ones(node, run):
-    pool = Pool(node.processes, ExecutionConfig(slots=1, lasting_idle_max=2))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=1, lasting_idle_max=2))
     for job in ("first", "second", "first", "third"):
         await run(pool, job)
     assert [True, False, True] == started(node)

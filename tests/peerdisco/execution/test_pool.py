@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.lasting import Hold
-from peerdisco.execution.pool import STARTS_MAX, NoSlot, Pool, WorkerLost
+from peerdisco.execution.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
 from peerdisco.messages import Assignment, Finished, Resources
 from peerdisco.worker.messages import (
     InputKind,
@@ -52,7 +52,7 @@ async def node(world):
 async def test_processes_are_made_ready_before_they_are_needed_and_end_with_the_pool(
     world, node, until
 ):
-    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
     service = asyncio.ensure_future(pool.supervise())
     await until(lambda: node.processes.prepared)
     await run(pool, request_of(node, world))
@@ -63,7 +63,7 @@ async def test_processes_are_made_ready_before_they_are_needed_and_end_with_the_
 
 
 async def test_short_tasks_of_one_job_share_a_process_until_it_has_done_its_share(world, node):
-    pool = Pool(node.processes, ExecutionConfig(worker_tasks_max=3))
+    pool = WorkerPool(node.processes, ExecutionConfig(worker_tasks_max=3))
     request = request_of(node, world)
     for _ in range(4):
         await run(pool, request)
@@ -71,7 +71,7 @@ async def test_short_tasks_of_one_job_share_a_process_until_it_has_done_its_shar
 
 
 async def test_tasks_of_different_jobs_never_share_a_process(world, node):
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     one, other = request_of(node, world), request_of(node, world, "other")
     for request in (one, other, one, other):
         await run(pool, request)
@@ -79,14 +79,14 @@ async def test_tasks_of_different_jobs_never_share_a_process(world, node):
 
 
 async def test_a_job_can_refuse_to_share(world, node):
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     for _ in range(3):
         await run(pool, request_of(node, world, isolated=True))
     assert [False] * 3 == started(node)
 
 
 async def test_once_a_job_has_used_up_a_process_the_next_is_started_ahead(world, node, until):
-    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
     service = asyncio.ensure_future(pool.supervise())
     request = request_of(node, world, isolated=True)
     await run(pool, request)
@@ -101,7 +101,7 @@ async def test_once_a_job_has_used_up_a_process_the_next_is_started_ahead(world,
 
 
 async def test_a_few_short_tasks_need_one_process(world, node, until):
-    pool = Pool(node.processes, ExecutionConfig(slots=2))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=2))
     service = asyncio.ensure_future(pool.supervise())
     await until(lambda: node.processes.prepared)
     request = request_of(node, world)
@@ -113,7 +113,7 @@ async def test_a_few_short_tasks_need_one_process(world, node, until):
 
 
 async def test_slots_bound_the_tasks_and_waiting_for_one_has_an_end(world, node):
-    pool = Pool(node.processes, ExecutionConfig(slots=1, slot_wait_s=0.01))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=1, slot_wait_s=0.01))
     request = request_of(node, world)
     await run(pool, request)
     node.processes.started[0].stalls = True
@@ -128,7 +128,7 @@ async def test_slots_bound_the_tasks_and_waiting_for_one_has_an_end(world, node)
 
 
 async def test_a_process_that_ended_before_it_began_costs_no_attempt(world, node):
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     request = request_of(node, world)
     await run(pool, request)
     node.processes.started[0].kill()
@@ -139,7 +139,7 @@ async def test_a_process_that_ended_before_it_began_costs_no_attempt(world, node
 async def test_idle_processes_that_have_ended_are_not_taken_for_a_job_that_cannot_begin(
     world, node
 ):
-    pool = Pool(node.processes, ExecutionConfig(slots=STARTS_MAX))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=STARTS_MAX))
     request = request_of(node, world)
     for process in range(STARTS_MAX):
         hold = Hold("job", 0, Resources(), ())
@@ -151,7 +151,7 @@ async def test_idle_processes_that_have_ended_are_not_taken_for_a_job_that_canno
 async def test_processes_that_never_begin_are_given_up(world, node):
     """The job's imports may crash whatever process loads them."""
     node.processes.stillborn = True
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     with pytest.raises(WorkerLost, match="loading the job's functions"):
         await run(pool, request_of(node, world))
     assert [False] * STARTS_MAX == started(node)
@@ -159,7 +159,7 @@ async def test_processes_that_never_begin_are_given_up(world, node):
 
 async def test_a_process_that_dies_amid_a_task_is_lost(world, node):
     """The task may have run for hours, and would kill the next process, too."""
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     request = request_of(node, world)
     await run(pool, request)
     node.processes.started[0].dies = True
@@ -181,11 +181,11 @@ async def test_a_process_that_dies_while_it_waits_for_an_answer_is_lost(world, n
         return encode(InputsArrived((), (), is_last=True))
 
     with pytest.raises(WorkerLost, match="killed by SIGKILL"):
-        await Pool(node.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)
+        await WorkerPool(node.processes, ExecutionConfig()).execute(missing, io.BytesIO(), kill)
 
 
 async def test_running_out_of_memory_is_called_that(world, node):
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     request = request_of(node, world)
     await run(pool, request)
     process = node.processes.started[0]
@@ -196,7 +196,7 @@ async def test_running_out_of_memory_is_called_that(world, node):
 
 
 async def test_a_task_has_a_time_limit(world, node):
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     request = request_of(node, world)
     await run(pool, request)
     node.processes.started[0].stalls = True
@@ -207,7 +207,7 @@ async def test_a_task_has_a_time_limit(world, node):
 
 
 async def test_idle_processes_are_ended(world, node, until):
-    pool = Pool(node.processes, ExecutionConfig(slots=3, worker_idle_s=0.01))
+    pool = WorkerPool(node.processes, ExecutionConfig(slots=3, worker_idle_s=0.01))
     service = asyncio.ensure_future(pool.supervise())
     request = request_of(node, world)
     await asyncio.gather(*(run(pool, request) for _ in range(3)))
@@ -221,7 +221,7 @@ async def test_a_process_that_answers_nonsense_is_ended(world, node):
         def handle(self, frame):
             return iter([b"invalid response"])
 
-    pool = Pool(node.processes, ExecutionConfig())
+    pool = WorkerPool(node.processes, ExecutionConfig())
     request = request_of(node, world)
     await run(pool, request)
     node.processes.started[0]._service = Babbling()
@@ -231,7 +231,7 @@ async def test_a_process_that_answers_nonsense_is_ended(world, node):
 
 
 async def test_an_answer_that_comes_when_the_pool_has_ended_is_of_a_lost_worker(world, node, until):
-    pool = Pool(node.processes, ExecutionConfig(workers_warm=0))
+    pool = WorkerPool(node.processes, ExecutionConfig(workers_warm=0))
     service = asyncio.ensure_future(pool.supervise())
     request = request_of(node, world)
     await run(pool, request)

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from peerdisco.execution import ExecutionConfig
-from peerdisco.execution.pool import Pool
+from peerdisco.execution.pool import WorkerPool
 from peerdisco.functions import plain_output_stream
 from peerdisco.messages import (
     YIELDED,
@@ -414,13 +414,13 @@ async def test_a_node_that_never_gets_ready_refuses_in_time(world):
 
 
 async def test_more_slots_share_the_memory_for_records(world, monkeypatch):
-    asked, execute = [], Pool.execute
+    asked, execute = [], WorkerPool.execute
 
     def watched(pool, request, *more):
         asked.append(request.memory_bytes_max >> 20)
         return execute(pool, request, *more)
 
-    monkeypatch.setattr(Pool, "execute", watched)
+    monkeypatch.setattr(WorkerPool, "execute", watched)
     node = await world.start("one", memory_bytes_max=32 << 20, memory_bytes_shared=64 << 20)
     pack = world.pack(SEED)
     for slots in (2, 8, 1):

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from peerdisco.execution.shuffle import merging
 from peerdisco.execution.shuffle.client import decode_summed
-from peerdisco.execution.shuffle.messages import Selection
+from peerdisco.execution.shuffle.messages import OutputSelection
 from peerdisco.messages import (
     Bundle,
     BundleContents,
@@ -201,6 +201,8 @@ async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(w
 
     job = await shuffle()
     job.nodes[1].find_bundle = silent
-    await job.nodes[0].runner.shuffle.diagnose("b", Selection((), "job@1", 1, "b", (0, 1)), None)
+    await job.nodes[0].runner.shuffle.diagnose(
+        "b", OutputSelection((), "job@1", 1, "b", (0, 1)), None
+    )
     job.nodes[1].find_bundle = job.find
     assert job.expected(0) == world.results(await job.reduce(0))

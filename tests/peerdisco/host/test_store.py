@@ -1,4 +1,4 @@
-"""The SQLite store keeps the promises of `peerdisco.machine.Store`."""
+"""The SQLite store keeps the promises of `peerdisco.machine.MetadataStore`."""
 
 from __future__ import annotations
 

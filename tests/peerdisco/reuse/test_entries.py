@@ -20,7 +20,7 @@ from peerdisco.messages import (
     Stored,
 )
 from peerdisco.reuse import entries as module
-from peerdisco.reuse.entries import Entries, NotCached
+from peerdisco.reuse.entries import EntryTags, NotCached
 from peerdisco.reuse.names import cache_tag, resume_tag
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
 from peerdisco_common.urls import blob_id, blob_url
@@ -56,7 +56,7 @@ class Cache:
         self.tag = cache_tag(self.spec, 0)
         self.storage = cluster[0].storage
         self.of = [
-            Entries(node.storage, cluster.wall_time, cluster.rng.randbytes)
+            EntryTags(node.storage, cluster.wall_time, cluster.rng.randbytes)
             for node in cluster.nodes.values()
         ]
         self.entries = self.of[0]

@@ -1,4 +1,4 @@
-"""`Reusing`: reads the stored outputs that a job may take, for its coordinator.
+"""`StoredOutputs`: reads the stored outputs that a job may take, for its coordinator.
 
 A cache that cannot be read in time is a miss. A job that resumes another one fails instead, since
 its user expects hours of work not to be repeated. Next: `state/reuse.py`.
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-class Reusing:
+class StoredOutputs:
     """The part of one coordinator that uses the tags of entries."""
 
     def __init__(self, core: CoordinatorCore, ports: Ports, config: CoordinationConfig) -> None:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.large_inputs import document_version
-from peerdisco.execution.restoring import Restorer
+from peerdisco.execution.restoring import OutputRestorer
 from peerdisco.execution.staging import STAGED, nearest_first, prefix_of
 from peerdisco.execution.stamps import (
     FIXED,
@@ -66,7 +66,7 @@ AddEntries = Callable[[str, Sequence[Stored]], Awaitable[object]]
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class RunnableAttempt:
     """An attempt, and how its runner does it.
 
     Attributes:
@@ -92,7 +92,7 @@ class Reuser:
         self,
         name: str,
         machine: Machine,
-        restorer: Restorer,
+        restorer: OutputRestorer,
         versions: Versions,
         add_entries: AddEntries,
         config: ExecutionConfig,
@@ -106,7 +106,7 @@ class Reuser:
         self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
         """By job: its processes keep the libraries that they have loaded."""
 
-    async def run(self, attempt: Attempt) -> Outcome:
+    async def run(self, attempt: RunnableAttempt) -> Outcome:
         """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
         assignment, notes = attempt.assignment, Notes()
         if not _may_reuse(assignment):
@@ -132,7 +132,9 @@ class Reuser:
             warnings.append(NOT_CACHED + _reason(error))
         return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 
-    async def _restore(self, attempt: Attempt, stored: Stored, installed: Installed) -> Finished:
+    async def _restore(
+        self, attempt: RunnableAttempt, stored: Stored, installed: Installed
+    ) -> Finished:
         assignment, outcome = attempt.assignment, stored.outcome
         stamp = Stamp.decoded(outcome.stamp)
         if assignment.missing or assignment.final == bool(outcome.digest):
@@ -186,7 +188,7 @@ class Reuser:
             if now.get(name, before) != before:
                 raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
 
-    async def _compare_versions(self, attempt: Attempt, stamp: Stamp) -> None:
+    async def _compare_versions(self, attempt: RunnableAttempt, stamp: Stamp) -> None:
         """Raises _Miss unless the task would read the same versions, and write the same output."""
         assignment, notes = attempt.assignment, Notes()
         for_worker: list[Input] = []
@@ -218,7 +220,9 @@ class Reuser:
         if notes.observed.output != stamp.output:
             raise _Miss("the job's output has another place, format or columns")
 
-    async def _cache(self, attempt: Attempt, outcome: Finished, installed: Installed) -> None:
+    async def _cache(
+        self, attempt: RunnableAttempt, outcome: Finished, installed: Installed
+    ) -> None:
         assignment = attempt.assignment
         if (place := assignment.cache) is None or assignment.missing:
             return
