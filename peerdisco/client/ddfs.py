@@ -28,8 +28,8 @@ from peerdisco.client.storage.sources import (
     FILES_AT_ONCE,
     File,
     NamedFile,
-    Source,
-    Spool,
+    SpooledInput,
+    UploadSource,
     rejoined,
     source_of,
     sources_of,
@@ -179,7 +179,7 @@ class DDFS:
         return Update(ref.name, get, tag)
 
     def _push_batch(
-        self, sources: Iterator[Source], put: Callable[[list[Piece]], list[BlobView]]
+        self, sources: Iterator[UploadSource], put: Callable[[list[Piece]], list[BlobView]]
     ) -> list[list[str]]:
         """Store the next few files, and close them."""
         batch = list(islice(sources, FILES_AT_ONCE))
@@ -312,9 +312,9 @@ class DDFS:
         entries = self.blobs_of(self.get(tag, sent_token), ignore_missing=False, token=sent_token)
         return download(self.cluster, ref.name, entries, Path(folder), overwrite, progress)
 
-    def _expanded(self, files: list[File | NamedFile]) -> list[Source]:
+    def _expanded(self, files: list[File | NamedFile]) -> list[UploadSource]:
         """The inputs, with each tag replaced by its blobs."""
-        expanded: list[Source] = []
+        expanded: list[UploadSource] = []
         for file in files:
             if isinstance(file, str) and istag(file):
                 for replicas in map(as_stored, self.blobs(file, ignore_missing=False)):
@@ -669,7 +669,7 @@ def _without_token(url: str) -> str:
     return canonizetag(url) if istag(url) else url
 
 
-def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[Source]:
+def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[UploadSource]:
     """The sources of a push. A list is checked completely before anything is stored.
 
     An iterator is consumed lazily, since it may yield more open files than a process may have.
@@ -680,7 +680,7 @@ def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Ite
     return iter(list(check(sources_of(with_tables(_listed(files))))))
 
 
-def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
+def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
     """Check names: the second of two files with one name would be skipped silently."""
     seen: dict[str, str] = {}
     for source in sources:
@@ -717,7 +717,7 @@ def _listed(files: File | Iterable[File | NamedFile]) -> list[File | NamedFile]:
 def _spooled(content: IO[bytes], name: str, *, compress: bool) -> IO[bytes]:
     import gzip
 
-    spool = Spool.make()
+    spool = SpooledInput.make()
     try:
         with (
             gzip.GzipFile(name, "wb", GZIP_LEVEL, spool) if compress else nullcontext(spool) as file

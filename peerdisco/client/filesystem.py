@@ -50,7 +50,7 @@ from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.resolve import configured_peer, connect
 from peerdisco.client.storage.chunks import whole
 from peerdisco.client.storage.entries import entry_of
-from peerdisco.client.storage.parts import Parts, TagFile
+from peerdisco.client.storage.parts import PartCache, TagFile
 from peerdisco_common.addresses import format_address
 from peerdisco_common.rest.messages import BlobView, TagView
 
@@ -99,7 +99,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
     def __init__(self, peer: str | None = None, token: str | None = None, **options: Any) -> None:
         super().__init__(peer=peer, token=token, **options)
         self.ddfs = DDFS(peer, token=token)
-        self._parts = Parts(self.ddfs.cluster)
+        self._parts = PartCache(self.ddfs.cluster)
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:

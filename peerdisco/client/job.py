@@ -40,7 +40,7 @@ from peerdisco.client.jobs.progress import (
     show_warnings,
 )
 from peerdisco.client.jobs.records import Records
-from peerdisco.client.jobs.side_results import SideResults
+from peerdisco.client.jobs.side_results import SideResultReader
 from peerdisco.client.names import input_tag, unique_job_name
 from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
@@ -82,7 +82,7 @@ class Job(Future):
     """The arguments of `run`, if this object has submitted the job."""
     _has_shown_messages = False
     _shown_forecasts: tuple[str, ...] = ()
-    _known_side_results: SideResults | None = None
+    _known_side_results: SideResultReader | None = None
     _output = ""
 
     def __init__(self, name: str | None = None, peer: Peer = None) -> None:
@@ -330,10 +330,10 @@ class Job(Future):
             raise NotFound(NOT_FOUND, f"job {self.name} has no side result {key!r}")
         return side_results.read(key, self.cluster)
 
-    def _current_side_results(self) -> SideResults:
+    def _current_side_results(self) -> SideResultReader:
         known = self._known_side_results
         if known is None or not known.is_final or known.job != self.name:
-            known = self._known_side_results = SideResults(self.status())
+            known = self._known_side_results = SideResultReader(self.status())
         return known
 
     def profile_stats(self, mode: str = "") -> pstats.Stats:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.client.items.item_job import _PartsFile
 from peerdisco.client.storage.chunks import whole
 from peerdisco.dataflow.texts.lines import LinesFile, LinesWriter
@@ -63,7 +63,7 @@ def piece(folder):
 
 
 def backup(folder):
-    return Target(folder).open("data").detach()
+    return BackupTarget(folder).open("data").detach()
 
 
 def arguments(_):

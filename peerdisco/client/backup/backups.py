@@ -14,8 +14,8 @@ from contextlib import suppress
 
 from peerdisco.client.backup import upkeep
 from peerdisco.client.backup.copying import Copier
-from peerdisco.client.backup.folders import Target
-from peerdisco.client.backup.history import History, contents, dwarfs, expired
+from peerdisco.client.backup.folders import BackupTarget
+from peerdisco.client.backup.history import BackupHistory, contents, dwarfs, expired
 from peerdisco.client.backup.manifests import (
     Backup,
     Damaged,
@@ -25,8 +25,8 @@ from peerdisco.client.backup.manifests import (
     new_id,
 )
 from peerdisco.client.backup.reports import Progress, Pruned, Report, Tally
-from peerdisco.client.backup.restoring import Restorer
-from peerdisco.client.backup.selection import Selection
+from peerdisco.client.backup.restoring import TagRestorer
+from peerdisco.client.backup.selection import TagSelection
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import BadInput, Incomplete, PeerdiscoError
 from peerdisco.client.resolve import Peer, find
@@ -50,7 +50,7 @@ class Backups:
     """
 
     def __init__(self, target: str | os.PathLike[str]) -> None:
-        self._target = Target(target)
+        self._target = BackupTarget(target)
         self._cluster = ""
 
     def create(
@@ -72,7 +72,7 @@ class Backups:
             tokens: The tokens of protected tags, by pattern. Default: `DDFS_READ_TOKEN`.
             progress: Called often with the report so far, from several threads in turn.
         """
-        selection, tally = Selection.of(patterns, exclude), Tally(new_id(), progress)
+        selection, tally = TagSelection.of(patterns, exclude), Tally(new_id(), progress)
         files = _files(peer)
         self._cluster = _id_of(files)
         Copier(files, self._target, selection, tokens, tally, self._cluster).run()
@@ -108,12 +108,12 @@ class Backups:
                 backup. Default: `DDFS_WRITE_TOKEN`.
             progress: Called often with the report so far, from several threads in turn.
         """
-        selection = Selection.of(patterns, exclude)
+        selection = TagSelection.of(patterns, exclude)
         chosen = self._choose(backup, cluster, lambda: _id_of(_files(peer)), must_know=True)
         if backup is None and cluster is None:
             self._check_foreign(chosen, _id_of(_files(peer)), overwrite=overwrite)
         tally = Tally(chosen, progress)
-        Restorer(
+        TagRestorer(
             files=_files(peer),
             target=self._target,
             manifest=Manifest(self._target, chosen),
@@ -205,8 +205,8 @@ class Backups:
                 raise BadInput(message)
             warn(message)
 
-    def _history(self) -> History:
-        history = History(self._target)
+    def _history(self) -> BackupHistory:
+        history = BackupHistory(self._target)
         if not history.backups and not history.damaged:
             raise BadInput(f"{self._target.name} has no backups")
         return history
@@ -218,7 +218,12 @@ class Backups:
         return ""
 
     def _meant(
-        self, history: History, cluster: str | None, own: Callable[[], str], *, must_know: bool
+        self,
+        history: BackupHistory,
+        cluster: str | None,
+        own: Callable[[], str],
+        *,
+        must_know: bool,
     ) -> str:
         """The cluster whose backups are meant; empty if none has a name. Raises BadInput."""
         if cluster is not None:
@@ -259,7 +264,7 @@ class Backups:
     # Defined last, since it hides the built-in `list` from the annotations that follow it.
     def list(self) -> list[Backup]:
         """All backups, oldest first: `id`, `cluster`, `patterns`, `tags`, `bytes`, `problems`."""
-        history = History(self._target)
+        history = BackupHistory(self._target)
         for _, error in sorted(history.damaged.items()):
             if not isinstance(error, Damaged):
                 raise error

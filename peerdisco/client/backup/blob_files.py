@@ -10,7 +10,7 @@ import re
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 
-from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco_common.urls import BLOB, blob_id
 from peerdisco_dht.blobs.identity import Chunker
@@ -25,14 +25,14 @@ def blob_path(blob: str, size: int) -> str:
     return f"{BLOBS}/{blob[3:5]}/{blob}.{size}"
 
 
-def blob_files(target: Target) -> Iterator[tuple[str, int, int]]:
+def blob_files(target: BackupTarget) -> Iterator[tuple[str, int, int]]:
     """For each file of a blob: the id, the size that it should have, and the size that it has."""
     for name, size in target.files(BLOBS):
         if found := _FILE.fullmatch(name):
             yield found[1], int(found[2]), size
 
 
-def whole_blobs(target: Target) -> dict[str, int]:
+def whole_blobs(target: BackupTarget) -> dict[str, int]:
     """The sizes of the blobs that a target has."""
     return {blob: size for blob, size, written in blob_files(target) if size == written}
 
@@ -70,7 +70,7 @@ def verified(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
         raise WrongContent(f"the bytes that were read are not those of blob {blob}")
 
 
-def damaged(target: Target, blob: str, size: int) -> str:
+def damaged(target: BackupTarget, blob: str, size: int) -> str:
     """What to say about a file that does not hold its blob."""
     return (
         f"{target.name}/{blob_path(blob, size)} is damaged; delete it, and the next backup copies "

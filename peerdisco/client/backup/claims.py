@@ -15,7 +15,7 @@ import time
 from contextlib import suppress
 from typing import Self
 
-from peerdisco.client.backup.folders import Target, TargetFailed
+from peerdisco.client.backup.folders import BackupTarget, TargetFailed
 from peerdisco.client.errors import PeerdiscoError
 from peerdisco.client.warnings import warn
 
@@ -32,10 +32,10 @@ class Work(enum.StrEnum):
     PRUNE = "prune"
 
 
-class Claim:
+class BackupClaim:
     """Announces work on a target, for the block of a `with`."""
 
-    def __init__(self, target: Target, work: Work) -> None:
+    def __init__(self, target: BackupTarget, work: Work) -> None:
         self._target = target
         self._prefix = f"{RUNNING}/{work}-{secrets.token_hex(8)}"
         self._paths: list[str] = []
@@ -85,7 +85,7 @@ class Claim:
             self._target.remove(self._paths.pop(0))
 
 
-def is_running(target: Target, work: Work, *, tidy: bool = False) -> bool:
+def is_running(target: BackupTarget, work: Work, *, tidy: bool = False) -> bool:
     """Whether a program has a claim for this work. With `tidy`, expired ones are deleted."""
     found = False
     for name, _ in list(target.files(RUNNING)):

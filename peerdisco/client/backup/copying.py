@@ -14,12 +14,12 @@ from http import HTTPStatus
 from typing import BinaryIO
 
 from peerdisco.client.backup.blob_files import BlobLocks, blob_path, blobs_in, verified, whole_blobs
-from peerdisco.client.backup.claims import Claim, Work, is_running
-from peerdisco.client.backup.folders import Target
-from peerdisco.client.backup.history import History, contents, dwarfs
+from peerdisco.client.backup.claims import BackupClaim, Work, is_running
+from peerdisco.client.backup.folders import BackupTarget
+from peerdisco.client.backup.history import BackupHistory, contents, dwarfs
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco.client.backup.reports import Tally
-from peerdisco.client.backup.selection import Selection, inner_tags, is_asked_for, token_of
+from peerdisco.client.backup.selection import TagSelection, inner_tags, is_asked_for, token_of
 from peerdisco.client.ddfs import DDFS
 from peerdisco.client.errors import (
     BadInput,
@@ -50,8 +50,8 @@ class Copier:
     """One backup in the making."""
 
     files: DDFS
-    target: Target
-    selection: Selection
+    target: BackupTarget
+    selection: TagSelection
     tokens: Mapping[str, str] | None
     tally: Tally
     cluster: str
@@ -64,7 +64,7 @@ class Copier:
     def run(self) -> None:
         """Make it. If this raises, there is no new backup."""
         names = self._names()
-        with Claim(self.target, Work.BACKUP) as claim, tempfile.TemporaryFile() as spool:
+        with BackupClaim(self.target, Work.BACKUP) as claim, tempfile.TemporaryFile() as spool:
             self._wait_for_prunes()
             self._present = whole_blobs(self.target)
             manifest = ManifestWriter(spool)
@@ -203,9 +203,9 @@ class Copier:
         elif not all(url.startswith((TAG, RAW, TEXT)) for url in urls):
             self._outside.append(tag.name)
 
-    def _commit(self, manifest: ManifestWriter, claim: Claim) -> None:
+    def _commit(self, manifest: ManifestWriter, claim: BackupClaim) -> None:
         """Write the manifest, and warn if it could be taken for a much larger backup."""
-        report, history = self.tally.report, History(self.target)
+        report, history = self.tally.report, BackupHistory(self.target)
         backup = Backup(
             id=report.backup,
             patterns=self.selection.patterns,

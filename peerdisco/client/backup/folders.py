@@ -29,7 +29,7 @@ PARTIAL_NAME = re.compile(r"[0-9a-f]{32}\.part(\.upload)?")
 NOT_OUTSIDE = ("ddfs://", "tag://")
 
 
-class Folder(Protocol):
+class BackupFolder(Protocol):
     """Files by relative paths. Methods raise whatever the system behind it does."""
 
     def files(self, folder: str) -> Iterable[tuple[str, int]]:
@@ -56,7 +56,7 @@ class Missing(TargetFailed):
     """A file of the backups does not exist."""
 
 
-class Target:
+class BackupTarget:
     """Where backups are. Methods raise TargetFailed, and threads may share it.
 
     Attributes:
@@ -68,14 +68,14 @@ class Target:
         self.name = re.sub(r"(?<=://)[^/]*@|(?<=\?).*", "", text) if "://" in text else text
         if not text or text.startswith(NOT_OUTSIDE):
             raise BadInput(f"backups need a folder or a URL outside the cluster; got {text!r}")
-        self._folder: Folder
+        self._folder: BackupFolder
         if text.startswith(FILE) or "://" not in text:
             self._folder = _Local(Path(file_path(text) if text.startswith(FILE) else text))
         else:
             self._folder = _remote(text, self.name)
 
     def files(self, folder: str) -> Iterator[tuple[str, int]]:
-        """See `Folder`."""
+        """See `BackupFolder`."""
         with self.errors("list", folder):
             yield from self._folder.files(folder)
 
@@ -133,7 +133,7 @@ class Target:
 
 class _Reader(RangeFile):
     def __init__(
-        self, target: Target, path: str, file: IO[bytes], check: Callable[[], None]
+        self, target: BackupTarget, path: str, file: IO[bytes], check: Callable[[], None]
     ) -> None:
         self._target, self._path, self._file, self._check = target, path, file, check
 
@@ -221,7 +221,7 @@ def _sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def _remote(url: str, name: str) -> Folder:
+def _remote(url: str, name: str) -> BackupFolder:
     if not find_spec("fsspec"):
         raise BadInput(f"{name} needs fsspec: pip install fsspec")
     try:

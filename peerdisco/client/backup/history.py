@@ -1,4 +1,4 @@
-"""`History`: the backups of a target in their order and by their clusters. No clock decides either.
+"""`BackupHistory`: the backups of a target by order and cluster. No clock decides either.
 
 Release 0.3.0 noted neither. Its backups are ordered by their ids, and one belongs to the cluster of
 a later backup only if that has data of most of its tags; else to a cluster without a name.
@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
 
-from peerdisco.client.backup.folders import Missing, Target, TargetFailed
+from peerdisco.client.backup.folders import BackupTarget, Missing, TargetFailed
 from peerdisco.client.backup.manifests import (
     Backup,
     Damaged,
@@ -29,7 +29,7 @@ SHRINKAGE_MAX = 2
 """A backup does not replace one with more than this many times its tags or bytes."""
 
 
-class History:
+class BackupHistory:
     """What a target has at one moment.
 
     Attributes:
@@ -37,7 +37,7 @@ class History:
         damaged: The errors of those that cannot be read, by their ids.
     """
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: BackupTarget) -> None:
         self._target = target
         self.damaged: dict[str, PeerdiscoError] = {}
         with Pool() as pool:

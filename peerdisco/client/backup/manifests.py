@@ -20,7 +20,7 @@ from typing import IO, Annotated
 import msgspec
 
 from peerdisco.client.backup.blob_files import blobs_in
-from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.client.errors import BadInput, PeerdiscoError
 from peerdisco.client.storage.sources import COPY_BYTES
 
@@ -107,13 +107,13 @@ def manifest_path(backup: str) -> str:
     return f"{MANIFESTS}/{backup}{SUFFIX}"
 
 
-def backup_ids(target: Target) -> list[str]:
+def backup_ids(target: BackupTarget) -> list[str]:
     """The backups in a target, sorted by their ids."""
     names = (name for name, _ in target.files(MANIFESTS) if name.endswith(SUFFIX))
     return sorted(filter(_ID.fullmatch, (name.removesuffix(SUFFIX) for name in names)))
 
 
-def choose(target: Target, start: str) -> str:
+def choose(target: BackupTarget, start: str) -> str:
     """The only backup whose id begins with a text. Raises BadInput."""
     if not (ids := backup_ids(target)):
         raise BadInput(f"{target.name} has no backups")
@@ -137,7 +137,7 @@ class ManifestWriter:
         """Add a tag, whose blobs are in the target."""
         self._spool.write(self._compressor.compress(msgspec.json.encode(tag) + b"\n"))
 
-    def write(self, target: Target, backup: Backup) -> None:
+    def write(self, target: BackupTarget, backup: Backup) -> None:
         """Write it, which makes the backup exist."""
         self._spool.write(self._compressor.flush())
         self._spool.seek(0)
@@ -149,7 +149,7 @@ class ManifestWriter:
 class Manifest:
     """The manifest of a backup. Methods raise Damaged, and Missing if it was removed."""
 
-    def __init__(self, target: Target, backup: str) -> None:
+    def __init__(self, target: BackupTarget, backup: str) -> None:
         self._target = target
         self._id = backup
 

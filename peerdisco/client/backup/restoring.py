@@ -17,10 +17,10 @@ from itertools import accumulate, chain
 from msgspec.structs import replace
 
 from peerdisco.client.backup.blob_files import BlobLocks, WrongContent, blob_path, damaged
-from peerdisco.client.backup.folders import Missing, Target
+from peerdisco.client.backup.folders import BackupTarget, Missing
 from peerdisco.client.backup.manifests import Manifest, SavedTag
 from peerdisco.client.backup.reports import Tally
-from peerdisco.client.backup.selection import Selection, inner_tag, inner_tags, token_of
+from peerdisco.client.backup.selection import TagSelection, inner_tag, inner_tags, token_of
 from peerdisco.client.ddfs import DDFS, entry_batches
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
 from peerdisco.client.parallel import Pool
@@ -45,13 +45,13 @@ class _Problem(Exception):
 
 
 @dataclass(slots=True)
-class Restorer:
+class TagRestorer:
     """One restore; the arguments are those of `Backups.restore`."""
 
     files: DDFS
-    target: Target
+    target: BackupTarget
     manifest: Manifest
-    selection: Selection
+    selection: TagSelection
     tokens: Mapping[str, str] | None
     tally: Tally
     prefix: str

@@ -30,7 +30,7 @@ _PATTERN = re.compile(r"[A-Za-z0-9_\-@:*?\[\]!]+")
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class TagSelection:
     """Names of tags, with the wildcards of a shell. No `patterns` means all."""
 
     patterns: tuple[str, ...]

@@ -11,14 +11,14 @@ from peerdisco.client.backup.blob_files import (
     damaged,
     verified,
 )
-from peerdisco.client.backup.claims import Claim, Work, is_running
-from peerdisco.client.backup.folders import PARTIAL, PARTIAL_NAME, Missing, Target
+from peerdisco.client.backup.claims import BackupClaim, Work, is_running
+from peerdisco.client.backup.folders import PARTIAL, PARTIAL_NAME, BackupTarget, Missing
 from peerdisco.client.backup.manifests import Manifest, backup_ids, manifest_path
 from peerdisco.client.backup.reports import Pruned, Tally
 from peerdisco.client.parallel import Pool
 
 
-def verify(target: Target, manifest: Manifest, tally: Tally) -> None:
+def verify(target: BackupTarget, manifest: Manifest, tally: Tally) -> None:
     """Read each blob of a backup, and note the tags that could not be restored."""
     backup = manifest.backup()
     tally.report.tags_total = backup.tags
@@ -48,9 +48,9 @@ def verify(target: Target, manifest: Manifest, tally: Tally) -> None:
             tally.add(tags=1)
 
 
-def prune(target: Target, ids: list[str], *, dry_run: bool) -> Pruned:
+def prune(target: BackupTarget, ids: list[str], *, dry_run: bool) -> Pruned:
     """Remove backups, and then all blobs that no other one needs, unless a backup is running."""
-    with nullcontext() if dry_run else Claim(target, Work.PRUNE) as claim:
+    with nullcontext() if dry_run else BackupClaim(target, Work.PRUNE) as claim:
         # In this order: a backup gives up its claim only after it has written its manifest.
         pruned = Pruned(removed=ids, postponed=is_running(target, Work.BACKUP, tidy=not dry_run))
         needed: set[tuple[str, int]] = set()
@@ -73,7 +73,7 @@ def prune(target: Target, ids: list[str], *, dry_run: bool) -> Pruned:
     return pruned
 
 
-def _remove(target: Target, claim: Claim, paths: list[str]) -> None:
+def _remove(target: BackupTarget, claim: BackupClaim, paths: list[str]) -> None:
     def remove(path: str) -> None:
         claim.check()
         target.remove(path)

@@ -16,7 +16,7 @@ from typing import Any
 
 from blake3 import blake3
 
-from peerdisco.client.items.stand_ins import Built, Named, StandIns
+from peerdisco.client.items.stand_ins import Built, StandInClass, StandIns
 from peerdisco.items.blocks import BlockContent, ItemSetup
 from peerdisco.items.parcels import KEY_BYTES, VALUE, Loaded, Reference, Role, Table, trailer_of
 from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN
@@ -147,14 +147,14 @@ class ItemKeys:
             trailer.views(content),
         )
         value = named if role == Role.SHARED else _without_long_text(named[VALUE])
-        is_library = type(value) is Named and value.parts[0] == "name" and len(named) == 1
+        is_library = type(value) is StandInClass and value.parts[0] == "name" and len(named) == 1
         if role & (Role.DEFINITION | Role.SHARED) and not is_library:
             if role & Role.ARGUMENT and type(value) is tuple:  # a whole call
                 return _Parcel({VALUE: value}, within=parcel.within)
             digest = _Walk(parcel.within).of(named)
             return _Parcel({VALUE: self._stand_ins.new(_DEFINITION, digest)})
         parcel.named = {VALUE: value}
-        if type(value) not in (Named, *SCALARS, str, bytes):
+        if type(value) not in (StandInClass, *SCALARS, str, bytes):
             parcel.within[id(value)] = parcel
         return parcel
 
@@ -168,12 +168,12 @@ class _Walk(ValueHash):
     def __init__(self, parcels: Mapping[int, _Parcel]) -> None:
         super().__init__()
         self._parcels = parcels
-        self._equals: dict[bytes, list[Named]] = {}
+        self._equals: dict[bytes, list[StandInClass]] = {}
         self.layers = [(0, self.numbers)]
         """The objects so far, with those of parcels: what to add to their numbers, and these."""
 
     def _token(self, value: Any) -> bytes | None:
-        if type(value) is Named and value.parts[0] == _DEFINITION:
+        if type(value) is StandInClass and value.parts[0] == _DEFINITION:
             # Equal closures have variables of their own, so they are numbered.
             if value not in (equals := self._equals.setdefault(digest := value.parts[1], [])):
                 equals.append(value)
@@ -200,7 +200,11 @@ class _Walk(ValueHash):
         return digest
 
     def _is_mutable(self, value: Any) -> bool:
-        return not value.is_value if type(value) in (Built, Named) else super()._is_mutable(value)
+        return (
+            not value.is_value
+            if type(value) in (Built, StandInClass)
+            else super()._is_mutable(value)
+        )
 
     def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
         """Each container has its own hash, since it might be a parcel."""
@@ -210,12 +214,12 @@ class _Walk(ValueHash):
             yield from (False, *map(_without_long_text, items))
 
     def _consists_of(self, value: Any) -> Parts:
-        if type(value) in (Built, Named):
+        if type(value) in (Built, StandInClass):
             return "built", *self._in_runs(value.parts)
         return "buffer", blake3(value).digest()
 
     def _outline(self, value: Any) -> Parts:
-        return value.parts if type(value) in (Built, Named) else ()
+        return value.parts if type(value) in (Built, StandInClass) else ()
 
 
 def _is_small(value: Any) -> bool:

@@ -56,7 +56,7 @@ class Built:
             self.parts += "append", value
 
 
-class Named(type):
+class StandInClass(type):
     """Stands for whatever a pickle may use as a class: a name, a definition, a new class."""
 
     parts: list[Any]
@@ -75,8 +75,8 @@ class StandIns:
     """Loads pickles, also while it loads another."""
 
     def __init__(self) -> None:
-        self._names: BoundedDict[tuple[str, str], Named] = BoundedDict(NAMES_MAX)
-        self._pairs: list[tuple[weakref.ref[Built], Named, tuple[Any, ...]]] = []
+        self._names: BoundedDict[tuple[str, str], StandInClass] = BoundedDict(NAMES_MAX)
+        self._pairs: list[tuple[weakref.ref[Built], StandInClass, tuple[Any, ...]]] = []
 
     def load(
         self, data: Any, outside: Callable[[Any], Any] = repr, buffers: Any = None
@@ -89,7 +89,7 @@ class StandIns:
             value = unpickler.load()
             for result, called, (first, state) in self._pairs:
                 # A pickle drops the result of a call that sets the state of its first argument.
-                if result() is None and type(first) in (Built, Named):
+                if result() is None and type(first) in (Built, StandInClass):
                     first.parts += "set", called, state
             return value, unpickler.memo
         finally:
@@ -99,11 +99,11 @@ class StandIns:
         """The value of a pickle that refers to no parcel."""
         return self.load(data)[0]
 
-    def new(self, *parts: Any) -> Named:
+    def new(self, *parts: Any) -> StandInClass:
         """A stand-in that consists of these."""
-        return Named("", (), {"parts": list(parts), "called": self._call, "__new__": _new})
+        return StandInClass("", (), {"parts": list(parts), "called": self._call, "__new__": _new})
 
-    def _named(self, module: str, name: str) -> Named:
+    def _named(self, module: str, name: str) -> StandInClass:
         if (found := self._names.use((module, name))) is None:
             found = self._names[module, name] = self.new("name", module, name)
             top = module.partition(".")[0]
@@ -111,7 +111,7 @@ class StandIns:
             found.internal = name if module == internals.MODULE else ""
         return found
 
-    def _call(self, called: Named, arguments: tuple[Any, ...]) -> Any:
+    def _call(self, called: StandInClass, arguments: tuple[Any, ...]) -> Any:
         match called.internal, arguments:
             case internals.MAKE_CLASS | internals.MAKE_ENUM, (*others, _, extra):
                 made = self.new("class", called, *others, extra)
@@ -132,7 +132,7 @@ class StandIns:
 
 
 class _Unpickler(pickle.Unpickler):
-    named: Callable[[str, str], Named]
+    named: Callable[[str, str], StandInClass]
     outside: Callable[[Any], Any]
 
     def find_class(self, module: str, name: str, /) -> Any:

@@ -1,4 +1,4 @@
-"""Builds the job pack for a `Plan`, and uploads the job's local input files.
+"""Builds the job pack for a `JobPlan`, and uploads the job's local input files.
 
 A job that cannot be pickled, or that the nodes would refuse, is refused before any upload.
 """
@@ -31,7 +31,7 @@ from peerdisco.client.jobs.inputs import (
     push_inputs,
     stored_names,
 )
-from peerdisco.client.jobs.planning import Plan
+from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.jobs.traits import traits_of
 from peerdisco.client.names import default_owner, input_tag, owner
 from peerdisco.client.packages.submitting import Packages
@@ -48,7 +48,7 @@ from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.urls import JOB, is_foreign
 
 if TYPE_CHECKING:
-    from peerdisco.client.jobs.resuming import Resumed
+    from peerdisco.client.jobs.resuming import ResumedJob
 
 RESUMABLE_S = 86_400.0
 """The default of `resumable_for`."""
@@ -62,7 +62,7 @@ PICKLING = ModuleLock()
 
 
 def packed(
-    cluster: Cluster, name: str, plan: Plan, packages: Packages | None = None
+    cluster: Cluster, name: str, plan: JobPlan, packages: Packages | None = None
 ) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
     """The job pack, and the URLs of the files that were uploaded for it.
 
@@ -114,7 +114,7 @@ def packed(
     return pack, files
 
 
-def _new_spec(name: str, plan: Plan) -> JobSpec:
+def _new_spec(name: str, plan: JobPlan) -> JobSpec:
     from peerdisco import jobpack
 
     resumable_s = plan.values.get("resumable_for", RESUMABLE_S)
@@ -135,7 +135,11 @@ def _new_spec(name: str, plan: Plan) -> JobSpec:
 
 
 def _with_reuse(
-    cluster: Cluster, spec: JobSpec, plan: Plan, sources: Sequence[_Source], old: Resumed | None
+    cluster: Cluster,
+    spec: JobSpec,
+    plan: JobPlan,
+    sources: Sequence[_Source],
+    old: ResumedJob | None,
 ) -> tuple[JobSpec, tuple[Cut, ...]]:
     """The spec with all that finds stored tasks, and the cuts that these had, oldest first."""
     cuts: tuple[Cut, ...] = ()
@@ -157,12 +161,12 @@ def _with_reuse(
     return spec, cuts
 
 
-def _resumed(cluster: Cluster, plan: Plan) -> Resumed | None:
+def _resumed(cluster: Cluster, plan: JobPlan) -> ResumedJob | None:
     if "resume" not in plan.values:
         return None
-    from peerdisco.client.jobs.resuming import Resumed  # other jobs need not load it
+    from peerdisco.client.jobs.resuming import ResumedJob  # other jobs need not load it
 
-    return Resumed(cluster, plan.values["resume"])
+    return ResumedJob(cluster, plan.values["resume"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,14 +181,14 @@ class _Source:
     """
 
     name: str
-    plan: Plan
+    plan: JobPlan
     found: list[Location]
     in_tables: set[str]
     wire: int
     partition_types: Mapping[str, str]
 
 
-def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) -> _Source:
+def _find(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag) -> _Source:
     """Look for the files of an input, and tell its reader the types of their partition columns."""
     inputs: Any = plan.values.get("input")
     in_tables: set[str] = set()
@@ -200,7 +204,7 @@ def _find(cluster: Cluster, name: str, plan: Plan, protected: OnProtectedTag) ->
 
 
 def _push(
-    cluster: Cluster, job: str, source: _Source, old: Resumed | None, cuts: Sequence[Cut]
+    cluster: Cluster, job: str, source: _Source, old: ResumedJob | None, cuts: Sequence[Cut]
 ) -> PackInputs:
     plan = source.plan
     return push_inputs(
@@ -229,7 +233,7 @@ def _cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
 
 
 def _with_inputs(
-    spec: JobSpec, plan: Plan, pushed: Sequence[tuple[_Source, PackInputs]]
+    spec: JobSpec, plan: JobPlan, pushed: Sequence[tuple[_Source, PackInputs]]
 ) -> JobSpec:
     inputs = tuple(urls for _, some in pushed for urls in some.inputs)
     origins = [one for _, some in pushed for one in some.origins or [""] * len(some.inputs)]
@@ -282,7 +286,7 @@ def _opened_by_fsspec(spec: JobSpec, sources: list[_Source]) -> Iterator[str]:
         yield from (url for url in urls if is_foreign(url) and url.partition(":")[0] not in own)
 
 
-def _with_lock(spec: JobSpec, plan: Plan, packages: Packages) -> None:
+def _with_lock(spec: JobSpec, plan: JobPlan, packages: Packages) -> None:
     """Let recipes see the lock, which changes with a project's code even if no version does."""
     from peerdisco import jobpack
 

@@ -1,4 +1,4 @@
-"""From the arguments of `Job.run` to a `Plan`: the job's stages and its checked options.
+"""From the arguments of `Job.run` to a `JobPlan`: the job's stages and its checked options.
 
 Single options are described in `peerdisco/spec/job_options.py`; the rules that involve several are
 here. Nothing here talks to a cluster. Next: `packing.py`, which adds the inputs.
@@ -43,7 +43,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Plan(NamedTuple):
+class JobPlan(NamedTuple):
     """A job without its inputs.
 
     Attributes:
@@ -61,7 +61,7 @@ class Plan(NamedTuple):
     splits: bool
     rows: Dialect | None = None
     worker: str = ""
-    by_input: Mapping[str, Plan] = {}
+    by_input: Mapping[str, JobPlan] = {}
 
     @property
     def reader(self) -> Any:
@@ -171,7 +171,7 @@ def _check_attribute(name: str, value: Any) -> None:
         raise BadOption(f"it has no (grouping, Stage) pairs: {value!r:.100}")
 
 
-def planned(arguments: Mapping[str, Any]) -> Plan:
+def planned(arguments: Mapping[str, Any]) -> JobPlan:
     """The plan of a job with these arguments; missing ones are not set. Raises BadJob."""
     try:
         named = arguments_by_input(arguments)
@@ -198,7 +198,7 @@ def _check_resume(values: Mapping[str, Any], stages: Sequence[str]) -> None:
         warn("recompute_from has no effect: the job has no resume")
 
 
-def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> Plan:
+def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
     plans = {name: _plan(arguments) for name, arguments in named.items()}
     first = next(iter(plans.values()))
     functions = {**first.functions, "by_input": {n: one.functions for n, one in plans.items()}}
@@ -208,7 +208,7 @@ def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> Plan:
     return first._replace(functions=functions, by_input=plans)
 
 
-def _plan(arguments: Mapping[str, Any]) -> Plan:
+def _plan(arguments: Mapping[str, Any]) -> JobPlan:
     if arguments.get(DISCO_PACK) is not None:
         plan = _plan_foreign(arguments)
     elif arguments.get("pipeline") is not None:
@@ -230,16 +230,16 @@ def _plan(arguments: Mapping[str, Any]) -> Plan:
     return plan
 
 
-def _plan_foreign(arguments: Mapping[str, Any]) -> Plan:
+def _plan_foreign(arguments: Mapping[str, Any]) -> JobPlan:
     from peerdisco.foreign.packs import parse_disco
 
     values = checked(arguments)
     pack = parse_disco(values[DISCO_PACK])
     functions = sent_to(Destination.WORKER, values)
-    return Plan(pack.stages, values, functions, splits=True, worker=pack.worker)
+    return JobPlan(pack.stages, values, functions, splits=True, worker=pack.worker)
 
 
-def _plan_pipeline(arguments: Mapping[str, Any]) -> Plan:
+def _plan_pipeline(arguments: Mapping[str, Any]) -> JobPlan:
     if classic := [name for name in CLASSIC_OPTIONS if arguments.get(name) not in (None, ())]:
         raise BadJob(
             f"a job with a pipeline cannot have {' and '.join(classic)}: its stages have the "
@@ -251,13 +251,13 @@ def _plan_pipeline(arguments: Mapping[str, Any]) -> Plan:
     first = by_stage[stages[0].name]
     if "inputs" in values and _is_ready_reader(first.get("input_stream", ())):
         (first["reader"],) = first.pop("input_stream")
-        return Plan(
+        return JobPlan(
             stages,
             values,
             functions,
             *_splits({"map": first["process"], "map_reader": first["reader"]}),
         )
-    return Plan(stages, values, functions, splits="input_stream" not in first)
+    return JobPlan(stages, values, functions, splits="input_stream" not in first)
 
 
 def _is_ready_reader(streams: Sequence[Any]) -> bool:
@@ -267,7 +267,7 @@ def _is_ready_reader(streams: Sequence[Any]) -> bool:
     return len(streams) == 1 and kind_of(streams[0]) is not ReaderKind.FILES
 
 
-def _plan_classic(arguments: Mapping[str, Any]) -> Plan:
+def _plan_classic(arguments: Mapping[str, Any]) -> JobPlan:
     from peerdisco.jobpack import classic_stages
 
     splits, rows = _splits(arguments)
@@ -287,7 +287,7 @@ def _plan_classic(arguments: Mapping[str, Any]) -> Plan:
     if warnings := _unused_options(values):
         functions["warnings"] = warnings
     stages = classic_stages(maps=maps, reduces=reduces, partitions=values.get("partitions", 0))
-    return Plan(stages, values, functions, splits, rows)
+    return JobPlan(stages, values, functions, splits, rows)
 
 
 def _check_total_order(values: Mapping[str, Any]) -> None:

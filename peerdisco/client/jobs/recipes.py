@@ -22,7 +22,7 @@ import msgspec
 from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadJob, Refused, Unavailable
 from peerdisco.client.jobs.future import Future
-from peerdisco.client.jobs.planning import Plan
+from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.client.warnings import warn
 from peerdisco.functions.commands import ReduceCommand
 from peerdisco.host.own_build import own_build
@@ -74,7 +74,7 @@ _SPARE_ATTRIBUTES = frozenset(
 """A method takes its whole job along, with the other stage, the inputs and the last run's name."""
 
 
-def with_recipes(spec: JobSpec, plan: Plan) -> JobSpec:
+def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
     """The spec of a job with `cache`. Call it with `PICKLING` held. Raises BadJob."""
     modules = find_own_modules()
     while True:
@@ -106,7 +106,7 @@ def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, 
 class _Recipes:
     """Those of the stages of one job, except for the one that commits an `output`."""
 
-    def __init__(self, spec: JobSpec, plan: Plan) -> None:
+    def __init__(self, spec: JobSpec, plan: JobPlan) -> None:
         self._spec, self._plan = spec, plan
         self._stages = spec.stages[:-1] if spec.output else spec.stages
         self._word = word if isinstance(word := plan.values["cache"], str) else ""
@@ -150,7 +150,7 @@ class _Recipes:
             **dict(_package_files(whole, self._places, with_code=not self._word)),
             **{f"the library {name}": one for name, one in _versions(whole, values).items()},
             "Python": self._spec.python,
-            "peerdisco": own_build(),  # the client's; nodes compare theirs in `reusing.py`
+            "peerdisco": own_build(),  # the client's; nodes compare theirs in `restore_or_run.py`
         }
         if self._word:  # others may use the same one
             further["cache"] = self._word, self._spec.owner, self._spec.name.partition("@")[0]
@@ -195,7 +195,7 @@ class _Recipes:
         known = set(map(id, first))
         return tuple(kind for kinds in later for kind in kinds if id(kind) not in known)
 
-    def _options(self, plan: Plan, number: int) -> Iterator[tuple[str, Any]]:
+    def _options(self, plan: JobPlan, number: int) -> Iterator[tuple[str, Any]]:
         stage, is_last = self._stages[number].name, number == len(self._stages) - 1
         for name, value in (plan.values | plan.functions).items():
             option = OPTIONS.get(name)

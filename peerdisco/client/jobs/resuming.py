@@ -30,7 +30,7 @@ from peerdisco_common.urls import blob_id
 AFRESH = "Run it without resume"
 
 
-class Resumed:
+class ResumedJob:
     """The job of that name. Raises BadJob unless it can be resumed."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:

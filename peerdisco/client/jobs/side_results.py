@@ -7,7 +7,7 @@ from peerdisco.client.results import Replicas, result_iterator
 from peerdisco_common.rest.jobs import JobView
 
 
-class SideResults:
+class SideResultReader:
     """The side results in one status of a job. Those of the task that was read last are cached.
 
     Attributes:

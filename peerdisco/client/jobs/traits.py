@@ -12,7 +12,7 @@ from functools import partial
 from types import FunctionType, MethodType
 from typing import Any
 
-from peerdisco.client.jobs.planning import Plan
+from peerdisco.client.jobs.planning import JobPlan
 from peerdisco.messages import JobSpec
 from peerdisco.program.bytecode import attributes_read, code_names, codes, may_use_argument
 from peerdisco.program.extras import STAGES
@@ -29,7 +29,7 @@ none, and their clients do not look at these."""
 
 
 def traits_of(
-    spec: JobSpec, plan: Plan, types: Mapping[str, Mapping[str, str]]
+    spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
 ) -> tuple[tuple[int, str, str], ...]:
     """As in `JobSpec.traits`. Call it with `PICKLING` held.
 
@@ -61,7 +61,7 @@ def _of_pipeline(stage: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _of_map(spec: JobSpec, plan: Plan) -> dict[str, Any]:
+def _of_map(spec: JobSpec, plan: JobPlan) -> dict[str, Any]:
     from peerdisco.functions.commands import ReduceCommand  # planning has loaded it
 
     functions = plan.functions

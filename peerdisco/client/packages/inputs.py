@@ -71,7 +71,7 @@ class Inputs:
 
 
 def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
-    """Raises BadJob and Failed."""
+    """Raises BadJob and ToolError."""
     if request.libraries:
         return Inputs([([*one, *_of_workers()], other) for one, other in _same(request.libraries)])
     name, text, lines, files = os.path.basename(request.file), request.text, [*request.lines], []

@@ -24,7 +24,7 @@ from peerdisco.client.packages.inputs import (
 from peerdisco.client.packages.installed import changed_since_installed, modules_of
 from peerdisco.client.packages.platforms import Platform, platforms_to_serve
 from peerdisco.client.packages.requests import Request
-from peerdisco.client.packages.tools import Failed, Tools
+from peerdisco.client.packages.tools import ToolError, Tools
 from peerdisco.client.packages.wheels import Pin, Wheels, described
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Environment
@@ -49,7 +49,7 @@ def resolved(request: Request, announced: Sequence[str]) -> Resolution:
                 packages, own = _with_workers(request, inputs, before, run)
                 asked.update(one["name"] for one in own)
                 pins[platform] = [wheels.pin(package, platform) for package in packages]
-        except (Failed, OSError) as error:
+        except (ToolError, OSError) as error:
             problem = f"cannot get the job's packages: {error}"
         else:
             files = sorted({pin.file for some in pins.values() for pin in some if pin.file})
@@ -132,7 +132,7 @@ def _compiled(
             text = tools.uv(
                 *words, *constraints, stdin="\n".join(lines), variables=platform.variables
             )
-        except Failed as error:
+        except ToolError as error:
             reason = str(error)
         else:
             return [one for one in tomllib.loads(text).get("packages", ()) if one["name"] != OURS]

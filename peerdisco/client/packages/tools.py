@@ -38,7 +38,7 @@ _TRUSTED_HOST = re.compile(r"^[^#\n]*--trusted-host[\s=]+(\S+)", re.MULTILINE)
 _DEFAULT_INDEX = re.compile(r"^\s*(-i|--index-url|index-url\s*=|default\s*=\s*true)", re.MULTILINE)
 
 
-class Failed(Exception):
+class ToolError(Exception):
     """A program or a download has failed. Its text is the reason, without credentials."""
 
 
@@ -77,13 +77,13 @@ class Tools:
         self._secrets = [one for one in secrets if len(one) >= SECRET_CHARACTERS_MIN]
 
     def uv(self, *words: str | Path, stdin: str = "", variables: Mapping[str, str] = {}) -> str:
-        """What a command of uv prints. Raises Failed."""
+        """What a command of uv prints. Raises ToolError."""
         common = ("--python", sys.executable, "--no-python-downloads", "--color", "never")
         while True:  # each round leaves out a site
             try:
                 command = [self._uv, *words, *common, *self._reach.options]
                 return self._run(command, stdin, variables)
-            except Failed as error:
+            except ToolError as error:
                 if not (site := self._reach.skip_unreachable(str(error))):
                     raise
                 self.warnings.append(
@@ -92,7 +92,7 @@ class Tools:
                 )
 
     def clone(self, url: str, commit: str, folder: Path) -> None:
-        """Check out a commit of a repository. Raises Failed."""
+        """Check out a commit of a repository. Raises ToolError."""
         variables = {"GIT_TERMINAL_PROMPT": "0"}
         if login := self._authorization(url):
             key = f"http.{_site(url)}/.extraHeader"
@@ -108,7 +108,7 @@ class Tools:
             self._run(["git", "-C", folder, *words], "", variables)
 
     def download(self, url: str, target: Path) -> None:
-        """Write a file of an index. Raises Failed."""
+        """Write a file of an index. Raises ToolError."""
         request = urllib.request.Request(_LOGIN.sub(r"\1\3", url))  # noqa: S310 - as uv has found it
         if login := self._authorization(url):
             request.add_unredirected_header("Authorization", login)
@@ -124,7 +124,7 @@ class Tools:
             except (OSError, ValueError, HTTPException) as error:
                 reason = str(error)
                 getattr(error, "close", str)()
-        raise Failed(self.cleaned(f"cannot download {url}: {reason}"))
+        raise ToolError(self.cleaned(f"cannot download {url}: {reason}"))
 
     def cleaned(self, text: str) -> str:
         """A text without credentials."""
@@ -159,12 +159,12 @@ class Tools:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            raise Failed(f"{words[0]} has not ended within {RUN_TIMEOUT_S:.0f} s") from None
+            raise ToolError(f"{words[0]} has not ended within {RUN_TIMEOUT_S:.0f} s") from None
         except OSError as error:
-            raise Failed(f"cannot run {words[0]}: {error.strerror}") from None
+            raise ToolError(f"cannot run {words[0]}: {error.strerror}") from None
         if done.returncode:
             lines = self.cleaned(done.stderr).strip().splitlines()[-REASON_LINES_MAX:]
-            raise Failed("\n".join(f"  {line}" for line in lines))
+            raise ToolError("\n".join(f"  {line}" for line in lines))
         return done.stdout
 
     def _authorization(self, url: str) -> str:
@@ -178,7 +178,7 @@ class Tools:
                 if known := hosts.authenticators(urlsplit(url).hostname or ""):
                     user, _, password = known
         if user and not password and self._variables.get("UV_KEYRING_PROVIDER") == "subprocess":
-            with suppress(Failed):
+            with suppress(ToolError):
                 host = urlsplit(url).netloc.rpartition("@")[2]
                 password = self._run(["keyring", "get", host, user], "", {}).rstrip("\n")
         pair = base64.b64encode(f"{user}:{password}".encode()).decode()

@@ -22,7 +22,7 @@ from peerdisco.client.packages import cache
 from peerdisco.client.packages.inputs import Inputs, local_path, without_ours_in_builds
 from peerdisco.client.packages.platforms import Platform
 from peerdisco.client.packages.requests import Request
-from peerdisco.client.packages.tools import Failed, Tools
+from peerdisco.client.packages.tools import ToolError, Tools
 from peerdisco.jobpack import PYTHON
 from peerdisco.messages import Wheel
 from peerdisco_common.urls import BLOB
@@ -49,7 +49,7 @@ class Pin(NamedTuple):
 
 
 class Wheels:
-    """Fetches and builds wheels, into the cache folder. Methods raise Failed and OSError.
+    """Fetches and builds wheels, into the cache folder. Methods raise ToolError and OSError.
 
     Attributes:
         is_complete: Whether all packages travel.
@@ -84,7 +84,7 @@ class Wheels:
         if name in self._allowed:
             digests = {one: file for one, file in digests.items() if one in self._allowed[name]}
             if not digests:
-                raise Failed(
+                raise ToolError(
                     f"no file of {name} {package.get('version', '')} for Python {PYTHON} on "
                     f"{platform} has one of the hashes that were asked for: lock it for that "
                     "platform, too; else the index has other files than when it was locked"
@@ -119,7 +119,7 @@ class Wheels:
         new = Path(tempfile.mkdtemp(dir=self._scratch), _name(file))
         self._tools.download(file["url"], new)
         if digest and _sha256(new) != digest:
-            raise Failed(f"{new.name} does not have the hash that its index gives: try again")
+            raise ToolError(f"{new.name} does not have the hash that its index gives: try again")
         return _keep(new)
 
     def _of_built(self, package: Table, platform: Platform, archive: Path | None = None) -> Pin:
@@ -137,8 +137,8 @@ class Wheels:
                     stdin=wheel.as_uri(),
                     variables=platform.variables,
                 )
-            except Failed:
-                raise Failed(
+            except ToolError:
+                raise ToolError(
                     f"{wheel.name}, which was built on this machine, does not run on {platform}: "
                     "build a wheel there, and name that in packages"
                 ) from None
@@ -166,13 +166,13 @@ class Wheels:
         variables = {"SOURCE_DATE_EPOCH": BUILD_TIME}
         if not project.is_relative_to(self._scratch):
             # By way of an sdist, since setuptools keeps deleted files in the project's `build/`.
-            with suppress(Failed):
+            with suppress(ToolError):
                 self._tools.uv(*words, variables=variables)
         if not any(made.glob("*.whl")):
             try:
                 self._tools.uv(*words, "--wheel", variables=variables)
-            except Failed as error:
-                raise Failed(f"cannot build {name}. uv says:\n{error}") from None
+            except ToolError as error:
+                raise ToolError(f"cannot build {name}. uv says:\n{error}") from None
         return _keep(next(made.glob("*.whl")))
 
 
@@ -198,7 +198,7 @@ def _keep(file: Path) -> Path:
         shutil.move(file, part)
         return part.replace(kept)
     except OSError as error:
-        raise Failed(
+        raise ToolError(
             f"cannot keep {file.name} in {cache.folder()}: {error.strerror}. XDG_CACHE_HOME names "
             "another place"
         ) from None

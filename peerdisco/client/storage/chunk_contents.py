@@ -26,7 +26,7 @@ from peerdisco.client.storage.chunk_writers import (
     Writer,
 )
 from peerdisco.client.storage.chunks import CHUNK_BYTES, LINE_BYTES_MAX, too_long
-from peerdisco.client.storage.sources import Source
+from peerdisco.client.storage.sources import UploadSource
 from peerdisco.dataflow.formats import PLAIN, identify
 from peerdisco.dataflow.reader_kinds import Dialect, needs_size
 from peerdisco.dataflow.snapshot_records import copied
@@ -115,7 +115,7 @@ class Chunking:
         """Bytes of text per read."""
         return min(FRAME_BYTES, self.chunk_bytes)
 
-    def has_rows(self, source: Source) -> bool:
+    def has_rows(self, source: UploadSource) -> bool:
         """Whether an input is a table whose rows must not be split."""
         is_text = self.reader is None and not self.for_job
         is_table = is_text and _TABLE.search(source.blob_name) is not None
@@ -137,7 +137,7 @@ def chunking_of(
 
 
 def contents(
-    source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
+    source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
     """The items of an input; `file` is its text, or the file for its reader."""
     if chunking.reader is not None:
@@ -154,7 +154,7 @@ def contents(
 
 
 def lines(
-    source: Source, text: BinaryIO, chunking: Chunking, warnings: TextWarnings, start: int = 0
+    source: UploadSource, text: BinaryIO, chunking: Chunking, warnings: TextWarnings, start: int = 0
 ) -> Contents:
     """The lines of a text in UTF-8, which begins at a place in the input."""
     limit, size = chunking.record_bytes_max, chunking.block_bytes
@@ -183,7 +183,9 @@ def line_blocks(
         raise too_long(name, f"the line at byte {start + line.offset}", limit) from None
 
 
-def _rows(source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings) -> Contents:
+def _rows(
+    source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
+) -> Contents:
     """The rows of a table; its later chunks know how it began."""
     text = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
     sample, text = streams.peek(text, START_BYTES_MAX)
@@ -219,7 +221,7 @@ def _rows(source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarn
 
 
 def _row_blocks(
-    layout: Layout, text: BinaryIO, source: Source, chunking: Chunking
+    layout: Layout, text: BinaryIO, source: UploadSource, chunking: Chunking
 ) -> Iterator[bytes]:
     name, limit = source.name, chunking.record_bytes_max
     try:
@@ -249,7 +251,7 @@ def _disco(chunking: Chunking) -> MakeWriter:
 
 
 def _for_reader(
-    source: Source, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
+    source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> tuple[BinaryIO, int]:
     """The file that a reader gets, a text in UTF-8, and its size; 0 if it can be read only once."""
     form, file = identify(file)
@@ -265,7 +267,7 @@ def _for_reader(
 
 
 def _records(
-    reader: Reader, file: BinaryIO, size: int, source: Source, limit: int
+    reader: Reader, file: BinaryIO, size: int, source: UploadSource, limit: int
 ) -> Iterator[tuple[Any, int]]:
     """The records that a reader yields, and their sizes."""
     number = 0
@@ -313,7 +315,7 @@ class TextWarnings:
         """Add a warning; duplicates are dropped."""
         self._messages[message] = None
 
-    def check_split(self, source: Source, chunking: Chunking) -> None:
+    def check_split(self, source: UploadSource, chunking: Chunking) -> None:
         """Warn if a text that has become several chunks of lines looks like a table."""
         if chunking.rows is not None or chunking.reader or chunking.has_rows(source):
             return

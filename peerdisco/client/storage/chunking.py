@@ -31,7 +31,7 @@ from peerdisco.client.storage.chunk_contents import (
 )
 from peerdisco.client.storage.chunk_writers import Format
 from peerdisco.client.storage.chunks import Piece, Stopped, cut, sizes, whole
-from peerdisco.client.storage.sources import COPY_BYTES, Source
+from peerdisco.client.storage.sources import COPY_BYTES, UploadSource
 from peerdisco.client.warnings import warn
 from peerdisco.dataflow.errors import BadRecord, CorruptRecords, NoText
 from peerdisco.dataflow.formats import PLAIN, TEXT_CHUNK, ReadOptions, identify, text_of
@@ -61,7 +61,7 @@ class Chunk:
 
 def store(
     cluster: Cluster,
-    sources: Sequence[Source],
+    sources: Sequence[UploadSource],
     chunking: Chunking,
     *,
     replicas: int | None = None,
@@ -86,7 +86,7 @@ def store(
     return _make(cluster, sources, chunking, put_unknown if known else put)
 
 
-def former_urls(cluster: Cluster, source: Source, chunking: Chunking) -> list[str]:
+def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:
     """The URLs that the chunks of a file had when the first release stored it; nothing is sent."""
     former = replace(chunking, encoding=None, rows=False, for_job=True, former=True)
     [chunks] = _make(cluster, [source], former, _identified)
@@ -108,7 +108,7 @@ def _identified(body: Callable[[], BinaryIO]) -> BlobView:
 
 
 def _make(
-    cluster: Cluster, sources: Sequence[Source], chunking: Chunking, put: Put
+    cluster: Cluster, sources: Sequence[UploadSource], chunking: Chunking, put: Put
 ) -> list[list[Chunk]]:
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-") as directory,
@@ -180,7 +180,7 @@ class _ChunkMaker:
             self.failure = error
             self._stopped.set()
 
-    def parts(self, source: Source) -> Iterator[Callable[[], _Puts]]:
+    def parts(self, source: UploadSource) -> Iterator[Callable[[], _Puts]]:
         """The work for one input, in parts that can run concurrently.
 
         Raises BadInput for an unsupported format before any input is read.
@@ -207,14 +207,14 @@ class _ChunkMaker:
             self.stop(error)
             raise
 
-    def _piece(self, source: Source, piece: Piece) -> _Puts:
+    def _piece(self, source: UploadSource, piece: Piece) -> _Puts:
         """A part of a text file is one chunk, whatever its size."""
         with piece.open() as file:
             return self._send(
                 *lines(source, file, self._chunking, self.warnings, piece.start), None
             )
 
-    def _stream(self, source: Source) -> _Puts:
+    def _stream(self, source: UploadSource) -> _Puts:
         with source.open(self._cluster) as raw, spooled(raw) as (head, file):
             try:
                 with self._opened(source, file) as content:
@@ -233,7 +233,7 @@ class _ChunkMaker:
             with damage_named(source.name):
                 return self._send_contents(source, file)
 
-    def _continued(self, source: Source, text: BinaryIO) -> BinaryIO:
+    def _continued(self, source: UploadSource, text: BinaryIO) -> BinaryIO:
         """The text of a chunk, and then that of the chunks which follow it."""
 
         def blocks() -> Iterator[bytes]:
@@ -249,7 +249,7 @@ class _ChunkMaker:
         stream = streams.BlockStream(blocks())
         return streams.buffered(stream)
 
-    def _send_contents(self, source: Source, file: BinaryIO) -> _Puts:
+    def _send_contents(self, source: UploadSource, file: BinaryIO) -> _Puts:
         try:
             items, begin = contents(source, file, self._chunking, self.warnings)
             return self._send(items, begin, self._chunking.chunk_bytes)
@@ -257,7 +257,7 @@ class _ChunkMaker:
             raise BadInput(f"{source.name}: {error}") from error
 
     @contextmanager
-    def _opened(self, source: Source, raw: BinaryIO) -> Iterator[BinaryIO]:
+    def _opened(self, source: UploadSource, raw: BinaryIO) -> Iterator[BinaryIO]:
         """The text of an input, or the file for its reader, which may be a whole archive."""
         is_read = self._chunking.reader is not None
         form, whole = identify(raw)
@@ -309,7 +309,7 @@ class _ChunkMaker:
             self._disk_slots.release()
 
 
-def _start_of_text(source: Source, chunking: Chunking) -> int | None:
+def _start_of_text(source: UploadSource, chunking: Chunking) -> int | None:
     """The offset of the text in a file that can be split in place; None for any other."""
     if (
         source.path is None

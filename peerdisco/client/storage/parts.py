@@ -113,7 +113,7 @@ class Newline:
         return b"\n"[start:stop]
 
 
-class Parts:
+class PartCache:
     """Opens the entries of tags, and caches the most recently used parts."""
 
     def __init__(self, cluster: Cluster) -> None:

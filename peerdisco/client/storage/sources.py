@@ -31,11 +31,11 @@ NamedFile = tuple[File, str]
 """A file and a name for its blob."""
 
 
-class Spool(io.BufferedRandom):
+class SpooledInput(io.BufferedRandom):
     """A temporary file, deleted with its last reference: Disco's callers do not close it."""
 
     @classmethod
-    def make(cls) -> Spool:
+    def make(cls) -> SpooledInput:
         """Create an empty spool. Raises OSError."""
         descriptor, path = tempfile.mkstemp(prefix="peerdisco-")
         raw = io.FileIO(descriptor, "r+b")
@@ -53,7 +53,7 @@ class Spool(io.BufferedRandom):
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class UploadSource:
     """One input of an upload.
 
     Attributes:
@@ -71,7 +71,7 @@ class Source:
     name: str
     blob_name: str
     part: Part | None = None
-    following: tuple[Source, ...] = ()
+    following: tuple[UploadSource, ...] = ()
 
     @contextmanager
     def open(self, cluster: Cluster) -> Iterator[BinaryIO]:
@@ -97,7 +97,7 @@ class Source:
         if self.path is not None:
             yield whole(self.path)
             return
-        if isinstance(self.file, Spool | tempfile._TemporaryFileWrapper):  # noqa: SLF001 - already a temporary file
+        if isinstance(self.file, SpooledInput | tempfile._TemporaryFileWrapper):  # noqa: SLF001 - already a temporary file
             self.file.flush()
             yield replace(whole(Path(self.file.name)), start=self.file.tell())
             return
@@ -109,14 +109,16 @@ class Source:
             yield whole(Path(spool.name))
 
 
-def sources_of(files: Iterable[File | NamedFile]) -> list[Source]:
+def sources_of(files: Iterable[File | NamedFile]) -> list[UploadSource]:
     """Inputs in the order given. Raises like `source_of`."""
     return [source_of(file) for file in files]
 
 
-def rejoined(sources: Iterable[Source], is_wanted: Callable[[Source], bool]) -> list[Source]:
+def rejoined(
+    sources: Iterable[UploadSource], is_wanted: Callable[[UploadSource], bool]
+) -> list[UploadSource]:
     """The same inputs, with consecutive chunks of the lines of a wanted file as one."""
-    files: list[list[Source]] = []
+    files: list[list[UploadSource]] = []
     for source in sources:
         if files and _continues(files[-1][-1], source) and is_wanted(source):
             files[-1].append(source)
@@ -125,14 +127,14 @@ def rejoined(sources: Iterable[Source], is_wanted: Callable[[Source], bool]) -> 
     return [replace(first, following=tuple(rest)) for first, *rest in files]
 
 
-def _continues(one: Source, other: Source) -> bool:
+def _continues(one: UploadSource, other: UploadSource) -> bool:
     if one.part is None or other.part is None or one.blob_name != other.blob_name:
         return False
     are_lines = one.part.unit == other.part.unit == "lines"
     return are_lines and 1 < other.part.first == one.part.last + 1
 
 
-def source_of(file: File | NamedFile) -> Source:
+def source_of(file: File | NamedFile) -> UploadSource:
     """One input. Raises OSError for a path that cannot be opened, BadInput for other types."""
     return _source(*file) if isinstance(file, tuple) else _source(file)
 
@@ -169,7 +171,7 @@ def _check_kind(file: object) -> None:
         )
 
 
-def _source(file: File, blob_name: str | None = None) -> Source:
+def _source(file: File, blob_name: str | None = None) -> UploadSource:
     _check_kind(file)
     if isinstance(file, str) and file.startswith(FILE):
         file = unquote(urlsplit(file).path)
@@ -188,4 +190,4 @@ def _source(file: File, blob_name: str | None = None) -> Source:
     local = isinstance(file, Path) or (isinstance(file, str) and not has_scheme(file))
     path = Path(cast("str | Path", file)) if local else None
     plain = path if path is not None and is_plain(path) else None
-    return Source(file, plain, name, blob_name, known.part if known else None)
+    return UploadSource(file, plain, name, blob_name, known.part if known else None)

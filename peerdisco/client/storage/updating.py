@@ -11,7 +11,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from http import HTTPStatus
 
 from peerdisco.client.errors import BadInput, NotFound, Refused, TokenNeeded
-from peerdisco.client.storage.sources import Source
+from peerdisco.client.storage.sources import UploadSource
 from peerdisco.client.warnings import warn
 from peerdisco_common.rest.file_names import Part, disco_name, file_name, printable_name
 from peerdisco_common.rest.messages import TagView
@@ -40,7 +40,7 @@ class Update:
         """URLs of the blobs in the tag."""
         return self._known.blobs if self._known is not None else ()
 
-    def missing(self, sources: Iterable[Source]) -> Iterator[Source]:
+    def missing(self, sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
         """The sources that the tag does not have. Raises BadInput for an ambiguous name."""
         for source in sources:
             if self._has(source.blob_name):
@@ -49,8 +49,8 @@ class Update:
                 yield source
 
     def unchunked(
-        self, sources: Iterable[Source], former_urls: Callable[[Source], Sequence[str]]
-    ) -> list[Source]:
+        self, sources: Iterable[UploadSource], former_urls: Callable[[UploadSource], Sequence[str]]
+    ) -> list[UploadSource]:
         """The sources that are not stored as chunks of an earlier release, without file names.
 
         Those releases chunked tables, files with a byte order mark and unterminated last lines

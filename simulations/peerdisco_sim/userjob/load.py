@@ -17,7 +17,7 @@ from peerdisco.client.cluster import Cluster
 from peerdisco.client.errors import BadInput
 from peerdisco.client.job import Job
 from peerdisco.client.jobs.inputs import Input
-from peerdisco.client.jobs.planning import Plan, collect_arguments, planned
+from peerdisco.client.jobs.planning import JobPlan, collect_arguments, planned
 from peerdisco.client.target import LOCAL, Target
 from peerdisco.client.transport.session import Session
 from peerdisco_common.urls import FILE, RAW
@@ -56,7 +56,7 @@ class Program:
     """
 
     name: str
-    plan: Plan
+    plan: JobPlan
     pieces: tuple[Piece, ...]
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from peerdisco import Backups, BadInput
 from peerdisco.client.backup.blob_files import blob_path
-from peerdisco.client.backup.folders import Target
-from peerdisco.client.backup.history import History
+from peerdisco.client.backup.folders import BackupTarget
+from peerdisco.client.backup.history import BackupHistory
 from peerdisco.client.backup.manifests import Backup, ManifestWriter, SavedTag
 from peerdisco_dht.blobs.identity import chunk_list_of
 
@@ -23,7 +23,7 @@ def make(tmp_path):
     """A backup on a day of the clock; without a cluster, as release 0.3.0 has made it."""
 
     def made(day, cluster, about=(), **tags):
-        target = Target(tmp_path)
+        target = BackupTarget(tmp_path)
         with tempfile.TemporaryFile() as spool:
             manifest = ManifestWriter(spool)
             for name, content in tags.items():
@@ -36,7 +36,7 @@ def make(tmp_path):
                 tags=len(tags),
                 bytes=sum(map(len, tags.values())),
                 cluster=cluster,
-                order=History(target).next_order() if cluster else None,
+                order=BackupHistory(target).next_order() if cluster else None,
                 **dict(about),
             )
             manifest.write(target, backup)

@@ -42,9 +42,9 @@ def no_warning():
 
 def text(ddfs, tag="t"):
     """All of a tag, or of entries, as a file."""
-    from peerdisco.client.storage.parts import Parts
+    from peerdisco.client.storage.parts import PartCache
 
-    whole = Parts(ddfs.cluster).of(ddfs.blobs(tag) if isinstance(tag, str) else tag)
+    whole = PartCache(ddfs.cluster).of(ddfs.blobs(tag) if isinstance(tag, str) else tag)
     return whole.read(0, whole.size)
 
 

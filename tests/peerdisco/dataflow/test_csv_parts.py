@@ -10,7 +10,7 @@ import pytest
 
 from peerdisco.client.storage.chunk_contents import chunking_of
 from peerdisco.client.storage.chunking import store
-from peerdisco.client.storage.sources import Source
+from peerdisco.client.storage.sources import UploadSource
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.reader_kinds import splits_of
 from peerdisco.dataflow.texts.csv_rows import csv_reader
@@ -35,7 +35,7 @@ def parts(text, name="t.csv", *, size=20, reader=None, job=None, encoding=None):
     chunking = chunking_of("zstd", reader, size, 1 << 20, encoding)
     if job is not None:
         chunking = replace(chunking, rows=True, dialect=splits_of(job)[1], for_job=True)
-    source = Source(io.BytesIO(text.encode(encoding or "utf-8")), None, name, name)
+    source = UploadSource(io.BytesIO(text.encode(encoding or "utf-8")), None, name, name)
     [chunks] = store(SimpleNamespace(put_blob=put_blob), [source], chunking)
     return [(chunk.blob, f"{chunk.part}{name}") for chunk in chunks]
 

@@ -13,7 +13,7 @@ import pytest
 from peerdisco.client.results import records_or_lines
 from peerdisco.client.storage.chunk_contents import chunking_of
 from peerdisco.client.storage.chunking import store
-from peerdisco.client.storage.sources import Source
+from peerdisco.client.storage.sources import UploadSource
 from peerdisco.dataflow import Batch, RecordWriter, chain_reader, read_records
 from peerdisco.dataflow.disco_stream import DiscoWriter
 from peerdisco.dataflow.formats import text_of
@@ -138,7 +138,7 @@ def chunked(file, form, reader=None):
             blobs.append(chunk.read())
 
     source, chunking = (
-        Source(file, None, "input", ""),
+        UploadSource(file, None, "input", ""),
         chunking_of(form, reader, 1 << 20, 1 << 20, None),
     )
     store(SimpleNamespace(put_blob=put_blob), [source], chunking)

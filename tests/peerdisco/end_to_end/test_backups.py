@@ -17,7 +17,7 @@ import pytest
 from peerdisco import DDFS, Backups, BadInput, Incomplete, Job, PeerdiscoError, Unavailable
 from peerdisco.client import ddfs as ddfs_module
 from peerdisco.client.backup import claims, copying
-from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.folders import BackupTarget
 from peerdisco.client.errors import NotFound, TokenNeeded
 from peerdisco.dataflow import read_records
 from peerdisco_common.rest.messages import TagPage
@@ -425,7 +425,7 @@ def test_a_backup_waits_for_a_prune(files, own, backups, tmp_path, monkeypatch):
     monkeypatch.setattr(copying, "PRUNE_WAIT_S_MAX", 0.05)
     push(files, own, b"x")
     with (
-        claims.Claim(Target(tmp_path / "backups"), claims.Work.PRUNE),
+        claims.BackupClaim(BackupTarget(tmp_path / "backups"), claims.Work.PRUNE),
         pytest.warns(UserWarning, match="waiting for a prune"),
         pytest.raises(PeerdiscoError, match="still running"),
     ):

@@ -8,7 +8,7 @@ import uuid
 import pytest
 
 from peerdisco import DDFS, Backups, Job, PeerdiscoError
-from peerdisco.client.backup.folders import Target
+from peerdisco.client.backup.folders import BackupTarget
 from tests.minio import ADMIN, BUCKET, KEEPER, PREFIX, PROGRAMS, SECRET, TEAM, minio, variables
 
 pytestmark = pytest.mark.slow
@@ -169,7 +169,7 @@ def test_a_file_of_a_backup_that_is_broken_off_never_appears(place, size):
         raise KeyError
 
     with pytest.raises(KeyError):
-        Target(place.url).write("blobs/00/half", blocks())
+        BackupTarget(place.url).write("blobs/00/half", blocks())
     gc.collect()
     assert ([], []) == (place.objects(), place.uploads())
 
@@ -186,7 +186,7 @@ def test_a_prune_aborts_the_upload_of_a_backup_that_was_killed(place, cluster):
         seen.append(len(place.uploads()))
 
     with pytest.raises(PeerdiscoError):
-        Target(place.url).write("blobs/00/half", blocks())
+        BackupTarget(place.url).write("blobs/00/half", blocks())
     assert [1, 0] == seen
 
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 
 from peerdisco import DDFS, BadInput, BadJob, Job, JobError, csv_reader, result_iterator
-from peerdisco.client.storage.parts import Parts
+from peerdisco.client.storage.parts import PartCache
 from peerdisco.functions import Task, nop_reduce, parquet_reader
 from tests.peerdisco.end_to_end.conftest import wait_until
 
@@ -24,7 +24,7 @@ def ten(entry, params):
 
 def as_one_file(ddfs, tag):
     """What `ddfs://` reads."""
-    file = Parts(ddfs.cluster).of(list(ddfs.blobs(tag)))
+    file = PartCache(ddfs.cluster).of(list(ddfs.blobs(tag)))
     return file.read(0, file.size)
 
 
