@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from peerdisco import messages
 from peerdisco.dataflow.values.trust import loads_untrusted
 from peerdisco.functions import csv_reader, json_reader
-from peerdisco import messages
 from peerdisco.messages import ErrorKind
 from peerdisco.spec import disk_space
 from peerdisco.worker.failure import as_data, explain
