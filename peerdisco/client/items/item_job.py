@@ -28,7 +28,7 @@ from peerdisco.client.errors import (
 )
 from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.function_names import function_name
-from peerdisco.client.items.resuming import resumption_of
+from peerdisco.client.items.resumed_map import resumption_of
 from peerdisco.client.items.resumption import Resumed
 from peerdisco.client.job import REFUSALS, Job, warn_within_task
 from peerdisco.client.jobs.future import Outages

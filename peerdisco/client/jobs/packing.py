@@ -48,7 +48,7 @@ from peerdisco.worker.process.main_shim import is_in_task
 from peerdisco_common.urls import JOB, is_foreign
 
 if TYPE_CHECKING:
-    from peerdisco.client.jobs.resuming import ResumedJob
+    from peerdisco.client.jobs.resumed_job import ResumedJob
 
 RESUMABLE_S = 86_400.0
 """The default of `resumable_for`."""
@@ -164,7 +164,7 @@ def _with_reuse(
 def _resumed(cluster: Cluster, plan: JobPlan) -> ResumedJob | None:
     if "resume" not in plan.values:
         return None
-    from peerdisco.client.jobs.resuming import ResumedJob  # other jobs need not load it
+    from peerdisco.client.jobs.resumed_job import ResumedJob  # other jobs need not load it
 
     return ResumedJob(cluster, plan.values["resume"])
 

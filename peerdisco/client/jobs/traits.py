@@ -2,7 +2,7 @@
 
 Whoever resumes a job vouches for what its functions have computed, but cannot see how that was
 partitioned or stored. Every job notes its traits in its spec, since any may fail. Next:
-`resuming.py`, which compares them.
+`resumed_job.py`, which compares them.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ from peerdisco.client.errors import (
     WrongCluster,
 )
 from peerdisco.client.target import Target, parse_http
-from peerdisco.client.transport import resuming
+from peerdisco.client.transport import uploads
 from peerdisco.client.transport.connection import (
     NETWORK_ERRORS,
     Body,
@@ -135,7 +135,7 @@ class Session:
         """One request whose response is a Struct; `value` is sent as JSON, `body` as it is.
 
         `total_timeout_s` can shorten the session's retries. A `resumable` request uploads a blob,
-        see `resuming.py`.
+        see `uploads.py`.
 
         Raises NoCluster, Unavailable, NotFound or Refused.
         """
@@ -292,7 +292,7 @@ class Session:
         """One attempt at one node. A pooled connection that was closed is replaced."""
         if request.resumable:
             once = replace(request, resumable=False)
-            return resuming.send(functools.partial(self._attempt, address), once)
+            return uploads.send(functools.partial(self._attempt, address), once)
         pooled = None if request.fresh else self._take(address)
         if pooled is not None:
             try:

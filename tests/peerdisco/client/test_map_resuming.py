@@ -89,7 +89,7 @@ def test_a_map_that_has_raised_and_still_runs_is_waited_for(cluster, tmp_path, m
     with pytest.raises(ZeroDivisionError):
         list(old)
     said = SimpleNamespace(write=lambda text: "waiting for the end" in text and gate.touch())
-    monkeypatch.setattr("peerdisco.client.items.resuming.sys", SimpleNamespace(stderr=said))
+    monkeypatch.setattr("peerdisco.client.items.resumed_map.sys", SimpleNamespace(stderr=said))
     assert [("new", 0), 2] == list(peerdisco.map(marked("new"), [0, 2], resume=old))
 
 

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from peerdisco.client import Refused
-from peerdisco.client.transport.resuming import RESUMABLE_BYTES_MIN
+from peerdisco.client.transport.uploads import RESUMABLE_BYTES_MIN
 from peerdisco_common.rest.messages import BlobView
 from peerdisco_common.rest.upkeep import QuotaKind, QuotaView
 
