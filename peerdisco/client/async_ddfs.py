@@ -37,7 +37,6 @@ async def _in_thread(function: Callable[..., T], /, *args: Any, **kwargs: Any) -
 def _awaited(
     method: Callable[Concatenate[DDFS, P], T],
 ) -> Callable[Concatenate[AsyncDDFS, P], Coroutine[Any, Any, T]]:
-    """The method as a coroutine."""
 
     async def run(self: AsyncDDFS, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await _in_thread(method, self.sync, *args, **kwargs)
@@ -50,7 +49,7 @@ def _awaited(
 def _iterated(
     method: Callable[Concatenate[DDFS, P], Iterator[T]],
 ) -> Callable[Concatenate[AsyncDDFS, P], AsyncIterator[T]]:
-    """The method, which is a generator, as an asynchronous one."""
+    """Wrap a generator method as an asynchronous generator."""
     fetched = _fetched(method)
 
     def run(self: AsyncDDFS, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
@@ -62,7 +61,7 @@ def _iterated(
 
 
 def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]]:
-    """The generator as an asynchronous one."""
+    """Yield the items of a generator, each fetched in a thread."""
 
     async def run(*args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
         import asyncio

@@ -1,4 +1,4 @@
-"""What the client does in place of a node of an earlier release, or says that it cannot."""
+"""Fallbacks and error messages for features that nodes of earlier releases lack."""
 
 from __future__ import annotations
 

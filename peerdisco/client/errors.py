@@ -24,7 +24,7 @@ class JobError(PeerdiscoError):
         job: The name of the job.
         error: Details of the cause; None if the cluster has none.
         hint: The last line of the message, which says how to resume the job; empty if it cannot be.
-        shell_hint: The same, as commands say it.
+        shell_hint: The hint in its form for the command line.
     """
 
     exit_code = 3

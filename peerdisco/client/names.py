@@ -27,7 +27,7 @@ def unique_job_name(prefix: str) -> str:
 
 
 def default_owner() -> str:
-    """That of a job without the option `owner`."""
+    """The owner of a job without the option `owner`."""
     return os.environ.get("DISCO_JOB_OWNER") or owner()
 
 

@@ -15,9 +15,9 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 THREADS = 8
-"""As many as a session keeps connections."""
+"""One thread for each connection that a session keeps."""
 AHEAD_MAX = 32
-"""Items of one `map` that are begun before their results are taken."""
+"""How many items of one `map` may be started before their results are taken."""
 
 
 class Pool:

@@ -32,7 +32,7 @@ class Target:
 
     Attributes:
         addresses: To be tried in this order.
-        fingerprint: Of the cluster's certificate authority; empty for plain HTTP.
+        fingerprint: The hash of the cluster's CA certificate; empty for plain HTTP.
         token: Sent with every request; empty for none.
     """
 

@@ -30,7 +30,7 @@ class JobError(client.JobError):
         self.job = job
 
     def __str__(self) -> str:
-        """The same text as that of peerdisco's JobError."""
+        """The message, worded like that of `peerdisco.JobError`."""
         native = client.JobError(self._name, self.message, self.error)
         native.hint = self.hint
         return str(native)

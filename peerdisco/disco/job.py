@@ -33,9 +33,9 @@ from peerdisco_common.rest.jobs import JobState, JobView
 from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 
 PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
+"""The arguments of `run` that have an effect."""
 RESOURCES = frozenset({"cpus", "gpus", "labels", "cache"})
 """Options whose names a program's own worker may use for other things."""
-"""The arguments of `run` that have an effect."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""
 NATIVE_STATE = ("_peer", "_inline_job", "_run_arguments")
@@ -63,7 +63,7 @@ class Job(client.Job):
     """A job.
 
     Args:
-        name: Of an existing job, or the prefix of a new one; the class's name when left out.
+        name: The name of an existing job, or the prefix of a new one. Default: the class's name.
         master: The URL of any node, or a `Disco`.
         worker: Supplies the parameters that neither the job nor `run` sets.
         settings: Default: those of the environment.
@@ -71,7 +71,7 @@ class Job(client.Job):
 
     Worker: type[worker.Worker] = classic.Worker
     _is_disco_job = True
-    """Its attributes are options in Disco's forms, which are checked after they are adapted."""
+    """Marks a job whose attributes are options in Disco's forms, checked after they are adapted."""
     _extra: Mapping[str, Any] = MappingProxyType({})
     """The arguments of `run` that `peerdisco.Job.run` does not have."""
     _jobargs: Mapping[str, Any] = MappingProxyType({})

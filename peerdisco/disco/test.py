@@ -141,7 +141,7 @@ class TestServer(ThreadingHTTPServer):
 
     @property
     def address(self) -> str:
-        """Its URL."""
+        """The URL of the server."""
         return f"http://{self.server_address[0]!s}:{self.server_address[1]}"
 
     @classmethod

@@ -1,1 +1,1 @@
-"""The one way to what fsspec reaches: inputs, `save`, outputs and backups. Start in `urls.py`."""
+"""The file systems of fsspec, for inputs, `save`, outputs and backups. Start in `urls.py`."""

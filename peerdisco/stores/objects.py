@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 REQUESTS_MAX = 32
-"""How many are under way at once."""
+"""The maximum number of concurrent requests."""
 
 
 class NoBucket(FileNotFoundError):
@@ -27,7 +27,7 @@ class NoBucket(FileNotFoundError):
 
 
 class Upload(NewFile):
-    """An object, which exists once it is closed. `ended` is called when it is, or never will be."""
+    """An object that exists once it is closed. `ended` is called when it is closed or abandoned."""
 
     def __init__(self, file: Any, ended: Callable[[], None] = lambda: None) -> None:
         super().__init__(file, ended)
@@ -65,10 +65,10 @@ class Upload(NewFile):
 
 
 class ObjectStore(Store):
-    """Its file system is asynchronous."""
+    """A store of objects, reached through an asynchronous file system of fsspec."""
 
     def missing_bucket(self) -> str:
-        """Writing creates none, and raises NoBucket."""
+        """Always empty: writing creates no bucket here, and raises NoBucket."""
         return ""
 
     def create(self, path: str) -> NewFile:
@@ -91,7 +91,7 @@ class ObjectStore(Store):
             raise _no_bucket(self.root) from error
 
     def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
-        """It copies. A source that cannot be deleted then stays, which is no error."""
+        """Copy, then delete the sources. A source that cannot be deleted stays, without error."""
         ends = self._at_once(lambda source: self._copy(source, paths[source]), paths)
         copied = {source: end for source, end in ends.items() if isinstance(end, str)}
         self._delete(copied if temporary else dict.fromkeys(copied, ""))
@@ -102,7 +102,7 @@ class ObjectStore(Store):
             raise errors[0]
 
     def remove_empty(self, folder: str) -> None:
-        """There are no folders."""
+        """Do nothing: an object store has no folders."""
 
     def _upload(self, path: str, scratch: str) -> NewFile:
         del scratch
@@ -132,7 +132,7 @@ class ObjectStore(Store):
         return ""
 
     def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
-        """Delete objects, for good those with a version if that is allowed; the errors."""
+        """Delete objects, permanently those with a version if allowed; returns the errors."""
         ends = self._at_once(lambda path: self._system._rm_file(self._path(path)), versions)
         errors = (end for end in ends.values() if isinstance(end, Exception))
         return [error for error in errors if not isinstance(error, FileNotFoundError)]

@@ -15,13 +15,13 @@ from peerdisco.stores.objects import REQUESTS_MAX, ObjectStore, Upload
 from peerdisco.stores.store import NewFile
 
 NOTE = ".upload"
-"""Ends the name of a note."""
+"""The suffix of the small objects that name unfinished uploads."""
 DELETIONS_MAX = 1000
 """S3's limit for one request."""
 
 
 class S3Store(ObjectStore):
-    """Its file system is that of s3fs."""
+    """A bucket of S3 or a compatible store, reached through s3fs."""
 
     def __init__(self, system: Any, root: str) -> None:
         settings = {"max_pool_connections": REQUESTS_MAX, **system.config_kwargs}
@@ -63,19 +63,19 @@ class S3Store(ObjectStore):
         return Upload(file, lambda: self.remove(notes) if notes else None)
 
     async def _copy(self, source: str, target: str) -> str:
-        """Without first asking for the size, as s3fs does: above 5 GB it needs an upload."""
+        """Copy without asking for the size first, unlike s3fs. Above 5 GB it needs an upload."""
         call = self._system._call_s3
         with suppress(OSError):
             copy = await call(
                 "copy_object", CopySource=self._object(source), **self._object(target)
             )
-            if "VersionId" in copy and "CopySourceVersionId" not in copy:  # as MinIO answers
+            if "VersionId" in copy and "CopySourceVersionId" not in copy:  # as MinIO responds
                 return str((await call("head_object", **self._object(source))).get("VersionId", ""))
             return str(copy.get("CopySourceVersionId", ""))
         return await super()._copy(source, target)
 
     def _delete(self, versions: Mapping[str, str]) -> list[Exception]:
-        """Many with one request. What that leaves is tried by itself, which says why it fails."""
+        """Delete many objects in one request; the rest are tried singly, to learn why they fail."""
         left, paths = dict(versions), list(versions)
         for start in range(0, len(paths), DELETIONS_MAX):
             keys = {
@@ -101,9 +101,9 @@ class S3Store(ObjectStore):
         self._call("abort_multipart_upload", Key=key, UploadId=upload)
 
     def _call(self, method: str, of: str = "", **arguments: object) -> list[Any]:
-        """A request about the bucket; the list in its answer that `of` names."""
-        answer = self._system.call_s3(method, Bucket=self._object("")["Bucket"], **arguments)
-        return list(answer.get(of, ()))
+        """Send a request about the bucket, and return the list `of` in its response."""
+        response = self._system.call_s3(method, Bucket=self._object("")["Bucket"], **arguments)
+        return list(response.get(of, ()))
 
     def _object(self, path: str) -> dict[str, str]:
         bucket, key, _ = self._system.split_path(self._path(path))

@@ -25,14 +25,14 @@ class NewFile:
         self._file.write(data)
 
     def close(self) -> None:
-        """Complete it."""
+        """Complete the file."""
         with self._file, suppress(io.UnsupportedOperation, AttributeError):  # if it is not local
             descriptor = self._file.fileno()
             self._file.flush()
             os.fsync(descriptor)
 
     def discard(self) -> None:
-        """Leave nothing of it, as far as that is possible."""
+        """Remove what was written, as far as that is possible."""
         with suppress(Exception):
             self._file.close()
         with suppress(Exception):

@@ -191,7 +191,7 @@ class Backups:
         return pruned
 
     def _check_foreign(self, chosen: str, own: str, *, overwrite: bool) -> None:
-        """Warn of another cluster's backup if this one may have its own, which name no cluster."""
+        """Warn of choosing another cluster's backup if older ones without a cluster may be ours."""
         if (theirs := Manifest(self._target, chosen).backup().cluster) in ("", own):
             return
         history = self._history()
@@ -212,7 +212,7 @@ class Backups:
         return history
 
     def _own_cluster(self) -> str:
-        """That of the last `create`, or else the one that a job would reach; empty if none."""
+        """The id of the cluster of the last `create`, else of the default one; empty if none."""
         with suppress(PeerdiscoError):
             return self._cluster or _id_of(_files(None))
         return ""
@@ -225,7 +225,7 @@ class Backups:
         *,
         must_know: bool,
     ) -> str:
-        """The cluster whose backups are meant; empty if none has a name. Raises BadInput."""
+        """The id of the cluster whose backups to use; empty if none names one. Raises BadInput."""
         if cluster is not None:
             return history.cluster_named(cluster)
         if len(clusters := history.clusters) < 2:
@@ -248,7 +248,7 @@ class Backups:
         must_know: bool = False,
         warns: bool = True,
     ) -> str:
-        """The id of the backup that is meant. Warns if the default may not be what is wanted."""
+        """The id of the backup to use. Warns if the default may be the wrong one."""
         if backup is not None:
             return choose(self._target, backup)
         history = self._history()
@@ -304,7 +304,7 @@ def _id_of(files: DDFS) -> str:
 
 
 def _files(peer: Peer) -> DDFS:
-    """Never of an embedded node, which would lose what is restored when the program ends."""
+    """Never starts an embedded node, which would lose what is restored when the program ends."""
     return DDFS(find(peer))
 
 

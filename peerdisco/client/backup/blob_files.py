@@ -55,11 +55,11 @@ class BlobLocks:
 
 
 class WrongContent(PeerdiscoError):
-    """Bytes are not those of the blob that they should be."""
+    """The bytes of a blob do not match its id."""
 
 
 def verified(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
-    """The same blocks; raises WrongContent after the last one, unless they are that blob."""
+    """Pass blocks through; raises WrongContent after the last one unless they make up the blob."""
     hashes = Chunker()
     for block in blocks:
         for _ in hashes.push(block):
@@ -71,7 +71,7 @@ def verified(blob: str, blocks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def damaged(target: BackupTarget, blob: str, size: int) -> str:
-    """What to say about a file that does not hold its blob."""
+    """The error message for a file that does not hold its blob."""
     return (
         f"{target.name}/{blob_path(blob, size)} is damaged; delete it, and the next backup copies "
         "it again if the cluster still has it"

@@ -71,7 +71,7 @@ class BackupClaim:
                 self._renew()
 
     def _renew(self) -> None:
-        """Not every store can replace a file. The last one stays too, for listings under way."""
+        """Write a new claim, as not every store can replace one. Listings may need the last."""
         now = _now()
         path = f"{self._prefix}-{now:.0f}"
         self._target.touch(path)

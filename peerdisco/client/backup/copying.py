@@ -47,7 +47,7 @@ OF_RESULTS = (JOB, SEGMENT, DIR, DISCO)
 
 @dataclass(slots=True)
 class Copier:
-    """One backup in the making."""
+    """Makes one backup."""
 
     files: DDFS
     target: BackupTarget
@@ -62,7 +62,7 @@ class Copier:
     _locks: BlobLocks = field(default_factory=BlobLocks)
 
     def run(self) -> None:
-        """Make it. If this raises, there is no new backup."""
+        """Make the backup. If this raises, there is no new backup."""
         names = self._names()
         with BackupClaim(self.target, Work.BACKUP) as claim, tempfile.TemporaryFile() as spool:
             self._wait_for_prunes()
@@ -150,7 +150,7 @@ class Copier:
         return None
 
     def _copy_all(self, blobs: list[str]) -> str:
-        """Why some could not be copied; empty if all are. One tag must not prevent a backup."""
+        """Copy blobs; returns the reason if some fail, since one tag must not stop a backup."""
         absent = [blob for blob in blobs if blob not in self._present]
         try:
             for _ in self._blob_pool.map(self._copy, absent):

@@ -33,7 +33,7 @@ class BackupFolder(Protocol):
     """Files by relative paths. Methods raise whatever the system behind it does."""
 
     def files(self, folder: str) -> Iterable[tuple[str, int]]:
-        """The last part of the name, and the size, of each file below a folder, if that exists."""
+        """The base name and the size of each file below a folder, if that exists."""
 
     def open(self, path: str) -> IO[bytes]:
         """A file for reading, seekable."""
@@ -60,7 +60,7 @@ class BackupTarget:
     """Where backups are. Methods raise TargetFailed, and threads may share it.
 
     Attributes:
-        name: For messages: without a password.
+        name: The display name, without a password.
     """
 
     def __init__(self, place: str | os.PathLike[str]) -> None:
@@ -75,7 +75,7 @@ class BackupTarget:
             self._folder = _remote(text, self.name)
 
     def files(self, folder: str) -> Iterator[tuple[str, int]]:
-        """See `BackupFolder`."""
+        """The base name and the size of each file below a folder, if that exists."""
         with self.errors("list", folder):
             yield from self._folder.files(folder)
 
@@ -100,7 +100,7 @@ class BackupTarget:
                 writing.close()
 
     def touch(self, path: str) -> None:
-        """Create an empty file. All work on a target begins so."""
+        """Create an empty file. This is the first write to a target, so it checks the bucket."""
         with self.errors("write", path):
             if isinstance(self._folder, Store) and (bucket := self._folder.missing_bucket()):
                 raise BadInput(f"{bucket} does not exist: create it first")

@@ -46,7 +46,7 @@ class BackupHistory:
 
     @property
     def clusters(self) -> list[str]:
-        """Those that backups name; the one of the newest is last."""
+        """The ids of the clusters that backups name, ending with that of the newest backup."""
         newest_first = (one.cluster for one in reversed(self.backups) if one.cluster)
         return list(dict.fromkeys(newest_first))[::-1]
 
@@ -73,7 +73,7 @@ class BackupHistory:
         return [one for one in self.backups if self._owners[one.id] in wanted]
 
     def surely_of(self, cluster: str) -> list[Backup]:
-        """Without its last backups that name no cluster: it may only be a copy of their cluster."""
+        """A cluster's backups, without the last ones that name no cluster and may be a copy's."""
         own = self.of(cluster)
         last = {one.series: one for one in own if cluster and not one.cluster}
         return [one for one in own if one not in last.values()]
@@ -88,7 +88,7 @@ class BackupHistory:
 
     @cached_property
     def _owners(self) -> dict[str, str]:
-        """The cluster of each backup. For one without a name stands the id of its last backup."""
+        """The cluster of each backup. An unnamed cluster goes by the id of its last backup."""
         owners = {one.id: one.cluster for one in self.backups}
         following: dict[object, dict[str, str]] = {}
         for one in reversed(self.backups):
@@ -108,19 +108,19 @@ class BackupHistory:
 
 
 def dwarfs(earlier: Backup, later: Backup) -> bool:
-    """Whether a later backup is too small to stand for an earlier one."""
+    """Whether an earlier backup is so much larger that a later one does not replace it."""
     return earlier.tags > SHRINKAGE_MAX * later.tags or earlier.bytes > SHRINKAGE_MAX * later.bytes
 
 
 def contents(backup: Backup) -> str:
-    """Its id and size, for messages."""
+    """A backup's id and size, for messages."""
     return f"{backup.id} ({plural(backup.tags, 'tag')}, {size(backup.bytes)})"
 
 
 def expired(
     backups: Sequence[Backup], keep: int | None, older_than_s: float | None
 ) -> tuple[list[Backup], list[Backup]]:
-    """Of one cluster's backups: those beyond both limits, and those that only their size spares.
+    """A cluster's backups beyond both limits: those to remove, and those kept for their size.
 
     Backups with other patterns do not replace each other, nor does an incomplete one replace the
     last complete one.

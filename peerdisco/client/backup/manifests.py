@@ -40,10 +40,10 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
     """One backup.
 
     Attributes:
-        id: Its name, which begins with the time of its start in UTC.
+        id: The name, which begins with the time of its start in UTC.
         patterns: What selected its tags; empty for all.
         exclude: The patterns that were left out.
-        tags: How many it has.
+        tags: The number of its tags.
         bytes: The size of their blobs, each counted once.
         problems: Why tags are missing or lack data, by their names; empty if it is complete.
         cluster: The id of the cluster whose tags it has; empty if release 0.3.0 has made it.
@@ -62,12 +62,12 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def series(self) -> tuple[frozenset[str], frozenset[str]]:
-        """Equal for backups that replace each other."""
+        """A key that is equal for backups that replace each other."""
         return frozenset(self.patterns), frozenset(self.exclude)
 
     @property
     def selection(self) -> str:
-        """Its patterns, as on a command line."""
+        """The backup's patterns, as on a command line."""
         return " ".join([*(self.patterns or ["*"]), *(f"--exclude {it}" for it in self.exclude)])
 
 
@@ -138,7 +138,7 @@ class ManifestWriter:
         self._spool.write(self._compressor.compress(msgspec.json.encode(tag) + b"\n"))
 
     def write(self, target: BackupTarget, backup: Backup) -> None:
-        """Write it, which makes the backup exist."""
+        """Write the manifest, which makes the backup exist."""
         self._spool.write(self._compressor.flush())
         self._spool.seek(0)
         head = gzip.compress(msgspec.json.encode(backup) + b"\n")  # gzip files can be joined
@@ -154,12 +154,12 @@ class Manifest:
         self._id = backup
 
     def backup(self) -> Backup:
-        """Its first line."""
+        """The description of the backup, from the first line."""
         with self._lines() as lines:
             return self._head(next(lines, b""))
 
     def tags(self) -> Iterator[SavedTag]:
-        """Its tags. Only at their end is it known to be undamaged."""
+        """Yield the saved tags. Damage may be detected only after the last one."""
         with self._lines() as lines:
             left = self._head(next(lines, b"")).tags
             for line in lines:

@@ -9,7 +9,7 @@ import msgspec
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """What was done, or has been so far.
+    """The result of a backup, restore or verification, or its progress so far.
 
     Attributes:
         backup: The id of the backup.
@@ -17,7 +17,7 @@ class Report(msgspec.Struct, kw_only=True):
         tags_total: How many are known to be selected.
         unchanged: Tags that a restore found in the cluster as they are in the backup.
         blobs: How many were copied or read; those that were there already do not count.
-        bytes: Their size.
+        bytes: The size of these blobs.
         problems: What is wrong with a tag, by its name.
     """
 
@@ -35,8 +35,8 @@ class Pruned(msgspec.Struct, kw_only=True):
 
     Attributes:
         removed: The ids of backups.
-        blobs: How many no other backup needed.
-        bytes: Their size.
+        blobs: The number of blobs that no other backup needed.
+        bytes: The size of these blobs.
         postponed: Whether the blobs stay until the next prune, since a backup is running.
         others: The ids of backups that the limits do not apply to, since they are, or may be,
             of other clusters.

@@ -63,7 +63,7 @@ class TagRestorer:
     """The blobs that the cluster is known to have, each with the replicas that were asked for."""
 
     def run(self) -> None:
-        """Restore all that can be; nothing if the manifest is damaged."""
+        """Restore all tags that can be restored; none if the manifest is damaged."""
         if not re.fullmatch(r"[A-Za-z0-9_\-@:]*", self.prefix):
             raise BadInput(f"invalid prefix {self.prefix!r}: use A-Z a-z 0-9 _ - @ :")
         names = self._names()
@@ -112,7 +112,7 @@ class TagRestorer:
         return names
 
     def _tags(self, names: set[str]) -> Iterator[SavedTag]:
-        """These tags as they are to be in the cluster."""
+        """The named tags, in the form that they will have in the cluster."""
 
         def moved(url: str) -> str:
             name = inner_tag(url)
@@ -173,11 +173,11 @@ class TagRestorer:
         return bool(sent or written or attributes)
 
     def _upload(self, tag: SavedTag, *, ask: bool) -> int:
-        """Send the blobs that the cluster lacks; their number."""
+        """Send the blobs that the cluster lacks, and return their number."""
         return sum(self._blob_pool.map(partial(self._send_once, tag, ask), tag.blobs))
 
     def _send_once(self, tag: SavedTag, ask: bool, blob: str) -> bool:
-        """Copies of a tag share their blobs."""
+        """Send a blob unless it was sent for another tag; copies of a tag share their blobs."""
         with self._locks.of(blob):
             if _stored_key(tag, blob) in self._stored:
                 return False
@@ -234,7 +234,7 @@ class TagRestorer:
         return change()
 
     def _protect(self, tag: SavedTag, token: str | None, *, is_overwritten: bool) -> None:
-        """Give it the kinds of tokens that it had. A token that a user has set is never removed."""
+        """Give a tag the kinds of tokens that it had. One that a user has set is never removed."""
         cluster = self.files.cluster
         now = cluster.tag(tag.name, token=token)
         events = cluster.tag_history(tag.name, token=token).events
@@ -248,7 +248,7 @@ class TagRestorer:
                 cluster.set_token(tag.name, kind, token if wanted else None, token=token)
 
     def _set_attributes(self, tag: SavedTag, had: Mapping[str, str], token: str | None) -> bool:
-        """Whether any had to change."""
+        """Set a tag's attributes; returns whether any had to change."""
         for key in had.keys() - tag.attributes.keys():
             self.files.cluster.delete_attribute(tag.name, key, token=token)
         for key, value in tag.attributes.items() - had.items():

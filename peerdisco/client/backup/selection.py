@@ -22,9 +22,9 @@ from peerdisco_common.urls import (
 )
 
 OF_JOBS = (JOB_TAG, INPUT_TAG, PINNED_INPUTS_TAG, CLEANED_TAG, REUSE_TAG)
-"""Prefixes of the tags that jobs keep for themselves..."""
+"""Prefixes of the tags that jobs keep for themselves."""
 SAVED_BY_PROGRAMS = (OOB_TAG, DISCO_RESULTS_TAG)
-"""...except these."""
+"""The exceptions among the prefixes of `OF_JOBS`: tags that programs have saved."""
 ASKS_FOR_JOBS = "disco:"
 _PATTERN = re.compile(r"[A-Za-z0-9_\-@:*?\[\]!]+")
 
@@ -38,7 +38,7 @@ class TagSelection:
 
     @classmethod
     def of(cls, patterns: str | Iterable[str], exclude: str | Iterable[str]) -> Self:
-        """From a caller's arguments. Raises BadInput."""
+        """The selection for a caller's arguments. Raises BadInput."""
         return cls(_checked(patterns), _checked(exclude))
 
     def matching(self, name: str) -> list[str]:
@@ -56,7 +56,7 @@ class TagSelection:
 
 
 def is_asked_for(name: str, pattern: str) -> bool:
-    """Whether a pattern that matches a tag means it: only one that says so means those of jobs."""
+    """Whether a matching pattern selects a tag. The tags of jobs need an explicit pattern."""
     is_of_job = name.startswith(OF_JOBS) and not name.startswith(SAVED_BY_PROGRAMS)
     return pattern.startswith(ASKS_FOR_JOBS) or not is_of_job
 

@@ -1,6 +1,6 @@
 """The threads behind an Executor: one sends calls to an open job, and one for each job reads.
 
-Calls wait here until the window has room (`window.py`), so that they can be cancelled. A job whose
+Calls wait here until they fit into the window (`window.py`), so they can be cancelled. A job whose
 results are all read is purged when it takes no more calls, and threads end with their work. Nothing
 here refers to the Executor, which may be garbage collected while its calls run.
 """
@@ -37,7 +37,7 @@ IDLE_S = 25.0
 """How long a job without calls is kept, with its initialized processes. Soon after, it would close
 itself."""
 JOB_BYTES_MAX = 1 << 30
-"""When a job stores so much of arguments and results, the next calls begin a new one. Twice the
+"""Above this size of a job's arguments and results, the next calls begin a new job. Twice the
 size of its first calls is not counted: each new job would be sent the values that all calls share,
 and a value may be sent again when it turns out to be shared."""
 SLOTS_AGE_MAX_S = 5.0
@@ -60,7 +60,7 @@ class Promise(Protocol):
 
 
 _Waiting = tuple[Promise, Hashable, Call]
-"""With the kind of its function."""
+"""A call that was not sent yet, with its promise and the kind of its function."""
 
 
 @dataclass(eq=False)
@@ -261,23 +261,23 @@ class Dispatcher:
     def _take(self) -> list[_Waiting]:
         """The calls to send now, which cannot be cancelled any more."""
         sent = sum(len(job.owed) for job in self._jobs)
-        room = math.inf
+        free = math.inf
         if self._max_workers and any(job.owed for job in self._jobs if job is not self._open):
-            room = self._max_workers - sent  # each job has a limit of its own
+            free = self._max_workers - sent  # each job has a limit of its own
         if self._due:
-            return [self._due.popleft() for _ in range(int(min(room, len(self._due))))]
+            return [self._due.popleft() for _ in range(int(min(free, len(self._due))))]
         taken: list[_Waiting] = []
         queue, window = self._queue, self._window
         if not window.needs_refill(queue[0][1], sent):
             return taken
-        while queue and len(taken) < room and sent + len(taken) < window.size(queue[0][1]):
+        while queue and len(taken) < free and sent + len(taken) < window.size(queue[0][1]):
             waiting = queue.popleft()
             if waiting[0].set_running_or_notify_cancel():
                 taken.append(waiting)
         return taken
 
     def _of_one_generation(self, taken: list[_Waiting]) -> list[_Waiting]:
-        """The first of these calls; those that need other processes stay due."""
+        """The leading calls that can share processes; the others stay due."""
         first = list(takewhile(lambda one: one[2].generation == taken[0][2].generation, taken))
         self._due.extendleft(reversed(taken[len(first) :]))
         return first

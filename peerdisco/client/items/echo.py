@@ -21,11 +21,11 @@ from peerdisco_common.rest.jobs import DoneBatches
 from peerdisco_common.terminal import escape_line, escape_text
 
 LINES_MAX = 1000
-"""Of one job, unless the program has asked for them. The cluster has limits of its own."""
+"""The printed lines to show for each job, unless the program has asked for all."""
 WARNINGS_REMEMBERED_MAX = 1000
 
 _shown: BoundedDict[CallWarning, None] = BoundedDict(WARNINGS_REMEMBERED_MAX)
-"""Of all jobs: as in Python, a program shows a warning once."""
+"""The warnings shown for any job: as in Python, a program shows a warning once."""
 
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -77,12 +77,12 @@ class Echo:
             self._write(lines)
 
     def _write(self, lines: list[str]) -> None:
-        room = len(lines) if self.show_output else LINES_MAX - self._lines
-        if not lines or room < 0:
+        allowed = len(lines) if self.show_output else LINES_MAX - self._lines
+        if not lines or allowed < 0:
             return
         self._lines += len(lines)
-        text = "".join(f"{_as_seen(line)}\n" for line in lines[:room])
-        if len(lines) > room:
+        text = "".join(f"{_as_seen(line)}\n" for line in lines[:allowed])
+        if len(lines) > allowed:
             text += (
                 f"peerdisco: job {self._job}: its calls have printed {LINES_MAX:,} lines; "
                 "show_output=True shows further ones\n"
@@ -108,7 +108,7 @@ class Echo:
 
 
 def _as_seen(line: str) -> str:
-    """Without colours, and of a bar that redraws itself only the last state."""
+    """A line as it looks on a terminal: without colours, and with a progress bar's last state."""
     return escape_text(_COLOUR.sub("", line).rstrip("\r").rpartition("\r")[2])
 
 
@@ -119,7 +119,7 @@ def _loaded_category(name: str) -> type[Warning] | None:
 
 
 def _is_ignored(warning: CallWarning, category: type[Warning]) -> bool:
-    """Whether the first of the program's filters that matches says so."""
+    """Whether the program's warning filters ignore a warning."""
     for action, message, kind, module, line in tuple(warnings.filters):
         is_here = _matches(module, warning.module) and line in (0, warning.line)
         if is_here and issubclass(category, kind) and _matches(message, warning.message):
@@ -128,5 +128,5 @@ def _is_ignored(warning: CallWarning, category: type[Warning]) -> bool:
 
 
 def _matches(pattern: Any, text: str) -> bool:
-    """Python's own filters have plain texts."""
+    """Python's default filters hold plain strings in place of patterns."""
     return pattern in (None, text) or bool(not isinstance(pattern, str) and pattern.match(text))

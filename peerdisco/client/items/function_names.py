@@ -12,7 +12,7 @@ _OWN = {("peerdisco.joblib", "_call"): "joblib", ("peerdisco.worker.process.shel
 
 
 def function_name(function: object) -> str:
-    """That of a function, or of the class of any other callable; empty if it cannot be told."""
+    """The name of a function, or of the class of any other callable; empty if unknown."""
     with suppress(Exception):  # an object may do anything when it is asked for an attribute
         while isinstance(function, partial):
             function = function.func

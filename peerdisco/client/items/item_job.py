@@ -65,7 +65,7 @@ ITEM_OPTIONS = (
 """The options of `Job.run` that a job over items takes."""
 
 UNLISTED_BLOBS_MAX = 256
-"""So many blobs are added to the job's input tag at a time."""
+"""The maximum number of blobs that are added to the job's input tag at a time."""
 
 
 class Closed(PeerdiscoError):
@@ -73,7 +73,7 @@ class Closed(PeerdiscoError):
 
 
 def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The values of those that are set. Raises TypeError for an unknown name, and BadJob."""
+    """The values of the options that are set. Raises TypeError for an unknown name, and BadJob."""
     for name in options:
         if name in ("cache", "resume"):
             raise TypeError(
@@ -97,10 +97,10 @@ class ItemJob:
         job: For its name and status, and to kill or purge it.
         count: The items that this object has submitted.
         outages: Repeats its requests while no node responds, once the job exists.
-        echo: Shows what its calls say.
-        calls: Of an open job: it pickles what `add` takes.
+        echo: Shows the warnings and printed lines of its calls.
+        calls: Pickles the calls that `add` takes; only an open job has it.
         resumed: What it has taken over, if this object has resumed a map.
-        bytes_sent, bytes_read: Of the blobs that it has stored, and of the results it has read.
+        bytes_sent, bytes_read: The sizes of the blobs that it has stored and of the results read.
     """
 
     def __init__(self, name: str, peer: Peer, *, trusted: bool) -> None:
@@ -112,11 +112,11 @@ class ItemJob:
         self._shown_warnings: set[str] = set()
         self._is_trusted = trusted
         self._maker: BlockMaker | None = None
-        """None unless it may be given items."""
+        """Makes the blocks of further calls; None if the job takes no more."""
         self.calls: CallMaker
         self._packages: Packages
         self._libraries: Callable[[], Sequence[Library]]
-        """Those of the function and of the items so far. Both are set with the maker."""
+        """The libraries that the function and the items so far need; set with `_maker`."""
         self._exists = self._may_exist = self._has_tag = False
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
@@ -163,7 +163,7 @@ class ItemJob:
     ) -> ItemJob:
         """An open job, which is submitted with its first calls. Raises TypeError and BadJob.
 
-        `calls` is that of an Executor's earlier jobs.
+        `calls` is the maker of an Executor's earlier jobs, if there were any.
         """
         if initializer is not None:
             _check_function("initializer", initializer)
@@ -204,7 +204,7 @@ class ItemJob:
         return self, maker
 
     def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> range:
-        """Add calls of one generation; their numbers.
+        """Add calls of one generation, and return their numbers.
 
         Those at the positions in `alone` share their task with no other. Raises Closed, and what
         `of_items` does. After any of these it takes no more calls, since their numbers would be
@@ -245,7 +245,7 @@ class ItemJob:
                 self.job.cluster.add_items(self.job.name, self.count, (), close=True)
 
     def poll(self, wait_s: float, *, after: int | None = None) -> DoneBatches:
-        """The batches that were done since the last call or `after` so many, once there are any.
+        """Wait for batches that are done, skipping `after` of them; by default those seen.
 
         Raises NotFound; and NoCluster or Unavailable only before the job was ever seen.
         """

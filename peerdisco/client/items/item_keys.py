@@ -34,11 +34,11 @@ class _Unreadable(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Parcel(Loaded):
-    """One whose value is of stand-ins.
+    """A parcel, loaded with stand-ins.
 
     Attributes:
-        within: Itself and all in it, by the ids of their values.
-        walked: Its hash, and the walk that has made it.
+        within: This parcel and those nested in it, by the ids of their values.
+        walked: The parcel's hash, and the walk that has computed it.
     """
 
     within: dict[int, _Parcel] = field(default_factory=dict)
@@ -187,7 +187,7 @@ class _Walk(ValueHash):
         return self._known.get(id(value))
 
     def _of_parcel(self, parcel: _Parcel, value: object) -> bytes | None:
-        """None if some of its objects have been met."""
+        """The hash of a parcel; None if this walk has already met some of its objects."""
         if parcel.walked is None:
             walk = _Walk({at: one for at, one in parcel.within.items() if one is not parcel})
             parcel.walked = walk.of(value), walk

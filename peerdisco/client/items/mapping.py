@@ -43,7 +43,7 @@ POLL_S = 1.0
 FRAME_S = 0.2
 """Minimum time between two updates of the progress."""
 STATUS_TIMEOUT_S = 2.0
-"""A status is only for show, so results do not wait long for one."""
+"""Timeout of the status request for the display, which must not delay results."""
 READ_AHEAD_MAX = 8
 """Batches that are downloaded at the same time, since a large cluster ends many in a round trip."""
 READ_AHEAD_BYTES_MAX = 4 << 20
@@ -154,7 +154,7 @@ class Map(Generic[T]):
         self._progress = _Progress(items.job, show)
         self._lock = threading.Lock()
         self._done: list[DoneBatch] = []
-        """In the order of their ends."""
+        """The batches that are done, in the order in which they ended."""
         self._sorted: list[DoneBatch] = []
         self._missing = count
         self._has_ended = self._is_purged = False
@@ -240,7 +240,7 @@ class Map(Generic[T]):
         return again, (self.name, None, self._is_trusted)
 
     def _in_order(self, index: int = 0, stop: int | None = None) -> Iterator[DoneBatch | int]:
-        """The batches from that of an item on; see `_read`."""
+        """Yield the batches in order, from the one with a given item on; see `_read`."""
         while index < (self._count if stop is None else stop):
             known = len(self._done)
             place = bisect_right(self._sorted, index, key=_FIRST)
@@ -285,7 +285,7 @@ class Map(Generic[T]):
             yield batch.first, results
 
     def _await_next(self, batches: Iterator[DoneBatch | int]) -> DoneBatch | None:
-        """None at their end. Raises if the job has ended without the next one."""
+        """The next batch, or None after the last. Raises if the job has ended without it."""
         while isinstance(batch := next(batches, None), int):
             has_ended = self._has_ended  # first, since another thread may be adding batches
             if batch < len(self._done):
@@ -299,7 +299,7 @@ class Map(Generic[T]):
         return batch
 
     def _poll(self, seen: int, wait_s: float) -> bool:
-        """Learn of the batches that are done after the first so many; whether there are any."""
+        """Fetch the done batches after the first `seen`; returns whether there are any."""
         page = self._items.poll(wait_s, after=seen)
         with self._lock:
             for batch in page.batches[len(self._done) - seen :]:
@@ -351,7 +351,7 @@ class Map(Generic[T]):
         )
 
     def _how_to_resume(self) -> str:
-        when = "While this program runs" if self.job.cluster.ends_with_us else "After a mend"
+        when = "While this program runs" if self.job.cluster.ends_with_us else "After a fix"
         return (
             f'{when}, peerdisco.map(function, items, resume="{self.name}") runs only the items '
             "that have no value."

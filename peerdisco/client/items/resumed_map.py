@@ -48,7 +48,7 @@ def _check(name: str, pack: bytes) -> None:
 
 
 def _done(cluster: Cluster, name: str) -> list[DoneBatch]:
-    """Waits for its end: a map goes on after it has raised the exception of an item."""
+    """Wait for a map's end, and return its batches: it goes on after an item's exception."""
     done: list[DoneBatch] = []
     count, wait_s = 0, 0.0
     while True:

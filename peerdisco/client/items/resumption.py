@@ -37,11 +37,11 @@ LISTED_MAX = 100_000
 """Blobs that all pieces list together. With more, as after a shuffle, the pieces become larger."""
 
 STRETCHES_MAX = 256
-"""A stretch of items that are all taken, or all run, has its own pieces if the map is no more than
-so many times as long. The coordinator then knows which items are quick."""
+"""A stretch of items that are all taken, or all run, has its own pieces unless the map is more than
+this many times as long. The coordinator then knows which items are quick."""
 
 _FAILED, _UNFINISHED, _NEW = RUN - 1, RUN - 2, RUN - 3
-"""Why an item has no value. One that has one has the position of that, as in a `Plan`."""
+"""Why an item has no value. An item with a value has its position instead, as in a `Plan`."""
 
 
 class Done(Protocol):
@@ -63,9 +63,9 @@ class Resumed(NamedTuple):
     """How many items of a resumed map take over a value, and why the others run.
 
     Attributes:
-        failed: They had raised, crashed or timed out.
-        unfinished: They had no result, or it is lost.
-        new: The earlier map did not have them, or not as often.
+        failed: Items that had raised, crashed or timed out.
+        unfinished: Items that had no result, or whose result is lost.
+        new: Items that the earlier map did not have, or not as often.
     """
 
     taken: int
@@ -84,7 +84,7 @@ class Resumption:
     """What an earlier map has done. Its methods raise what `read` does.
 
     Args:
-        pack: The earlier map's.
+        pack: The job pack of the earlier map.
         ignored: How many of each item's first arguments do not count.
     """
 

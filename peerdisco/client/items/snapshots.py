@@ -37,7 +37,7 @@ class Snapshots:
         self._lock = threading.RLock()
 
     def pinned(self, function: Function) -> Pinned:
-        """For `submit_all`."""
+        """Pickle a function now, for later calls of `submit_all`."""
         with self._lock:
             self._calls.sharer.next_epoch()
             try:
@@ -52,13 +52,13 @@ class Snapshots:
         arguments: tuple[Any, ...],
         keywords: Mapping[str, Any],
     ) -> None:
-        """Raises what `Dispatcher.put` does."""
+        """Pickle and queue one call. Raises what `Dispatcher.put` raises."""
         self._submit(promise, _named(function, function), arguments, keywords, is_alone=True)
 
     def submit_all(
         self, function: Pinned, items: Iterator[tuple[Any, ...]], promise: Callable[[], Promise]
     ) -> None:
-        """The same for each tuple of arguments; also raises what `items` does."""
+        """Pickle and queue a call for each tuple of arguments. Raises like `submit` and `items`."""
         is_alone = runs_code(items)
         self._next_epoch()
         try:
@@ -76,7 +76,7 @@ class Snapshots:
         *,
         is_alone: bool,
     ) -> None:
-        """`is_alone` if the program runs before and after it."""
+        """`is_alone` says that the program may change its values before and after this call."""
         self._dispatcher.check()
         try:
             with self._lock:
@@ -103,7 +103,7 @@ def _named(sent: Function | Taken, function: Function) -> Pinned:
 
 
 def _for_future(error: Exception) -> Exception:
-    """Without the frames, which hold the arguments."""
+    """An exception without its frames, which would keep the arguments alive."""
     if not isinstance(error, Unpicklable):
         return error.with_traceback(None)
     refusal = BadJob(str(error))

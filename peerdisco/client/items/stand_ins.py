@@ -18,7 +18,7 @@ from peerdisco.program.pickling import LABEL
 from peerdisco_common.bounded import BoundedDict
 
 NAMES_MAX = 4096
-"""Names whose stand-ins are not made again."""
+"""The maximum number of names whose stand-ins are cached."""
 
 _VALUE_MODULES = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
 _VALUE_NAMES = frozenset({"builtins.complex", "builtins.range", "numpy.dtype", "numpy.scalar"})
@@ -51,7 +51,7 @@ class Built:
         self.parts += "item", key, value
 
     def extend(self, values: Iterable[Any]) -> None:
-        """For the unpickler."""
+        """Note the values that the unpickler appends."""
         for value in values:
             self.parts += "append", value
 
@@ -64,7 +64,7 @@ class StandInClass(type):
     is_value = True
     makes_values = False
     internal = ""
-    """Its name, if it is one of cloudpickle's."""
+    """The name, if it stands for a function of cloudpickle."""
 
     def __call__(cls, *arguments: Any) -> Any:
         """What calling it gives."""
@@ -100,7 +100,7 @@ class StandIns:
         return self.load(data)[0]
 
     def new(self, *parts: Any) -> StandInClass:
-        """A stand-in that consists of these."""
+        """A stand-in that consists of these parts."""
         return StandInClass("", (), {"parts": list(parts), "called": self._call, "__new__": _new})
 
     def _named(self, module: str, name: str) -> StandInClass:

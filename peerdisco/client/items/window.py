@@ -12,12 +12,12 @@ from collections.abc import Hashable, Sequence
 from functools import partial
 
 CALLS_PER_WORKER = 2
-"""One runs, and one is there when that ends."""
+"""One call runs, and the next waits at the node."""
 AHEAD_S = 0.5
 """For how long the calls that were sent should keep the slots busy."""
 AHEAD_CALLS_MAX = 50_000
 GROWTH = 8
-"""A short call lets so many more be sent: a few of them say little of those that follow."""
+"""How many calls each short one adds to the window: a few say little about those that follow."""
 KINDS_MAX = 1000
 CALL_MIN_S = 1e-7
 
@@ -43,7 +43,7 @@ class Window:
         self._ahead.clear()
 
     def size(self, kind: Hashable) -> int:
-        """A call of this kind may join those that are sent while there are fewer than this."""
+        """A call of this kind may be sent while fewer calls than this are in the cluster."""
         return CALLS_PER_WORKER * self.workers + self._ahead.get(kind, 0)
 
     def is_short(self, kind: Hashable) -> bool:
@@ -51,7 +51,7 @@ class Window:
         return self._ahead.get(kind, 0) >= self.workers
 
     def needs_refill(self, kind: Hashable, sent: int) -> bool:
-        """Whether to send again. A batch is cut from what is sent at once, so that must be much."""
+        """Whether to send again. Batches are cut from one request, so it should have many calls."""
         return 2 * sent < CALLS_PER_WORKER * self.workers + self.size(kind)
 
 

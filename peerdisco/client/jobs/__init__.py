@@ -1,1 +1,1 @@
-"""What a `Job` is besides its functions and inputs: its arguments, its end and its records."""
+"""The parts of a `Job`: planning and packing it, waiting for it, and reading its records."""

@@ -347,7 +347,7 @@ def _without_node(url: str) -> str:
 
 
 class _Completion:
-    """The end of a job: its state as last seen, and the waiters and callbacks to be told of it.
+    """The end of a job: its state as last seen, and the waiters and callbacks to notify.
 
     It is also the lock that `concurrent.futures` takes before it reads the state.
     """
@@ -364,7 +364,7 @@ class _Completion:
         """Held while a watcher calls the callbacks, so that the program's exit can wait for it."""
 
     def add_callback(self, callback: Callable[[], object], *, ask: bool = False) -> None:
-        """Call it at the end. With `ask`, this blocks to find out whether that is now."""
+        """Register a callback for the job's end. With `ask`, check first whether it has ended."""
         with self._lock:
             self._callbacks.append(callback)
         if self.state == FINISHED or (ask and self._is_over()):
@@ -373,7 +373,7 @@ class _Completion:
             _watchers.watch(self)
 
     def finish(self) -> None:
-        """Tell the waiters of the end, and then call the callbacks that were not called yet."""
+        """Notify the waiters of the end, and then call the callbacks that were not called yet."""
         with self._lock:
             self._notify_waiters()
             callbacks, self._callbacks = self._callbacks, []
@@ -462,12 +462,12 @@ class _Watchers:
         self._lock = threading.Lock()
         self._watched: dict[_Completion, None] = {}
         self._waiting: deque[_Completion] = deque()
-        """Those that no thread has taken."""
+        """The watched jobs that no thread has taken."""
         self._threads = 0
         self._settles_at_exit = False
 
     def watch(self, completion: _Completion) -> None:
-        """Poll it until it has finished."""
+        """Poll a job until it has ended."""
         with self._lock:
             if completion in self._watched:
                 return

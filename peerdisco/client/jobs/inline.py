@@ -50,7 +50,7 @@ from peerdisco_common.rest.jobs import EventView, JobState, JobView, StageView
 from peerdisco_common.rest.messages import BlobView
 
 TASKS_MIN = 2
-"""Maps and reduces, if the input can be split: code that works with one only would fail later."""
+"""The fewest maps and reduces, so that code which works with only one task fails here too."""
 OWN_LIBRARIES = "{} runs tasks with the libraries of this program, not with the job's packages"
 
 

@@ -75,9 +75,9 @@ class PackInputs:
     """The inputs of a job pack.
 
     Attributes:
-        origins: Their display names, in the same order; empty if none has one.
+        origins: The display names of the inputs, in the same order; empty if none has one.
         pushed: The tag entries of the files that were uploaded for the job.
-        cut: How they were cut.
+        cut: How these files were cut into chunks.
     """
 
     inputs: tuple[tuple[str, ...], ...]

@@ -1,4 +1,4 @@
-"""The client's share in a job's `output`: early checks, inline jobs, and such output as an input.
+"""The client's part in a job's `output`: early checks, inline jobs, and such output as an input.
 
 Next: `peerdisco/spec/written_output.py`.
 """

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 RESUMABLE_S = 86_400.0
 """The default of `resumable_for`."""
 KEEP_S = 3600.0
-"""For this first part of it a failed job keeps its group, which finds its outputs for clients."""
+"""How long a failed job keeps its Raft group, which finds its outputs for clients."""
 CACHED_CUT = Cut("", CHUNK_BYTES, is_growing=True, split_bytes=CHUNK_BYTES)
 """How a job with `cache` cuts each file, whatever the cluster and the other inputs are."""
 
@@ -174,10 +174,10 @@ class _Source:
     """A named input, or all inputs of a job without names.
 
     Attributes:
-        plan: That of a job with only this input.
-        in_tables: Its files that were found in the folder of a table.
+        plan: The plan of a job with only this input.
+        in_tables: The files that were found in the folder of a table.
         wire: The lowest wire version whose nodes read it correctly.
-        partition_types: As `with_partition_types` gives them.
+        partition_types: The types of the partition columns, by their names.
     """
 
     name: str
@@ -189,7 +189,7 @@ class _Source:
 
 
 def _find(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag) -> _Source:
-    """Look for the files of an input, and tell its reader the types of their partition columns."""
+    """Look for the files of an input, and give its reader the types of their partition columns."""
     inputs: Any = plan.values.get("input")
     in_tables: set[str] = set()
     found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add)
@@ -221,7 +221,7 @@ def _push(
 
 
 def _cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
-    """What is fixed of how an input is cut: by the `cuts` of earlier jobs, else by the cache."""
+    """How an input must be cut: as in the `cuts` of earlier jobs, else as the cache needs."""
     values = source.plan.values
     cut = CACHED_CUT if "cache" in values and "runner" not in values else Cut()
     for earlier in cuts:

@@ -70,7 +70,7 @@ class JobPlan(NamedTuple):
         return holder.get(key)
 
     def set_reader(self, reader: Any) -> None:
-        """Replace it in `functions`."""
+        """Replace the reader of the inputs in `functions`."""
         holder, key = self._place_of_reader()
         holder[key] = reader
 

@@ -39,7 +39,7 @@ ITEM_LINES_PAUSE_S = 5.0
 
 DIFFERENCES_REMEMBERED_MAX = 1000
 _shown_differences: BoundedDict[tuple[str, ...], None] = BoundedDict(DIFFERENCES_REMEMBERED_MAX)
-"""Of libraries' versions. A program may run many jobs, and each is warned of the same."""
+"""The warnings about library versions that were shown; every job of a program gets the same."""
 
 _TASK_WARNING = re.compile(r"WARNING: (?!\[|node lost)")
 _PRINTED = re.compile(r"MSG: \[[^]]*\] (.*)", re.DOTALL)
@@ -87,7 +87,7 @@ def is_interactive() -> bool:
 
 
 def show_step(text: str) -> None:
-    """Tell somebody who watches what this program does for the next seconds."""
+    """In a terminal or a notebook, say what this program does for the next seconds."""
     if is_interactive():
         sys.stderr.write(f"peerdisco: {escape_line(text)}\n")
         sys.stderr.flush()
@@ -209,7 +209,7 @@ class Bars(Display):
 
 
 class Notebook(Display):
-    """The same bars below the cell of a notebook."""
+    """One bar for each stage, below the cell of a notebook."""
 
     def __init__(self) -> None:
         from IPython.display import display  # every notebook has it
@@ -247,7 +247,7 @@ class _Pace:
         self._done_then: int | None = None
 
     def of(self, job: JobView) -> list[str]:
-        """In words; none while it is unknown, and for a job that is not over items."""
+        """The rate and the time left as texts; none while unknown, or for a job without items."""
         if not job.items:
             return []
 
@@ -370,7 +370,7 @@ def _hint(job: JobView) -> str:
 
 
 def _warn_by_colour(progress: Progress) -> None:
-    """A full green bar would say that all is well."""
+    """Change the bars' colour, since a full green bar would suggest that nothing has failed."""
     from rich.progress import BarColumn, TextColumn
 
     for column in progress.columns:

@@ -49,7 +49,7 @@ AUTO_LABELS = 256
 """With `partitions="auto"`, whatever the number of inputs: what a map writes must not depend on
 the others. A count with a combiner took 4 % more CPU than with 64, and with 1024 a fifth more."""
 DETAILS_MAX = 100
-"""So many functions and globals of a stage can be named as the cause of a miss."""
+"""The maximum number of a stage's functions and globals that can be named as a miss's cause."""
 
 NOT_IN_KEY = frozenset(
     {
@@ -62,7 +62,7 @@ NOT_IN_KEY = frozenset(
 )
 """The options that do not change what a task writes, if it succeeds."""
 OF_RESULTS = frozenset({"output", "output_format", "output_columns", "temporary"})
-"""Those that only the last stage obeys."""
+"""The options that affect only the last stage."""
 _TAKEN_APART = frozenset({"pipeline", STAGES, "by_input", DISCO_PACK})
 
 _SPARE_ATTRIBUTES = frozenset(
@@ -104,7 +104,7 @@ def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, 
 
 
 class _Recipes:
-    """Those of the stages of one job, except for the one that commits an `output`."""
+    """The recipes of a job's stages, except for the stage that commits an `output`."""
 
     def __init__(self, spec: JobSpec, plan: JobPlan) -> None:
         self._spec, self._plan = spec, plan
@@ -138,8 +138,8 @@ class _Recipes:
             if one.unloaded and not self._word:
                 raise BadJob(
                     f"cannot make a cache key of the job's {name}: it imports your module "
-                    f"{one.unloaded[0]}, whose import fails on this machine. Mend that, or vouch "
-                    "for the code with a word, as in cache='v1'"
+                    f"{one.unloaded[0]}, whose import fails on this machine. Fix that, or name "
+                    "the code's version yourself, as in cache='v1'"
                 )
         counted = [self._fingerprint(*one, with_code=not self._word) for one in values.items()]
         parts = {name: one.digest.hex()[:32] for name, one in zip(values, counted, strict=True)}
@@ -187,7 +187,7 @@ class _Recipes:
         return values
 
     def _later_classes(self) -> tuple[type, ...]:
-        """Those that the first stage does not name. Records in its input may be of these."""
+        """The classes that only later stages name; the first one's input may hold them."""
         first, *later = (
             _sent_classes(self._fingerprint(*item) for item in self._values(number).items())
             for number in range(len(self._stages))
@@ -221,7 +221,7 @@ class _Recipes:
         }
 
     def _worker_files(self) -> Iterator[tuple[str, object]]:
-        """Those of a worker in another language. A word stands for the program's own."""
+        """The files of a worker in another language; a `cache` string replaces its program."""
         if (data := self._plan.values.get(DISCO_PACK)) is None:
             return
         from zipfile import ZipFile
@@ -305,7 +305,7 @@ def _package_files(
 
 
 def _syntax(source: bytes) -> str | bytes:
-    """Without comments and lines."""
+    """The syntax of a source file, without comments and line numbers."""
     import ast
 
     with suppress(SyntaxError, ValueError, RecursionError):
@@ -314,7 +314,7 @@ def _syntax(source: bytes) -> str | bytes:
 
 
 def _versions(fingerprints: Sequence[Fingerprint], options: Mapping[str, Any]) -> dict[str, str]:
-    """Those of the libraries that these values import, and of what the libraries require."""
+    """The versions of the libraries that these values import, and of their requirements."""
     own = {name.partition(".")[0] for name in own_names()}
     names = {name for one in fingerprints for name in (*one.modules, *imports_of(one.contents))}
     imports = {name: Need.RUN for name in sorted(names) if name.partition(".")[0] not in own}

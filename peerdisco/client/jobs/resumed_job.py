@@ -31,7 +31,7 @@ AFRESH = "Run it without resume"
 
 
 class ResumedJob:
-    """The job of that name. Raises BadJob unless it can be resumed."""
+    """The job that `resume` names. Raises BadJob unless it can be resumed."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster = cluster
@@ -80,7 +80,7 @@ class ResumedJob:
         return set()
 
     def _ranges(self) -> str | None:
-        """Those by which its maps have labelled their keys; None if they must be sampled."""
+        """The key ranges by which its maps have partitioned; None if they must be sampled."""
         ranges = (self.spec.reuse or Reuse()).ranges if self._view.sampling else self._view.ranges
         try:
             if ranges:

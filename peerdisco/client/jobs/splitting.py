@@ -26,9 +26,9 @@ from peerdisco_common.rest.file_names import readable
 from peerdisco_common.urls import BLOB, FILE, WEB, blob_id, file_path, is_foreign
 
 SPLIT_BYTES_MIN, SPLIT_BYTES_MAX = 16 << 20, 128 << 20
-"""Between these, the default size of a split gives each slot one."""
+"""The bounds of a split's default size, which aims at one split for each slot."""
 FILES_MAX = 10_000
-"""Only so many files of a job are looked at: with more, it has enough tasks."""
+"""The maximum number of a job's files to examine: with more, it has enough tasks."""
 FILES_AT_ONCE = 16
 TIMEOUT_S = 10.0
 PARTIAL_CONTENT = 206
@@ -97,8 +97,8 @@ class _Survey:
                 is_blob = url.startswith(BLOB)  # which never changes
                 return size, ("" if is_blob else checksum(read_at, size, validator), validator)
         except Exception as error:  # the errors of fsspec's file systems have no common base
-            is_answer = isinstance(error.__cause__ or error, FileNotFoundError | HTTPError)
-            if not is_answer and not url.startswith(FILE):
+            has_responded = isinstance(error.__cause__ or error, FileNotFoundError | HTTPError)
+            if not has_responded and not url.startswith(FILE):
                 self._unreachable.add(server)
             return 0, None
 
@@ -134,7 +134,7 @@ def _blob(cluster: Cluster, blob: str) -> _File:
 
 
 def _document(url: str) -> _File:
-    """Of size 0 unless its server has ranges and a validator: each task would fetch all of it."""
+    """A web file; of size 0 without ranges or a validator, as each task would fetch all of it."""
     from peerdisco.client.transport import web  # a job's environment may lack yarl
 
     def read_at(offset: int, size: int) -> bytes:

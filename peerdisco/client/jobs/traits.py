@@ -1,6 +1,6 @@
 """The *traits* of a job's stages: what must stay the same if tasks of two jobs are to be mixed.
 
-Whoever resumes a job vouches for what its functions have computed, but cannot see how that was
+Whoever resumes a job accepts what its functions have computed, but cannot see how that was
 partitioned or stored. Every job notes its traits in its spec, since any may fail. Next:
 `resumed_job.py`, which compares them.
 """
@@ -21,17 +21,17 @@ from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.written_output import is_tag
 
 HELPERS_MAX = 50
-"""Of a map, that are searched for `Columns`. A reduce that gets tables beside pairs fails."""
+"""How many functions of a map are searched for `Columns`. A reduce fails on tables beside pairs."""
 HASH_BYTES = 8
 OF_COLUMNS = -1
-"""In place of a stage: the type of a partition column, named `INPUT=COLUMN`. Jobs before 0.4.0 have
-none, and their clients do not look at these."""
+"""Replaces a stage's name in the traits that give a partition column's type, as `INPUT=COLUMN`.
+Jobs before 0.4.0 have none, and their clients ignore them."""
 
 
 def traits_of(
     spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
 ) -> tuple[tuple[int, str, str], ...]:
-    """As in `JobSpec.traits`. Call it with `PICKLING` held.
+    """The value of `JobSpec.traits` for a job. Call it with `PICKLING` held.
 
     `types` are those of the partition columns of each input.
     """
@@ -108,7 +108,7 @@ def _names(streams: Any) -> str:
 
 
 def _hash(value: object) -> str:
-    """Empty if it has none. The job's name stands in then, which no other job has."""
+    """The hash of a value; empty if it has none. Then the job's unique name is used instead."""
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
@@ -119,7 +119,7 @@ def _hash(value: object) -> str:
 
 
 def _with_attributes(method: MethodType) -> dict[str, object]:
-    """A method, and what it reads of its object: that is a whole job, with the mended functions."""
+    """A method and the attributes that it reads; the whole job has the corrected functions."""
     from inspect import getattr_static
 
     found: dict[str, object] = {"": method.__func__}

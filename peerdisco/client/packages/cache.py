@@ -30,15 +30,15 @@ KEPT_S = 7 * 24 * 3600.0
 IN_MEMORY_MAX = 32
 ON_DISK_MAX = 500
 WHEEL_BYTES_MAX = 10 << 30
-"""Of all wheels that were fetched or built; the oldest go first, but not the latest job's."""
+"""The limit for all cached wheels; the oldest are deleted first, but not the latest job's."""
 HASHED_BYTES_MAX = 1 << 20
 """A larger file is compared by its size and times."""
 STAMPS_REMEMBERED_MAX = 20_000
 
 _BUILT = ("build", "dist", "target")
-"""What building leaves at the top of a project."""
+"""The folders that a build leaves at the top of a project."""
 _OF_TOOLS = ("__pycache__", "node_modules", "site-packages", ".egg-info", ".git")
-"""How the names of folders end that are no part of it, at any depth."""
+"""The suffixes of the folders that tools leave in a project, at any depth."""
 
 
 class Provided(Message, frozen=True, array_like=True):
@@ -59,8 +59,8 @@ class Resolution(Message, frozen=True, array_like=True):
     Attributes:
         files: For each of its wheels, the path on this machine.
         stamps: The local files and folders on which it depends, each with its `stamp`.
-        modules: Those of its packages, as far as this machine knows them.
-        warnings: For each job that uses it.
+        modules: The modules of its packages, as far as this machine knows them.
+        warnings: Shown for each job that uses it.
     """
 
     environment: Environment
@@ -71,7 +71,7 @@ class Resolution(Message, frozen=True, array_like=True):
 
 
 _known: BoundedDict[str, tuple[Resolution, bool]] = BoundedDict(IN_MEMORY_MAX)
-"""By the path of its file; with whether that could be written."""
+"""The resolutions by the paths of their files, each with whether the file could be written."""
 _resolving = ModuleLock()
 
 

@@ -31,7 +31,7 @@ from peerdisco.program.libraries import with_requirements
 from peerdisco.program.minimum_versions import WORKERS_NEED
 
 OURS = "peerdisco"
-"""On public indexes this name is not ours. Workers get the node's own copy."""
+"""Public indexes have another project of this name. Workers get the node's own copy."""
 
 _COMMENT = re.compile(r"(^|\s)#.*")
 _OUR_EXTRAS = re.compile(r"(?<![\w.-])peerdisco\s*\[([\w\s,-]*)\]", re.IGNORECASE)
@@ -64,14 +64,14 @@ class Inputs:
     warnings: list[str] = field(default_factory=list)
 
     def without_workers(self) -> Inputs:
-        """What workers need only as constraints, for the case that the request needs it too."""
+        """These inputs with the workers' requirements only as constraints on the request's own."""
         theirs = list(_of_workers())  # each try ends with them
         tries = [(lines[: -len(theirs)], [*other, *theirs]) for lines, other in self.tries]
         return replace(self, tries=tries)
 
 
 def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
-    """Raises BadJob and ToolError."""
+    """What uv must read for a request. Raises BadJob and ToolError."""
     if request.libraries:
         return Inputs([([*one, *_of_workers()], other) for one, other in _same(request.libraries)])
     name, text, lines, files = os.path.basename(request.file), request.text, [*request.lines], []
@@ -161,7 +161,7 @@ def _has_dynamic_dependencies(table: Mapping[str, Any]) -> bool:
 
 
 def _check_python(file: str, table: Mapping[str, Any]) -> None:
-    """Functions run only on the Python that has pickled them, so that is this one."""
+    """Refuse a file that excludes this Python: functions run only on the one that pickled them."""
     try:
         from packaging.specifiers import InvalidSpecifier, SpecifierSet
     except ImportError:
@@ -179,7 +179,7 @@ def _check_python(file: str, table: Mapping[str, Any]) -> None:
 
 
 def _indexes_in(table: Mapping[str, Any]) -> Iterator[str]:
-    """Those in `[[tool.uv.index]]`, as options."""
+    """The indexes in `[[tool.uv.index]]`, as options for uv."""
     with suppress(KeyError, TypeError, AttributeError):  # uv reports what is malformed
         for index in table["tool"]["uv"]["index"]:
             if not index.get("explicit"):
@@ -222,7 +222,7 @@ def _outdated(request: Request, project: Path) -> Iterator[str]:
 
 
 def _of_lock(lock: Mapping[str, Any], folder: str) -> Iterator[str]:
-    """The lines of a requirements file that says the same."""
+    """The lines of a requirements file that is equivalent to a lock file."""
     groups = lock.get("default-groups", ())
 
     def selected(found: re.Match[str]) -> str:

@@ -28,12 +28,12 @@ class Platform(NamedTuple):
 
     @property
     def marker(self) -> str:
-        """True on this platform, and on those that differ only in their C library."""
+        """A marker that holds on this platform, and on those that differ only in the C library."""
         return f"sys_platform == '{self.system}' and platform_machine == '{self.machine}'"
 
     @property
     def options(self) -> list[str] | None:
-        """Those with which uv resolves for it; None if it cannot."""
+        """The options with which uv resolves for this platform; None if it cannot."""
         machine = {"arm64": "aarch64"}.get(self.machine, self.machine)
         fitting = [one for one in MANYLINUX if (2, one) <= self.version]
         if machine in ("x86_64", "aarch64"):
@@ -47,7 +47,7 @@ class Platform(NamedTuple):
 
     @property
     def variables(self) -> dict[str, str]:
-        """What else uv must know."""
+        """The environment variables that uv needs for this platform."""
         version = ".".join(map(str, (*self.version, 0)[:2]))
         is_known = self.system == "darwin" and self.version
         return {"MACOSX_DEPLOYMENT_TARGET": version} if is_known else {}
@@ -62,7 +62,7 @@ def parse_platform(announced: str) -> Platform | None:
 
 
 def platforms_to_serve(announced: Iterable[str]) -> list[Platform]:
-    """The oldest of each kind, since its wheels also run on newer ones. Raises BadJob."""
+    """The oldest platform of each kind, whose wheels also run on newer ones. Raises BadJob."""
     oldest: dict[tuple[object, ...], Platform] = {}
     for one in filter(None, map(parse_platform, announced)):
         if one.options is not None:  # other nodes say themselves if the lock does not fit

@@ -17,7 +17,7 @@ from peerdisco.program.modules import installed_among
 
 
 def provided_among(modules: Sequence[Provided]) -> frozenset[str]:
-    """Those that are not to be sent. A namesake with other code is sent, with a warning."""
+    """The modules not to send. One with the same name but other code is sent, with a warning."""
     installed = installed_among({one.module for one in modules})
     provided = set()
     for one in (one for one in modules if one.module not in installed):
@@ -37,7 +37,7 @@ def provided_among(modules: Sequence[Provided]) -> frozenset[str]:
 
 
 def _files_of(top: str) -> Iterator[str]:
-    """Those of the code that this program has under a name; none for a folder with data."""
+    """The source files of a module of this program; none for a folder with data."""
     try:
         spec = find_spec(top)
     except ValueError:  # a module without a spec

@@ -27,7 +27,7 @@ class Request(NamedTuple):
     Attributes:
         text: All that was asked for, also in included files; of a script only its header. It may
             have credentials.
-        wheels: As the option; a folder has its absolute path.
+        wheels: The value of the option; a folder has its absolute path.
         libraries: For `same`, those that the job imports.
         nodes_have_python: Whether some run this Python, and so have what its workers need.
     """
@@ -68,7 +68,7 @@ def variables_in(text: str) -> list[str]:
 
 
 def expanded(text: str) -> str:
-    """With the values in place of these names."""
+    """A text with the values of environment variables in place of their names."""
     return _VARIABLE.sub(lambda found: os.environ.get(found[1], found[0]), text)
 
 

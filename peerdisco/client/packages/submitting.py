@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 PACK_HEAD_BYTES = 64
 NODES_KNOWN_S = 60.0
-"""For so long the platforms of a cluster's nodes are not requested again."""
+"""How long the platforms of a cluster's nodes are cached."""
 
 
 class _Nodes(NamedTuple):
@@ -88,7 +88,7 @@ class Packages:
 
     @property
     def lock(self) -> str:
-        """That of the environment, once it is resolved."""
+        """The lock of the environment, once it is resolved."""
         return self._resolution.environment.lock if self._resolution else ""
 
     def as_libraries(self) -> AbstractContextManager[None]:
@@ -98,7 +98,7 @@ class Packages:
         return as_libraries(self.provided)
 
     def note_urls(self, urls: Iterable[str]) -> None:
-        """Workers open these by fsspec, so "same" includes the libraries for that."""
+        """Note URLs that workers open with fsspec, so that "same" includes their libraries."""
         if self.follows_imports:
             from peerdisco.program.libraries import libraries_of_schemes  # slow to import
 
@@ -117,7 +117,7 @@ class Packages:
             check_python(spec, nodes.pythons[0] if nodes.pythons else "")
 
     def prepare(self, libraries: Sequence[Library]) -> None:
-        """Resolve for a job with these libraries if it depends on them, and refuse what lacks."""
+        """Resolve an environment that follows the imports, and refuse one that lacks a library."""
         libraries = (*libraries, *self._of_urls)
         if self.follows_imports and (self._resolution is None or libraries != self._libraries):
             self._resolve(SAME, libraries)

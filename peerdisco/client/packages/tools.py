@@ -25,13 +25,13 @@ from peerdisco.host import uv
 from peerdisco_common.web import open_web
 
 RUN_TIMEOUT_S = 3600.0
-"""Of one program; building a project may take long."""
+"""Timeout of one run of uv or git; building a project may take long."""
 SILENCE_S = 60.0
-"""A download fails after so long without a byte."""
+"""Idle timeout of a download."""
 DOWNLOAD_TRIES = 3
 REASON_LINES_MAX = 25
 SECRET_CHARACTERS_MIN = 6
-"""Shorter ones are removed only from URLs, since they would match ordinary words."""
+"""Shorter secrets are removed only from URLs, since they would match ordinary words."""
 
 _LOGIN = re.compile(r"\b(https?://)([^/\s'\"]+)@([^/\s'\",]+)")
 _TRUSTED_HOST = re.compile(r"^[^#\n]*--trusted-host[\s=]+(\S+)", re.MULTILINE)
@@ -43,7 +43,7 @@ class ToolError(Exception):
 
 
 class Tools:
-    """Raises BadJob without uv.
+    """Runs uv and git, and downloads from indexes. Raises BadJob without uv.
 
     Attributes:
         settings: The files in which uv or pip may have been configured, and their constraints.
@@ -210,7 +210,7 @@ def _site(url: str) -> str:
 
 
 def _project_files() -> Iterator[Path]:
-    """Those that uv looks for, from the working directory upwards."""
+    """The project files that uv looks for, from the working directory upwards."""
     for folder in (Path.cwd(), *Path.cwd().parents):
         found = [one for one in (folder / "uv.toml", folder / "pyproject.toml") if one.is_file()]
         yield from found or ([folder / "uv.toml"] if folder == Path.cwd() else [])

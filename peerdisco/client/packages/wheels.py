@@ -53,7 +53,7 @@ class Wheels:
 
     Attributes:
         is_complete: Whether all packages travel.
-        stamps: Those of the local files on which the pins depend, taken before they were used.
+        stamps: The `stamp` of each local file that the pins depend on, taken before its use.
         projects: The local folders from which packages were built, by their names.
     """
 

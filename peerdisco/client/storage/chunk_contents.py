@@ -73,7 +73,7 @@ class Chunking:
         encoding: The encoding of the text. Default: UTF-8, or as a byte order mark says.
         rows: Whether the text is a table, whose rows may have several lines; None for what the
             names of files say.
-        dialect: Of a table, as far as it is known.
+        dialect: The CSV dialect of a table, as far as it is known.
         for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
             reports invalid UTF-8 itself.
         former: Whether to make the chunks that the first release made, to recognise them.
@@ -326,13 +326,13 @@ class TextWarnings:
             )
 
     def sampled(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
-        """The same blocks; the start of the first is kept for `check_split`."""
+        """Pass blocks through, and keep the start of the first for `check_split`."""
         for block in blocks:
             self._samples.setdefault(name, block[:BEGINNING_BYTES])
             yield block
 
     def without_zeros(self, blocks: Iterator[bytes], name: str) -> Iterator[bytes]:
-        """The same blocks; where the first has zero bytes, the text may be in UTF-16."""
+        """Pass blocks through; warns if the first has zero bytes, as UTF-16 does."""
         for number, block in enumerate(blocks):
             if not number and b"\0" in block:
                 self.add(
@@ -345,7 +345,7 @@ class TextWarnings:
     def checked(
         self, blocks: Iterator[bytes], name: str, start: int = 0, path: Path | None = None
     ) -> Iterator[bytes]:
-        """The same blocks of an input; warns about the first line that is not valid UTF-8.
+        """Pass blocks through; warns about the first line that is not valid UTF-8.
 
         Lines are counted from where the blocks start, and before that in the file.
         """

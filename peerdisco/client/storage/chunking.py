@@ -48,7 +48,7 @@ STOP_CHECK_S = 0.5
 _END = object()
 
 Put = Callable[[Callable[[], BinaryIO]], BlobView]
-"""Stores what can be opened, perhaps several times."""
+"""Stores a blob, given a function that opens its content for each attempt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +200,7 @@ class _ChunkMaker:
             yield partial(self._piece, source, piece)
 
     def guard(self, part: Callable[[], _Puts]) -> _Puts:
-        """Do a part; when it fails, everything stops."""
+        """Run one part of the work; if it fails, all parts stop."""
         try:
             return part()
         except BaseException as error:

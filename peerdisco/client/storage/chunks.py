@@ -30,7 +30,7 @@ LINE_BYTES_MAX = 64 << 20
 
 
 class Stopped(Exception):
-    """Another part failed, so this one is not needed."""
+    """An upload was abandoned because another one has failed."""
 
 
 @dataclass(frozen=True, slots=True)

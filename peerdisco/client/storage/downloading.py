@@ -29,7 +29,7 @@ from peerdisco_common.urls import BLOB, JOB, RAW
 NAME_BYTES_MAX = 255
 SUFFIX_BYTES_MAX = 24
 DEPTH_MAX = 12
-"""Of folders; a path of that many long names is still shorter than systems allow."""
+"""The maximum nesting of folders; even with long names, the path stays within system limits."""
 RENAMES_SHOWN = 10
 _UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\\\u202a-\u202e\u2066-\u2069]")
 
@@ -42,7 +42,7 @@ def download(
     overwrite: bool,
     progress: Callable[[int, int], None] | None,
 ) -> list[Path]:
-    """See `DDFS.download`."""
+    """Write the files of a tag into a folder; `DDFS.download` explains the arguments."""
     for entry in entries:
         if not entry[0].startswith((BLOB, JOB, RAW)):
             raise BadInput(
@@ -127,7 +127,7 @@ def _fitted(name: str, mark: str = "") -> str:
 
 
 def _key(parts: Sequence[str]) -> str:
-    """Equal for paths that are the same file."""
+    """A key that is equal for paths to the same file."""
     path = "/".join(parts)
     return path.casefold() if sys.platform == "darwin" else path
 

@@ -49,7 +49,7 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
 
 
 def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[str, str]]:
-    """A job's reader, told which partition columns are text although some of their values are not.
+    """A job's reader, set to read as text the partition columns with mixed values.
 
     Each task sees the name of one file only. Any other reader is returned as it is. With it come
     the types of the partition columns that it reads; "" stands for those that only the nodes will
@@ -104,7 +104,7 @@ def local_table(folder: Path) -> list[str]:
 
 
 def table_files(folder: str, names: Iterable[str]) -> list[str]:
-    """Of the files below a folder, relative to it, those of its table; none if it is no table.
+    """Select a table's files from the relative paths below its folder; none if it is no table.
 
     Raises BadInput for a table that would be read wrongly.
     """

@@ -59,7 +59,7 @@ class Part:
         return is_text and self.read(self.size - 1, self.size) != b"\n"
 
     def beginning(self) -> IO[bytes]:
-        """Enough of it for the header of a table."""
+        """The first bytes, enough for the header of a table."""
         return io.BytesIO(self.read(0, min(self.size, HEADER_BYTES_MAX)))
 
     def read(self, start: int, stop: int) -> bytes:

@@ -117,7 +117,7 @@ def sources_of(files: Iterable[File | NamedFile]) -> list[UploadSource]:
 def rejoined(
     sources: Iterable[UploadSource], is_wanted: Callable[[UploadSource], bool]
 ) -> list[UploadSource]:
-    """The same inputs, with consecutive chunks of the lines of a wanted file as one."""
+    """Join consecutive chunks of lines into one input, for the files that `is_wanted` selects."""
     files: list[list[UploadSource]] = []
     for source in sources:
         if files and _continues(files[-1][-1], source) and is_wanted(source):

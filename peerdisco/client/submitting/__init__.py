@@ -1,1 +1,1 @@
-"""Holds only `stages.py`, which cannot move to `../jobs/` because job packs name it."""
+"""The arguments of pipelines and named inputs. `stages.py` stays here: job packs name it."""

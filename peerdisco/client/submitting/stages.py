@@ -166,7 +166,7 @@ def _resources(name: str, stage: Stage) -> dict[str, Any]:
 
 
 def checked_resources(asked: Mapping[str, Any], whose: str = "") -> dict[str, Any]:
-    """These options as fields of `Resources`. Raises BadOption."""
+    """The checked options for resources, as fields of `Resources`. Raises BadOption."""
     return {
         OPTIONS[key].field or key: RESOURCES[key](key + whose, value)
         for key, value in asked.items()

@@ -3,6 +3,7 @@
 A machine that loses power or its network sends neither data nor an error. So while a call waits, a
 second connection checks the health of the same node, and the call is abandoned if that gets no
 response either. Any transferred byte counts as a response, and fast calls cost nothing extra.
+This module has the waiting socket; the `HealthCheck` is in `connection.py`.
 """
 
 from __future__ import annotations

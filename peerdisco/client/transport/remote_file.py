@@ -29,7 +29,7 @@ RESUMES_WITHOUT_PROGRESS_MAX = 8
 RECOMPUTE_TIMEOUT_S = 3600.0
 """How long a reader waits for a job to recompute a lost output."""
 CHECK_TIMEOUT_S = 600.0
-"""For a node to find an output, and to read all of it for its checksum."""
+"""How long a node may take to find an output, and to read all of it for its checksum."""
 PAUSE_S = 0.25
 
 
@@ -37,7 +37,7 @@ class RemoteFile(io.BufferedReader):
     """Reads one blob, or a part of it, from beginning to end.
 
     Args:
-        path: Of the blob in the REST API.
+        path: The blob's path in the REST API.
         stop: End of the part, exclusive, at most the size of the blob; None for its end.
         relocate: Looks up the path again after a failure, for bytes that may have moved.
 

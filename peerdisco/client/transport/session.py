@@ -75,7 +75,7 @@ TEXT_BYTES_MAX = 1000
 
 
 class _OtherCluster(ConnectionError):
-    """Another cluster responds at this address now."""
+    """A node of a different cluster responds at this address now."""
 
 
 class _StaleConnection(TimeoutError):
@@ -439,7 +439,7 @@ class Session:
 
 
 def _close_all(connections: list[Connection]) -> None:
-    """Also called when a session is garbage collected, and when the program ends."""
+    """Close connections; runs also when a session is garbage collected, and at exit."""
     while connections:
         connections.pop().close()
 

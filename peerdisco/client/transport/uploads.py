@@ -33,7 +33,7 @@ QUERY_WAIT_S_MAX = 120.0
 """Maximum time to retry a node that does not respond; it keeps an upload for longer."""
 
 _BROKEN = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
-"""The node timed out; when resuming also: it dropped the upload, or expects another offset."""
+"""The statuses of an interrupted upload: timed out, dropped, or at another offset."""
 
 Attempt = Callable[[NodeRequest], tuple[Connection, HTTPResponse]]
 

@@ -24,7 +24,7 @@ SORTED_AT_A_TIME = 10**6
 READ_BYTES = 1 << 20
 SEPARATOR, END = b"\xff", b"\0"
 ESCAPED = {b"\x01": b"\x01a", END: b"\x01b", SEPARATOR: b"\x01c"}
-"""The first one must be replaced first: the others contain it."""
+"""The bytes to escape. The first must be replaced first, since the others' escapes contain it."""
 PLAIN = {escaped: plain for plain, escaped in ESCAPED.items()}
 
 

@@ -45,7 +45,7 @@ class Input:
     """The entries of one input. If a replica fails, reading continues with the next.
 
     Args:
-        input: Its URL, or those of its replicas.
+        input: A URL, or the URLs of the input's replicas.
         task: Ignored.
         open: Returns the entries at a URL; see `opener` of the classic worker.
     """

@@ -111,7 +111,7 @@ class StreamCombiner:
         streams: The chain.
         params: Handed to streams that take four arguments.
         fd: The file, if it is open already.
-        size: Its size.
+        size: The size of the file.
 
     Attributes:
         fds: The file, and what the chain has made of it.
