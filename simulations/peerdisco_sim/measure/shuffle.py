@@ -106,7 +106,7 @@ class ShuffleModel:
         return by_node
 
     async def _ask(self, assignment: Assignment, bundle: Bundle) -> None:
-        find = self._nodes[bundle.node][1].runner.outputs.find_bundle
+        find = self._nodes[bundle.node][1].coordination.outputs.bundle
         if await find(assignment.job, assignment.stage, bundle.id) is None:
             self._unknown[bundle.id] = None
         del self._asking[bundle.id]
