@@ -52,7 +52,7 @@ MAGIC = b"\x89PDJOB\n\x01"
 """Not text in any encoding. Its last byte is the lowest wire version that can run the pack."""
 
 BLOCK_ITEMS_MAX = 1 << 32
-"""So the numbers of a job's items fit into 64 bits, and into JSON."""
+"""The most items in a block, so that the numbers of a job's items fit into 64 bits and JSON."""
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
@@ -63,7 +63,7 @@ NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 
 FUNCTION_CHARACTERS_MAX = 60
 OWNER_CHARACTERS_MAX = 255
-"""The same limit as for the owner of a tag."""
+"""A job's owner also owns tags, so it has their limit."""
 
 ITEMS_MAX = 20 * INPUTS_MAX
 """Maximum number of reads in decoding a header; a text needs up to three, and a list one."""
@@ -180,9 +180,9 @@ def build(
     """Pack a job.
 
     `functions` maps the names of the options that go to workers, `params` among them, to their
-    values. The user's own modules are pickled by value. `warn` is told what will differ in
-    the tasks. The spec gets the `libraries` of the functions, and of `imports` that are pickled
-    elsewhere. Raises Unpicklable, and BadPack as `check_new` does.
+    values. The user's own modules are pickled by value. `warn` gets what will differ in the tasks.
+    The spec gets the `libraries` of the functions, and of `imports` that are pickled elsewhere.
+    Raises Unpicklable, and BadPack as `check_new` does.
     """
     import cloudpickle
 

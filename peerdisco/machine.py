@@ -187,10 +187,10 @@ class Exporter(Protocol):
     """A process that makes one preview or download; see `export_messages.py`."""
 
     async def send(self, frame: bytes) -> None:
-        """Hand a frame to it, unless it has ended."""
+        """Hand a frame to the exporter, unless it has ended."""
 
     async def receive(self) -> bytes | None:
-        """Its next frame, or None once it has ended."""
+        """The exporter's next frame, or None once it has ended."""
 
 
 StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
@@ -214,9 +214,9 @@ class Installation(Protocol):
         """The versions by module, without the missing ones; empty for one without metadata."""
 
     async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        """Those of their distributions, of all that these require, and of `python`, by name.
+        """The versions of these libraries, of all that they require, and of `python`.
 
-        In an environment, `Prepared` has these.
+        They are keyed by distribution. For an environment see `Prepared`.
         """
 
 
@@ -247,7 +247,7 @@ class Prepared:
     Attributes:
         processes: Starts workers in it.
         python: The full version of its interpreter, such as `3.13.1`.
-        versions: Of its distributions, by their normalised names (PEP 503).
+        versions: The versions of its distributions, by their normalised names (PEP 503).
     """
 
     processes: Processes
@@ -280,7 +280,7 @@ class Environments(Protocol):
         """
 
     def states(self) -> Sequence[EnvironmentState]:
-        """Of those that are warm or being prepared; others may be on the disk."""
+        """The states of the environments that are warm or being prepared."""
 
 
 class NoEnvironments:
@@ -306,7 +306,7 @@ class DeployRun(Protocol):
     """One run of `peerdisco deploy --json`."""
 
     def poll(self) -> tuple[int | None, bytes]:
-        """Its exit status, None while it runs; and all that it has printed."""
+        """The run's exit status, None while it runs; and all that it has printed."""
 
     def close(self) -> None:
         """End it if it still runs, and forget what it has printed."""
@@ -361,7 +361,7 @@ class MachineUsage:
         node_memory_bytes: Its resident memory.
         tasks_cpu_s: CPU time of all processes that it has started, also of ended ones.
         tasks_memory_bytes: The sum of their resident memory; shared pages count for each.
-        cpus: Of the whole machine, like `memory_bytes` and `memory_available_bytes`.
+        cpus, memory_bytes, memory_available_bytes: Figures of the whole machine.
         loop_lag_s: The longest delay of a timer in the last minute.
     """
 
@@ -437,7 +437,7 @@ class Setting:
     """An option or a setting of a node, as `peerdisco config` lists it.
 
     Attributes:
-        name: Of the option, without dashes; or `set.` and the name of a `--set` setting.
+        name: The option without dashes; or `set.` and the name of a `--set` setting.
         value: As it was given; None where the node decides.
         origin: The file, the variable, `command line` or `default`.
         default: None where the node decides.

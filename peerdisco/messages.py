@@ -37,7 +37,7 @@ GPU = 1000
 
 
 class Resources(Message, frozen=True, array_like=True):
-    """What a task asks for; see `resources.py`.
+    """What a task asks for; see `spec/resources.py`.
 
     Attributes:
         cpus: Its slots, and the threads of its numeric libraries. With 0 it has one slot, and the
@@ -114,9 +114,9 @@ class RunOptions(Message, frozen=True, array_like=True):
         max_failed_inputs: The share of the inputs whose tasks may fail permanently.
         max_cores: How many of its tasks may run at the same time; 0 for no limit.
         priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
-        cpus: As in `Resources`, and so are `gpus` and `labels`; a stage may have its own.
+        cpus, gpus, labels: What each task asks for (`Resources`), unless its stage has its own.
         backups: Whether slow attempts get speculative copies; None leaves it to each stage.
-        is_nested: Whether a task has submitted the job; see `resources_of`, also for the next.
+        is_nested: Whether a task has submitted the job; see `resources_of`.
         has_default_memory: Whether `memory_bytes` is the cluster's default.
     """
 
@@ -135,28 +135,28 @@ class RunOptions(Message, frozen=True, array_like=True):
 
 
 KEYS_APART = "rows that a join should match may never meet"
-"""Begins a task's warning that clients always show; see `worker/inputs/key_kinds.py`."""
+"""Begins the warning of `worker/inputs/key_kinds.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
-"""So do these; see `execution/restore_or_run.py`."""
+"""Begin the warnings of a miss and of a failure to cache."""
 FILES_LEFT = "items have left files in their working directory"
-"""Begins another; see `worker/items/files.py`."""
+"""Begins the warning of `worker/items/files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
-"""Likewise; see `dataflow/columns/parquet.py`."""
+"""Begins the warning of `dataflow/columns/parquet.py`."""
 FIRST_ITEMS = 100
 FIRST_FAILED = f"the first {FIRST_ITEMS} items have all failed in the same way"
-"""Likewise; see `coordination/state/announcements.py`."""
+"""Begins the warning of `coordination/state/announcements.py`."""
 ALWAYS_SHOWN = tuple(
     f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
 )
-"""How the events begin of which clients show every one."""
+"""The beginnings of the warnings that clients always show."""
 SLOT_KEPT = (
     "WARNING: a task keeps its slot while it waits for a job or map, which never runs if such "
     "tasks have all slots. Use the builtin map or runner='inline' there, or give the outer job "
     "max_cores"
 )
-"""What such a task prints, since its warnings would arrive only at its end. Clients show it, if it
-is short enough not to be cut."""
+"""What a task that waits for a job prints, since its warnings would arrive only at its end. Clients
+show it, if it is short enough not to be cut."""
 
 
 class Split(Message, frozen=True, array_like=True):
@@ -164,7 +164,7 @@ class Split(Message, frozen=True, array_like=True):
 
     Attributes:
         count: How many parts the file has.
-        checksum: Of the version that all tasks must read; empty for a blob.
+        checksum: Identifies the version that all tasks must read; empty for a blob.
         validator: What its server calls that version, such as an ETag; may be empty.
         number: Which part this is, from 0.
     """
@@ -179,7 +179,7 @@ class Block(Message, frozen=True, array_like=True):
     """Consecutive items of a job, pickled together.
 
     Attributes:
-        url: Of their blob; empty if they are in `data`.
+        url: The URL of their blob; empty if they are in `data`.
         values: URLs of the other blobs that they need, such as large values.
         taken: How many of them take over the value of an earlier map, and so are quick.
     """
@@ -231,7 +231,7 @@ class Reuse(Message, frozen=True, array_like=True):
         recipes: One for each stage that is cached, from the first on.
         cache_s: How long cached outputs stay after their last use.
         resumes: The job whose finished tasks it takes over.
-        resumed_stages: Of how many stages, from the first on.
+        resumed_stages: How many stages it takes tasks from, from the first on.
         labels: With `auto_partitions`, a number of labels that does not depend on the inputs.
         ranges: With `by_ranges`, those of the resumed job; None to sample the keys.
         earlier: The jobs that the resumed one has resumed in turn, newest first.
@@ -247,10 +247,10 @@ class Reuse(Message, frozen=True, array_like=True):
 
 
 EARLIER_MAX = 32
-"""Parts that still older jobs have left in a folder may be removed, and are then written again."""
+"""The most jobs in `Reuse.earlier`. Parts of older ones may be removed, and are written again."""
 
 LIBRARIES_MAX = 200
-"""Of one job; those that it needs least are left out."""
+"""The most libraries of one job; those that it needs least are left out."""
 
 
 class Need(enum.IntEnum):
@@ -269,8 +269,8 @@ class Library(Message, frozen=True, array_like=True):
 
     Attributes:
         module: Its top-level package; within a namespace package, the first real one.
-        name: Of its distribution, normalised (PEP 503). Empty, like `version`, if the client has no
-            such module, or no metadata of it. Several modules may have the same.
+        name: Its distribution's normalised name (PEP 503). Empty, like `version`, if the client has
+            no such module, or no metadata of it. Several modules may have the same.
     """
 
     module: str
@@ -284,7 +284,7 @@ class Wheel(Message, frozen=True, array_like=True):
 
     Attributes:
         name: Its file name, which says for which platforms it is.
-        url: Of its blob.
+        url: The URL of its blob.
     """
 
     name: str
@@ -321,10 +321,10 @@ class Cut(Message, frozen=True, array_like=True):
     """How the client has cut the files of an input into tasks; None where it had none to cut.
 
     Attributes:
-        name: As in `JobSpec.input_names`.
-        chunk_bytes: Of its local files; 0 if they are whole.
+        name: The input's name in `Job.run(inputs=...)`.
+        chunk_bytes: The size of the chunks of its local files; 0 if they are whole.
         is_growing: Whether the first chunks of each file are smaller.
-        split_bytes: Of Parquet files; 0 if they are whole.
+        split_bytes: The size of the splits of Parquet files; 0 if they are whole.
     """
 
     name: str = ""
@@ -427,7 +427,7 @@ class Input(Message, frozen=True, array_like=True, gc=False):
         records: Number of records, 0 when unknown.
         origin: Its display name, for messages; empty when its URLs are enough.
         digest: As its producer reported it; empty when it has no index.
-        name: Of the job's named input that it is a part of.
+        name: The name of the job's input that it is a part of.
         split: The part to read; None for all.
         items: In a job over items, instead of URLs: the first one's number, and their count.
     """
@@ -445,7 +445,7 @@ class Input(Message, frozen=True, array_like=True, gc=False):
 
     @property
     def described(self) -> str:
-        """Its display name, also if a task made it; empty when its URLs are enough."""
+        """The input's display name, also if a task made it; empty when its URLs are enough."""
         if self.items:
             first, count = self.items
             return f"items {first} to {first + count - 1}" if count > 1 else f"item {first}"
@@ -463,7 +463,7 @@ class Member(Message, frozen=True, array_like=True, gc=False):
 
     Attributes:
         place: Its position in the order in which the stage's outputs are read.
-        directory: Of its outputs, relative to the node's data directory.
+        directory: The directory of its outputs, relative to the node's data directory.
     """
 
     place: int
@@ -593,8 +593,8 @@ class MoreInputs(Message, frozen=True, array_like=True):
     """Inputs of an attempt that began before all of them were there.
 
     Attributes:
-        inputs: Those that it did not have yet.
-        missing: As in the Assignment, from now on.
+        inputs: The inputs that it did not have yet.
+        missing: The tasks of the stage before whose outputs it still lacks.
         must_yield: The attempt must end, since tasks that it waits for need its slot.
     """
 
@@ -610,8 +610,8 @@ class Output(Message, frozen=True, array_like=True, gc=False):
         label: Partition number.
         url: `segment://node/path` of an intermediate, `blob:b3-...` of a result.
         by_url: Whether a worker in another language named it by a URL, not as a local file.
-        count: If not 0, this stands for so many outputs, all of its task. It has their totals, and
-            the label and URL of the first; the others are in the task's index.
+        count: If not 0, this stands for that many outputs, all of its task. It has their totals,
+            and the label and URL of the first; the others are in the task's index.
     """
 
     label: int
@@ -667,9 +667,9 @@ class SideResults(Message, frozen=True, array_like=True):
     """What a task keeps beside its records: bytes under keys, in one record stream.
 
     Attributes:
-        url: As of an Output of the last stage.
+        url: The URL of the stream's blob.
         keys: In the order of the stream.
-        stage: That of the task; set only in a job's status.
+        stage: The task's stage; set only in a job's status.
     """
 
     url: str
@@ -687,14 +687,14 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         warnings: Warnings about the input or the node; equal ones are reported once.
         bytes_in: Size of what it read, as stored.
         logged_results: The bytes of the outputs, if the coordinator is to make the blobs.
-        digest: Of the index of the outputs, if the Assignment asks for one.
-        column_orders: Of the tables among the job's results; see `column_orders.py`.
+        digest: The digest of the outputs' index, if the Assignment asks for one.
+        column_orders: The orders of the columns of the results' tables; see `column_orders.py`.
         heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
         work_s: How long the items of a batch took, without loading. `records_in` of them are done,
             and `records_out` of these have returned a value.
         stamp: What else the outputs depend on, as only its node can tell; see `Stored`.
         made_by: If the outputs were restored, the job that has made them.
-        failed_items: As `failed` of a `DoneBatch`.
+        failed_items: A byte for each item, 1 if it has failed, compressed by zlib; empty if none.
         item_errors: Why they have failed.
     """
 
@@ -741,7 +741,7 @@ class CachePlace(Message, frozen=True, array_like=True):
     """The tag in which a task's outputs are cached, and their key there.
 
     Attributes:
-        libraries: Those of its job; an entry counts only where they have the same versions.
+        libraries: The job's libraries; an entry counts only where they have the same versions.
     """
 
     tag: str
@@ -766,7 +766,7 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
 
     Attributes:
         producers: Task numbers of the previous stage.
-        unreached: Those of them whose node did not respond: others may still read what it holds.
+        The producers whose node did not respond: others may still read what it holds.
         bundles: Bundles whose node did not respond. The coordinator knows their tasks.
     """
 

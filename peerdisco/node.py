@@ -1,8 +1,8 @@
 """The composition root: reads from top to bottom as the list of a node's components.
 
-`run_node` is the whole daemon except for its process: the same coroutine runs under `daemon.py` on
-a real machine and in the simulator on a simulated one. Only this module knows all components; it
-passes each one what it needs from the others.
+`run_node` is the whole daemon except for its process: the same coroutine runs under
+`daemon/daemon.py` on a real machine and in the simulator on a simulated one. Only this module knows
+all components; it passes each one what it needs from the others.
 """
 
 from __future__ import annotations
@@ -348,7 +348,7 @@ class Node:
             wall_time=self._machine.wall_time,
             rng=self._machine.rng("coordination"),
             read_spec=lambda pack: read_spec(pack, self._pythons),
-            room_bytes=self.storage.health.usable_bytes,
+            usable_bytes=self.storage.health.usable_bytes,
             is_ephemeral=self.config.is_ephemeral,
         )
 
@@ -592,7 +592,7 @@ class Node:
         return self.membership.address_of(node)
 
     def _others(self) -> list[Member]:
-        """The other living nodes that last."""
+        """The other living nodes that are not ephemeral."""
         me = self.identity.node_id
         return [
             member
@@ -601,7 +601,7 @@ class Node:
         ]
 
     def _seed_addresses(self) -> tuple[Address, ...]:
-        """Those of the living nodes that last, this one first."""
+        """The addresses of the living nodes that are not ephemeral, this one first."""
         others = [member.address for member in self._others()]
         return tuple(others) if others and self.config.is_ephemeral else (self._address, *others)
 

@@ -3,7 +3,8 @@
 Its finished tasks become entries, in a tag for each stage (`peerdisco/reuse/`). Results are blobs,
 which these tags keep. Other outputs stay on their nodes, as segments of the job that has made them.
 That job's record lists the tags, and nodes keep its segments while one of them exists and has not
-expired (`leftovers.py`). Likewise a purge leaves its parts in a folder (`output_folders.py`).
+expired (`leftovers.py`). For the same reason a purge may leave its parts in a folder
+(`output_folders.py`).
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from peerdisco.coordination.state.view import done_batches, without_items
 
 
 class ItemJobs:
-    """Methods raise what those of `Jobs` raise, and JobRefused for a job without items."""
+    """Adds items and reads results. Raises as `Jobs` does, and JobRefused for other jobs."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig, jobs: Jobs) -> None:
         self._config = config
@@ -23,7 +23,7 @@ class ItemJobs:
         self._leader_client = LeaderClient(ports, config)
 
     async def add(self, request: AddItems) -> bool:
-        """Whether the job has these items now. If not, it will never take them."""
+        """Add items; return whether the job has them now. If not, it will never take them."""
         try:
             route = self._jobs.route(request.job)
             found = await self._leader_client.call(calls.ADD_ITEMS, request, route)

@@ -276,7 +276,6 @@ class Jobs:
     # Watching.
 
     async def status(self, name: str) -> JobStatus:
-        """The current status of a job."""
         return await self.wait(name, since=-1, timeout_s=0.0)
 
     async def wait(self, name: str, *, since: int, timeout_s: float) -> JobStatus:
@@ -414,7 +413,7 @@ class Jobs:
         self._groups.changes.add(name, asyncio.get_running_loop().time(), is_purged=True)
 
     async def _left_to_purge(self, name: str) -> ArchivedJob | None:
-        """None if an earlier purge got further."""
+        """The archived job that is to be purged; None if an earlier purge has deleted it."""
         try:
             return await self._archive.read(name)
         except LookupError:

@@ -73,7 +73,7 @@ class LeaderClient:
 
         Raises:
             JobOver: The job has ended and is archived.
-            NoSuchJob: It has no job record, or was purged.
+            NoSuchJob: The job has no record, or was purged.
             JobLost: Most of its voters are lost.
             JobRefused: The coordinator refused the request.
             JobUnreachable: No response in time; the call may have taken effect.

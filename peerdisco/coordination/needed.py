@@ -57,7 +57,7 @@ class Needed:
         self._reads: dict[str, _Reads] = {}
 
     async def by_tags(self, names: Sequence[str]) -> dict[str, str]:
-        """Those of the jobs that a tag links to. This reads all tags of users."""
+        """The jobs among these that a tag links to. This reads all tags of users."""
         wanted, tags = frozenset(names), self._ports.tags
         needed: dict[str, str] = {}
 
@@ -78,7 +78,7 @@ class Needed:
         return needed
 
     async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """Those of the jobs that another one reads or resumes, unless that is purged with them."""
+        """The given jobs that another one reads or resumes, unless that is purged with them."""
         live, whole = await self._jobs.listing.live()
         if not whole:
             raise JobUnreachable("cannot list all active jobs, since not all nodes respond")

@@ -36,7 +36,7 @@ from peerdisco_common.urls import FILE
 logger = logging.getLogger(__name__)
 
 NODES_MAX = 3
-"""So many are asked, one after the other: one may lack a library, or be of an earlier release."""
+"""How many nodes are asked in turn: one may lack a library, or be of an earlier release."""
 WAIT_S = 10.0
 """How long a purge waits for the removal, which then goes on without it."""
 CALL_S = 2 * WAIT_S

@@ -30,7 +30,7 @@ class Ports:
         me: The id of this node.
         wall_time: Seconds since the epoch, for display.
         read_spec: Reads the plain header of a job pack; raises ValueError for anything else.
-        room_bytes: How much more this node can store until its disk is low; -1 if unknown.
+        usable_bytes: How much more this node can store until its disk is low; -1 if unknown.
         is_ephemeral: Whether this node only runs tasks.
     """
 
@@ -48,5 +48,5 @@ class Ports:
     wall_time: Callable[[], float]
     rng: random.Random
     read_spec: Callable[[bytes], Awaitable[JobSpec]]
-    room_bytes: Callable[[], int]
+    usable_bytes: Callable[[], int]
     is_ephemeral: bool = False

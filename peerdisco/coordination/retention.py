@@ -39,10 +39,10 @@ PAUSE_SHARE = 50
 PAUSE_S_MAX = 1800.0
 """After a long sweep the pause is PAUSE_SHARE times its duration, up to this."""
 GAP_S = 3600.0
-"""More unexplained time since the last sweep may be a jump of all clocks, or of the only one."""
+"""A longer gap since the last sweep may be a jump of all clocks, or of the only one."""
 DOUBT_SHARE = 10
 DOUBT_S_MAX = 86_400.0
-"""Sweeps then wait for that time divided by DOUBT_SHARE, up to this, for the clock to be set."""
+"""After a gap, sweeps wait 1/DOUBT_SHARE of it, up to this, so that a clock can be set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class _Tally:
 
 
 class _Postponed(Exception):
-    """It is not safe to purge now; the message says why."""
+    """Purging is not safe now; the message says why."""
 
 
 class Retention:
@@ -137,7 +137,7 @@ class Retention:
         return state
 
     async def needed(self, names: Sequence[str]) -> dict[str, str]:
-        """Those of the jobs that others need, with the reason. Also raises JobUnreachable."""
+        """The jobs among these that others need, with the reason. Also raises JobUnreachable."""
         needed = Needed(self._ports, self._jobs)
         linked = await needed.by_tags(names)
         return linked | await needed.by_jobs([name for name in names if name not in linked])

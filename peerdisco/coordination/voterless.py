@@ -58,11 +58,11 @@ class VoterlessJobs:
                     await changed.wait()
 
     def groups(self) -> list[str]:
-        """The names of their Raft groups."""
+        """The names of the Raft groups of the jobs without voters."""
         return sorted(PREFIX + job for job in self._found())
 
     def summaries(self) -> JobSummaries:
-        """What their records say about them."""
+        """What the records say about the jobs without voters."""
         jobs = (
             JobSummary(job, record.owner, JobPhase.ACTIVE, record.submitted, is_voterless=True)
             for job, record in self._found().items()

@@ -22,11 +22,11 @@ from peerdisco_dht import Blobs
 
 AT_ONCE_MAX = 2
 DISCARD_S_MAX = 900.0
-"""With the wait for its turn, and for an environment that has to be built again."""
+"""The timeout of a removal, including its wait for a turn and for an environment to be rebuilt."""
 
 
 class Discarder:
-    """Runs such workers on this node."""
+    """Runs the workers that clear output folders on this node."""
 
     def __init__(
         self, disk: Disk, processes: Processes, blobs: Blobs, config: ExecutionConfig

@@ -3,7 +3,8 @@
 Such an input is a *stream*. It is fetched into the spool in windows: the one that the worker reads
 and the next, while the one before is still kept. So a slow task slows its download, holds no
 connection meanwhile, and takes a bounded part of the disk whatever the size of its inputs. A worker
-that keeps jumping back gets a whole copy instead. Its side is `worker/inputs/input_streams.py`.
+that keeps jumping back gets a whole copy instead. The worker's side is
+`worker/inputs/input_streams.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ WINDOWS_HELD = 3
 FETCHES_OF_WINDOW_MAX = 2
 """A worker may read its input twice. One that does more gets a whole copy."""
 FILE_WINDOW_BYTES_MAX = 32 << 20
-"""Of a job's own input, whose reader may not want all of it."""
+"""The largest window of a job's own input, whose reader may not want all of it."""
 INLINE_BYTES_MAX = 1 << 20
 """Streams of one attempt that are small enough together go to its worker without a file."""
 
@@ -107,7 +108,7 @@ class Downloads:
         self.expect(1)
 
     def expect(self, streams: int) -> None:
-        """Share the buffer among so many streams."""
+        """Share the buffer among this many streams."""
         buffer = self._config.fetch_buffer_bytes
         share = buffer // (WINDOWS_HELD * max(1, streams))
         self.window_bytes = max(share, min(PIECE_BYTES, buffer))
@@ -180,7 +181,7 @@ class Downloads:
         return Extent(file.path, 0, file.size)
 
     async def _exact(self, download: _Download, offset: int, size: int) -> Extent:
-        """Just these bytes, in place of those that were wanted like this before."""
+        """Fetch exactly these bytes, replacing those of the last such request."""
         if download.exact is not None:
             await self.spool.remove(download.exact.path, download.exact.arrived)
         window = download.exact = _Window()

@@ -28,9 +28,9 @@ from peerdisco_webui.http.wire import WINDOW_BITS, decompressed
 
 WHOLE, PARTIAL = 200, 206
 ABOUT_RANGES = (PARTIAL, 400, 416, 501)
-"""A range, or the refusal of one: the whole document may still be there."""
+"""The statuses that send or refuse a range; the whole document may be there despite a refusal."""
 SMALL_BYTES = 256 << 10
-"""The first request asks for so much: it brings a small document, and the size of a large one."""
+"""The size of the first request: it brings a small document whole, and the size of a large one."""
 GZIP = {"Accept-Encoding": "gzip"}
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 
@@ -251,7 +251,7 @@ def _refusal(response: aiohttp.ClientResponse) -> BadResponse:
 
 
 def _retry_after(headers: Mapping[str, str]) -> float | None:
-    """In seconds. A date is compared with the server's own, whose clock may differ from ours."""
+    """The seconds of `Retry-After`. A date is compared with the server's clock, not with ours."""
     value = headers.get("Retry-After", "").strip()
     if value.isdecimal():
         return float(value)

@@ -21,7 +21,7 @@ class _Copy:
     """A blob of which this node has no replica. The lock lets one attempt fetch it for all.
 
     Attributes:
-        path: Of its file, or of what a cancelled fetch has left.
+        path: The path of its file, or of what a cancelled fetch has left.
         size: 0 until it is complete.
     """
 
@@ -32,7 +32,7 @@ class _Copy:
 
 
 class JobBlobs:
-    """Keeps copies until their job is over, or until they are the least recently used too many."""
+    """Keeps copies until their job is over, or they are evicted as the least recently used."""
 
     def __init__(self, disk: Disk, blobs: Blobs, config: ExecutionConfig) -> None:
         self._disk = disk

@@ -1,8 +1,8 @@
-"""Which idle lasting processes have to make way for a task.
+"""Which idle persistent processes have to end before a task can start.
 
-A lasting process (`worker/lasting.py`) holds its memory and its GPUs also between two tasks, while
-the node reserves these only for running ones. It holds no slot, so jobs that take turns keep their
-processes as long as all fit. Part of `pool.py`.
+A persistent process (`worker/lasting.py`) holds its memory and its GPUs also between two tasks,
+while the node reserves these only for running ones. It holds no slot, so jobs that take turns keep
+their processes as long as all fit. Part of `pool.py`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from peerdisco.spec.resources import Variables
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """What the process of a task holds. A lasting one takes only tasks with an equal hold."""
+    """What the process of a task holds. A persistent one takes only tasks with an equal hold."""
 
     job: str
     stage: int
@@ -36,7 +36,7 @@ class Hold:
         return bool(self.devices or self.resources.memory_bytes)
 
     def share_of(self, device: int) -> int:
-        """Its thousandths of a GPU."""
+        """How many thousandths of a GPU the process holds."""
         return min(self.resources.gpus, GPU) if device in self.devices else 0
 
 

@@ -4,7 +4,7 @@ An attempt takes an idle process of its job or starts one. A process is killed i
 task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a stage has lost or
 retired one, the next is started in advance: most small jobs need only one.
 
-A *lasting* process takes any number of tasks of one stage, of any length, and none is started in
+A *persistent* process takes any number of tasks of one stage, of any length, and none is started in
 advance. It ends with its stage, or when its place is needed (`lasting.py`). Next: `runner.py`.
 """
 
@@ -87,7 +87,7 @@ class WorkerPool:
         self._paths: dict[str, dict[int, str]] = {}
         """The file of a job's pack, for each of its stages that has used up a process here."""
         self._holds: list[Hold] = []
-        """Those of the tasks that have a process, or are starting one."""
+        """What the tasks hold that have a process, or are starting one."""
         self._memory_bytes = memory_bytes
         """What the node has for the tasks that reserve memory; 0 if that is unknown."""
         self.environments: dict[str, Processes] = {}
@@ -149,11 +149,11 @@ class WorkerPool:
         return any(worker.pack == pack for worker in self._idle)
 
     def has_lasting(self, job: str) -> bool:
-        """Whether a lasting process waits for tasks of a job."""
+        """Whether a persistent process waits for tasks of a job."""
         return any(worker.hold.job == job for worker in self._idle_lasting())
 
     def end_stages(self, job: str, stages: Collection[int]) -> None:
-        """These stages are complete: end their idle lasting processes. Idempotent."""
+        """End the idle persistent processes of complete stages. Idempotent."""
         for worker in self._idle_lasting():
             if worker.hold.job == job and worker.hold.stage in stages:
                 self._discard(worker)
@@ -226,11 +226,11 @@ class WorkerPool:
             self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
 
     def _idle_lasting(self) -> list[_Worker]:
-        """The one that has waited longest is the first."""
+        """The idle persistent processes, the one that has waited longest first."""
         return [worker for worker in self._idle if worker.lasts]
 
     def _take_idle(self, pack: str, hold: Hold) -> _Worker | None:
-        """The idle process for such a task that was used last; a lasting one if there is any."""
+        """The idle process for such a task that was used last; a persistent one if there is any."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.lasts and worker.hold == hold] or [
             worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
@@ -252,7 +252,7 @@ class WorkerPool:
         return worker
 
     async def _make_way(self, hold: Hold) -> None:
-        """End the idle lasting processes whose place the last of `_holds` needs."""
+        """End the idle persistent processes whose place the last of `_holds` needs."""
         idle = self._idle_lasting()
         holds = [worker.hold for worker in idle]
         for place in in_the_way(hold, self._holds[:-1], holds, self._memory_bytes):

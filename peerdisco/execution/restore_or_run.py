@@ -53,7 +53,7 @@ logger = logging.getLogger(__name__)
 
 JOBS_MAX = 1000
 BUILD = "the build of peerdisco"
-"""Stands among the names of libraries."""
+"""The name under which a stamp lists the node's build among the libraries."""
 
 NO_LIBRARIES = "a node cannot find out the versions of its libraries"
 LOST = "these are lost or damaged, or cannot be reached"
@@ -104,7 +104,7 @@ class Reuser:
         self._versions = versions
         self._config = config
         self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
-        """By job: its processes keep the libraries that they have loaded."""
+        """The versions that each job found first: its processes keep the libraries they loaded."""
 
     async def run(self, attempt: RunnableAttempt) -> Outcome:
         """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
@@ -168,15 +168,15 @@ class Reuser:
             0,
             assignment.partitioned_into,
         ):
-            raise _Miss("they have other partitions than the tasks that are resumed")
+            raise _Miss("their partitions differ from those of the resumed tasks")
         known = facts_of(assignment, self._name) if stamp.asked else {}
         for name, answer in stamp.asked:
             if known.get(name) != answer:
-                raise _Miss(f"their functions use Task.{name}, which is another now")
-        if not stamp.installed:  # whoever resumes a job vouches for the rest
+                raise _Miss(f"their functions use Task.{name}, which has changed")
+        if not stamp.installed:  # a resumed job: its user is responsible for the rest
             return
-        if stamp.told_task not in (None, assignment.task):
-            raise _Miss("their programs are told the number of the task, which is another now")
+        if stamp.task_number not in (None, assignment.task):
+            raise _Miss("their programs get the number of the task, which has changed")
         if not installed:
             raise _Miss(NO_LIBRARIES)
         # Another build may have a bug that this one has not. Stamps before 0.4.0 name no build.
@@ -218,7 +218,7 @@ class Reuser:
         if (found := hash_of_versions(assignment.inputs, notes.versions)) != stamp.inputs:
             raise _Miss(NO_VERSION if found == UNKNOWN else "an input has changed")
         if notes.observed.output != stamp.output:
-            raise _Miss("the job's output has another place, format or columns")
+            raise _Miss("the place, format or columns of the job's output have changed")
 
     async def _cache(
         self, attempt: RunnableAttempt, outcome: Finished, installed: Installed
@@ -248,7 +248,7 @@ class Reuser:
         await self._add_entries(place.tag, [stored])
 
     async def _installed(self, assignment: Assignment) -> Installed:
-        """Nothing if the task is not cached, or if that is unknown."""
+        """The versions that a task depends on; empty if it is not cached or they are unknown."""
         if (place := assignment.cache) is not None:
             with suppress(OSError):
                 versions = {"python": "", **await self._versions(assignment.job, place.libraries)}
@@ -271,7 +271,7 @@ def _reading(assignment: Assignment, inputs: Sequence[Input]) -> Assignment:
 
 
 def _reason(error: Exception) -> str:
-    """Without the message of a storage error, which names a blob and so differs for each task."""
+    """Why storing failed, in the same words for all tasks: a storage error would name a blob."""
     if isinstance(error, Unavailable | TimeoutError):
         return "too few nodes could store them"
     if isinstance(error, OSError) and error.strerror:

@@ -38,7 +38,7 @@ from peerdisco_dht import Blobs
 
 SILENT_NODES_MAX = 1000
 SILENT_S = 30.0
-"""For so long a node that did not respond is not asked for further segments."""
+"""How long a node that did not respond is not asked for further segments."""
 
 Pieces = AsyncGenerator[bytes, None]
 
@@ -88,7 +88,7 @@ class OutputRestorer:
                 pass
 
     async def _restore_kept(self, stored: Stored, target: str) -> bytes:
-        """Write the two files; the index."""
+        """Write the data and the index of kept outputs, and return the index."""
         outcome = stored.outcome
         if stored.blob:
             return await self._copy(self._blob(blob_id(stored.blob)), outcome, target)
@@ -179,7 +179,7 @@ class _Check:
         self._checksum = Checksum()
 
     def add(self, piece: bytes) -> bytes:
-        """What a piece has of the data."""
+        """Check the next piece, and return the part of it that is data."""
         if missing := self._index_bytes - len(self._index):
             self._index, piece = self._index + piece[:missing], piece[missing:]
             if len(self._index) < self._index_bytes:

@@ -93,7 +93,7 @@ TRACEBACK_CHARACTERS_MAX = 16_000
 """How much of a lost process's last output is reported as its traceback."""
 
 LINE_CHARACTERS = 40
-"""A printed line counts once for every so many characters, since a job's log has to store them."""
+"""A printed line counts as one line per this many characters, since the log has to store them."""
 
 
 class PrintBuffer:
@@ -162,8 +162,8 @@ class Running:
         started_at: On the loop's clock.
         forgotten: Whether its job is over, so that none of its files may stay.
         ranges: The path of the blob that the assignment names as `ranges`.
-        blob_paths: Those of the blobs that its batch needs, by their URLs.
-        held: Keeps these until it ends.
+        blob_paths: The paths of the blobs that its batch needs, by their URLs.
+        held: Keeps these blobs until it ends.
         devices: The numbers of the GPUs that it was given.
         check: What its worker does in place of the task.
     """
@@ -303,7 +303,6 @@ class Runner:
         return msgspec.structs.replace(self._offered, slots=self._slots)
 
     def resize(self, slots: int) -> None:
-        """Change the number of slots."""
         self._slots = slots
         self._pool.allow(slots)
 
@@ -388,7 +387,7 @@ class Runner:
         return list(self._running.values())
 
     def taken(self) -> Reserved:
-        """What these attempts have of the node."""
+        """The resources that the running attempts have reserved."""
         tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
         return taken_by(tasks, self.capacity)
 
@@ -428,11 +427,11 @@ class Runner:
         return any(self._kept.get(job, {}).values())
 
     def has_lasting(self, job: str) -> bool:
-        """Whether lasting processes wait for tasks of a job."""
+        """Whether persistent processes wait for tasks of a job."""
         return self._pool.has_lasting(job)
 
     def end_stages(self, job: str, stages: Sequence[int]) -> None:
-        """These stages of a job are complete: their idle lasting processes end. Idempotent."""
+        """End the idle persistent processes of a job's complete stages. Idempotent."""
         self._pool.end_stages(job, stages)
 
     def release(self, job: str, stage: int, last: int) -> None:
@@ -474,7 +473,7 @@ class Runner:
             self._left[job] = None
 
     async def discard(self, spec: JobSpec, pack: bytes, jobs: Sequence[str]) -> None:
-        """See `Discarder.discard`."""
+        """Have a worker remove what `jobs` have left in the output folder of the job `spec`."""
         await self._discarder.discard(spec, pack, jobs, self._machine.environments)
 
     async def _restore_or_run(

@@ -1,7 +1,7 @@
 """This node's segments and their indexes, and the reading of single ones by peers.
 
-Clients read segments so, and tasks those of jobs below wire version 3, which have no index. All
-other tasks use `shuffle/`.
+Clients read segments this way, and so do the tasks of jobs below wire version 3, which have no
+index. All other tasks use `shuffle/`.
 
 The response to a `SegmentRead` is a stream: the size of the whole segment (8 bytes, big endian), or
 `MISSING`; and then its bytes from the offset on.
@@ -64,7 +64,7 @@ class SegmentRead(Message, frozen=True, array_like=True):
 
     Attributes:
         offset: The first byte to send, to resume after a broken connection.
-        digest: Of its index, for a check; empty if there is none.
+        digest: The digest of its index, for a check; empty if there is none.
     """
 
     path: str
@@ -82,7 +82,7 @@ class LocalSegments:
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._indexes: OrderedDict[str, bytes] = OrderedDict()
-        """By their digests, the least recently used first."""
+        """The cached indexes by their digests, the least recently used first."""
         self._index_bytes = 0
         self._pages: BoundedDict[str, Pages] = BoundedDict(PAGED_MAX)
         self._checked: BoundedDict[str, tuple[int, IndexEntry]] = BoundedDict(CHECKED_MAX)

@@ -85,12 +85,10 @@ class SpoolFile:
         self.size += len(data)
 
     async def write_all(self, pieces: AsyncIterator[bytes]) -> None:
-        """Append a stream."""
         async for piece in pieces:
             await self.write(piece)
 
     async def close(self) -> None:
-        """Release the file."""
         await self._writer.close()
 
 

@@ -62,7 +62,7 @@ class Unreadable:
     """An input that no replica could serve.
 
     Attributes:
-        reasons: That of each replica.
+        reasons: Why each replica could not serve it.
         is_gone: Whether no replica exists any more, so that a retry is useless.
         bundle: If the input stands for a bundle whose node does not respond, its id.
     """
@@ -86,9 +86,9 @@ class Staging:
     """What is staged for one attempt.
 
     Attributes:
-        streams: Those that its worker does not know yet.
-        blames: For each stream, by its number.
-        notes: For its stamp.
+        streams: The streams that its worker does not know yet.
+        blames: For each stream's number, what finds the inputs that made it fail.
+        notes: What the attempt has read, for its stamp.
     """
 
     downloads: Downloads
@@ -98,11 +98,9 @@ class Staging:
 
     @property
     def spool(self) -> Spool:
-        """Its files."""
         return self.downloads.spool
 
     def add(self, stream: Stream, blame: Blame) -> None:
-        """Note a new stream."""
         self.streams.append(stream)
         self.blames[stream.number] = blame
 
@@ -357,10 +355,10 @@ def prefix_of(url: str) -> str:
 
 
 def _file_path(url: str) -> str:
-    batches = urlsplit(url)
-    if batches.netloc not in ("", "localhost"):
-        raise ValueError(f"a file URL must not have a host; got {batches.netloc}")
-    path = unquote(url.partition(":")[2].removeprefix("//").removeprefix(batches.netloc))
+    parts = urlsplit(url)
+    if parts.netloc not in ("", "localhost"):
+        raise ValueError(f"a file URL must not have a host; got {parts.netloc}")
+    path = unquote(url.partition(":")[2].removeprefix("//").removeprefix(parts.netloc))
     if not path.startswith("/"):
         raise ValueError("a file URL must have an absolute path")
     return path

@@ -23,7 +23,7 @@ UNKNOWN = "?"
 SIDE_RESULTS_MAX = 16
 """Keys that a task may `get` and still be restored: each is read again for that."""
 WARNINGS_MAX = 3
-"""Of one task; the state of its job holds them."""
+"""The most warnings in a task's stamp; the state of its job holds them."""
 
 NO_VERSION = "an input has no validator, such as an ETag, or has changed just now"
 MANY_SIDE_RESULTS = f"they get more than {SIDE_RESULTS_MAX} side results"
@@ -35,18 +35,18 @@ class Stamp(Message, frozen=True, array_like=True):
     Attributes:
         inputs: A hash of the versions of the inputs that can change; UNKNOWN if one has none.
         asked: What the functions have asked about their task, with the answers.
-        told_task: Its number, if a program was told that, which may or may not have used it.
+        task_number: The task's number, if it was passed to a program, which may have used it.
         side_results: The keys that it has got from other tasks, with hashes of what it got.
-        output: As in `Observed`.
+        output: The place, format and columns of the job's output, if the task writes that.
         installed: The versions of Python and the job's libraries, and the node's build; only in the
             cache, and always.
-        partitioned_into: As in `Observed`.
+        partitioned_into: What the task gave `partitioned_output`; 0 if it did not call that.
         warnings: The first ones of the task, which a job that resumes it repeats.
     """
 
     inputs: str = ""
     asked: tuple[tuple[str, str], ...] = ()
-    told_task: int | None = None
+    task_number: int | None = None
     side_results: tuple[tuple[str, str], ...] = ()
     output: str = ""
     installed: tuple[tuple[str, str], ...] = ()
@@ -55,11 +55,11 @@ class Stamp(Message, frozen=True, array_like=True):
 
     @classmethod
     def decoded(cls, data: bytes) -> Stamp:
-        """Raises BadMessage."""
+        """The stamp in these bytes. Raises BadMessage."""
         return decode(data, cls) if data else cls()
 
     def encoded(self) -> bytes:
-        """Nothing for the usual task."""
+        """The stamp as bytes; empty for the usual task."""
         return b"" if self == Stamp() else encode(self)
 
     @property
@@ -89,7 +89,7 @@ class Notes:
             self.versions.note(url, version)
 
     def stamp(self, assignment: Assignment, node: str, warnings: tuple[str, ...]) -> Stamp:
-        """That of an attempt that has finished."""
+        """The stamp of an attempt that has finished."""
         known = facts_of(assignment, node) if self.observed.asked else {}
         return Stamp(
             hash_of_versions(assignment.inputs, self.versions),
@@ -120,7 +120,7 @@ def can_change(one: Input) -> bool:
 
 
 def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
-    """As in a Stamp. Of an input with mirrors it has the one that was read."""
+    """A hash of the versions of the inputs that can change; of mirrors, the one that was read."""
     read = versions.by_url
     found = [
         [(url, read[url]) for url in one.urls if url in read] for one in filter(can_change, inputs)

@@ -12,8 +12,8 @@ class ByteTotals:
     """Bytes, as stored, of the attempts that have succeeded.
 
     Attributes:
-        shuffled_bytes: Of outputs for later stages.
-        result_bytes: Of outputs of last stages.
+        shuffled_bytes: The size of their outputs for later stages.
+        result_bytes: The size of their results.
     """
 
     read_bytes: int = 0

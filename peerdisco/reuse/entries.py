@@ -50,7 +50,7 @@ from peerdisco_dht.tags.tags import ids_in
 ROWS_MAX = 250_000
 """A tag with this many rows takes no more entries."""
 TAG_CHARACTERS_MAX = 256 << 20
-"""Nor one for which it would be larger than this, if all its rows had that entry's size."""
+"""A tag refuses an entry if it would be larger than this with all its rows of that entry's size."""
 ROW_CHARACTERS_MAX = 1 << 20
 WASTE_CHARACTERS_MIN = 64 << 10
 """A reader rewrites a tag that is mostly waste, if that is at least this much."""
@@ -227,7 +227,7 @@ class EntryTags:
         return Heading.of(found) if found else None
 
     async def contents(self, tag: str) -> TagContents | None:
-        """All of a tag; None if there is none."""
+        """The heading and the entries of a tag; None if there is no such tag."""
         try:
             found = await self._tags.get(tag, caller=await self._caller(tag))
         except NoSuchTag:
@@ -317,7 +317,7 @@ class EntryTags:
         await self._release(contents.tag.name, list(blobs))
 
     async def _release(self, tag: str, blobs: Sequence[str]) -> None:
-        """An entry that is added meanwhile with one of these blobs becomes a miss."""
+        """Release blobs. An entry that is added meanwhile with one of them becomes a miss."""
         with suppress(StorageError):  # garbage collection deletes the rest
             await each(blobs, lambda blob: self._storage.blobs.delete(blob, owner=tag))
 

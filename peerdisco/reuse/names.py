@@ -10,7 +10,7 @@ from peerdisco_common.urls import REUSE_TAG
 
 CACHE_TAG = REUSE_TAG + "cache:"
 PROTECTED_CACHE_TAG = CACHE_TAG + "protected:"
-"""Of jobs that read tags with a token. It outlives their purge, so only nodes may read it."""
+"""Begins the caches of jobs that read protected tags. Only nodes may read these caches."""
 RESUME_TAG = REUSE_TAG + "resume:"
 HASH_BYTES = 16
 CUTS = "cuts"

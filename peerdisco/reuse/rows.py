@@ -63,11 +63,11 @@ class EncodedEntry:
 
     @property
     def row(self) -> Row:
-        """It, as its tag holds it."""
+        """The entry as a row of its tag."""
         return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
 
     def stored(self) -> Stored | None:
-        """What it holds; None if it is damaged."""
+        """The decoded entry; None if it is damaged."""
         with suppress(ValueError, zlib.error):
             stream = zlib.decompressobj()
             data = stream.decompress(b64decode(self.data), DECODED_BYTES_MAX)
@@ -80,7 +80,7 @@ class Table:
     """The newest entry of each key, with its last use.
 
     Attributes:
-        characters: Of all rows.
+        characters: The size of all rows.
         written: How many entries the rows have, with those that a newer one has replaced.
     """
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from peerdisco.messages import AUTO_LABELS_MIN
 
 LABELS_PER_INPUT = 4
-"""So a task of the target size is possible even if maps write four times as much."""
+"""Enough labels for reduces of the target size, even if maps write four times what they read."""
 LABELS_MAX = 32_768
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 CALL_WARNS = "a call warns: "
 CALL_WARNING = f"WARNING: {CALL_WARNS}"
-"""Begins the event."""
+"""The prefix of the event of a call's warning."""
 MESSAGE_CHARACTERS_MAX = 1000
 
 _EVENT = re.compile(
@@ -28,7 +28,7 @@ class CallWarning(NamedTuple):
     module: str
 
     def text(self) -> str:
-        """As a task reports it."""
+        """The warning as a task reports it."""
         more = "..." if len(self.message) > MESSAGE_CHARACTERS_MAX else ""
         return (
             f"{CALL_WARNS}{self.category}: {self.message[:MESSAGE_CHARACTERS_MAX]}{more} "
@@ -37,6 +37,6 @@ class CallWarning(NamedTuple):
 
     @classmethod
     def of_event(cls, text: str) -> CallWarning | None:
-        """None for any other event."""
+        """The warning in an event; None for any other event."""
         found = _EVENT.fullmatch(text)
         return found and cls(found[1], found[2], found[3], int(found[4]), found[5])

@@ -10,11 +10,11 @@ import zlib
 from collections.abc import Iterable, Sequence
 
 ORDERS_MAX = 16
-"""The orders of so many tables are compared, for each task and for each job."""
+"""The most tables whose orders are compared, for each task and for each job."""
 NAMES_LENGTH_MAX = 100
 
 Order = tuple[str, int]
-"""What tells a table from others, and a checksum of the order of its values."""
+"""What identifies a table, and a checksum of the order of its values."""
 
 
 def order_of(name: str, keys: Sequence[str], columns: Sequence[str]) -> Order:

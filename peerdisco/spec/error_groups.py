@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from peerdisco_common.codec import Message
 
 GROUPS_MAX = 20
-"""Of a job. Further kinds of errors are only counted, in one group without a signature."""
+"""The most groups of a job. Further errors are counted in one group without a signature."""
 BATCH_GROUPS_MAX = 3
 NODES_MAX = 20
 EXAMPLES_MAX = 10
@@ -42,9 +42,9 @@ class Example(Message, frozen=True, array_like=True):
     """One error of a group.
 
     Attributes:
-        number: Of the task, or of the item.
+        number: The number of the task, or of the item.
         input: The display name of what was being read.
-        record: As in a `TaskError`.
+        record: The number of the record in that input, from 0; -1 when unknown.
     """
 
     number: int
@@ -61,7 +61,7 @@ class ErrorGroup(Message, frozen=True, array_like=True):
         traceback: The end of the first one's.
         examples: The first few, each of another task or item.
         nodes: The first few on which they happened, each with its count.
-        first_at: Wall time, as is the next.
+        first_at, last_at: Wall times of the first and the latest error.
     """
 
     failing: Failing

@@ -1,4 +1,4 @@
-"""What a node and its exporter tell each other, in length-framed messages. Pure.
+"""What a node and its exporter send each other, in length-framed messages. Pure.
 
 An *exporter* is a short-lived process that makes a preview or a download of some *sources*: blobs
 or kept outputs. The node sends `Export`, and then only answers `Open` and `Read`. So the exporter
@@ -32,7 +32,7 @@ class Export(Message, frozen=True, array_like=True):
 
     Attributes:
         sources: How many there are.
-        name: Of the file that they make; empty for the results of a job.
+        name: The name of the file that they make; empty for the results of a job.
         is_text: Whether they are chunks of lines, also if these are stored as records.
         form: The format of a download; empty for what is stored, and CSV for records.
         columns: Names for the columns, as in `Records.save`.

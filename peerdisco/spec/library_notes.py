@@ -1,4 +1,4 @@
-"""What users are told of libraries that nodes lack, or have in another version. Pure.
+"""The messages about libraries that nodes lack, or have in another version. Pure.
 
 Coordinators, workers and clients share these words; `docs/packages.md` shows them.
 """
@@ -12,10 +12,10 @@ from peerdisco.messages import Environment, Library
 OTHER_VERSIONS = "nodes have other versions of the job's libraries, so results may differ"
 OTHER_PACKAGES = "the job's packages have other versions than the program that submitted it"
 VERSIONS_WARNINGS = (f"WARNING: {OTHER_VERSIONS}", f"WARNING: {OTHER_PACKAGES}")
-"""These begin a warning that clients always show, unless they have shown all its rows before."""
+"""How the warnings begin that clients always show, unless they have shown all their rows."""
 
 PREPARING = "Preparing the environment: "
-"""Begins the events of a node that builds one."""
+"""Begins the events of a node that builds an environment."""
 
 UNLOADABLE = (
     "Modules that are installed on your machine must also be installed on the nodes, or be among "
@@ -25,7 +25,7 @@ UNLOADABLE = (
 WHERE_NEEDED = "on the nodes, or among the job's packages=[...]"
 
 DEPLOY = "peerdisco deploy --upgrade"
-"""With its host, the installer of a deployed node; see `host/installer.py`."""
+"""The installer of a deployed node is this command with its host."""
 
 NAMES_SHOWN_MAX = 5
 ROWS_MAX = 20
@@ -35,7 +35,7 @@ Difference = tuple[str, str, str]
 
 
 def described(libraries: Iterable[Library]) -> str:
-    """Their names for `import`, and for installers where these are others."""
+    """The names of libraries for `import`, with their names for installers where those differ."""
     modules = {one.name or one.module: one.module for one in libraries}
     return listed(
         [
@@ -48,7 +48,7 @@ def described(libraries: Iterable[Library]) -> str:
 
 
 def remedy(libraries: Iterable[Library], installers: Iterable[str]) -> str:
-    """What to do about nodes that lack these, and have these installers."""
+    """What to do about nodes that lack these libraries and have these installers."""
     wanted = {f"{one.name}=={one.version}": None for one in libraries if one.name and one.version}
     commands = _commands(installers, list(wanted) or ["PACKAGE"])
     if not wanted:
@@ -60,7 +60,7 @@ def remedy(libraries: Iterable[Library], installers: Iterable[str]) -> str:
 
 
 def _commands(installers: Iterable[str], packages: Sequence[str]) -> str:
-    """One for all deployed nodes, and one for each other installer. Earlier releases name none."""
+    """One command for all deployed nodes, and one for each other installer that nodes name."""
     known = sorted(dict.fromkeys(one or "pip install" for one in installers))
     commands = [" ".join((one, *packages)) for one in known if not one.startswith(DEPLOY)]
     if hosts := "".join(one.removeprefix(DEPLOY) for one in known if one.startswith(DEPLOY)):
@@ -120,7 +120,7 @@ def versions_warning(
 
 
 def differences_in(warning: str) -> list[tuple[str, ...]]:
-    """Those of a `versions_warning` among a job's events; none for any other text."""
+    """The differences in a `versions_warning` among a job's events; none for any other text."""
     if not warning.startswith(VERSIONS_WARNINGS):
         return []
     return [tuple(line.split()[:3]) for line in warning.splitlines()[2:]]

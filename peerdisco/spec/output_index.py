@@ -34,7 +34,7 @@ _SECTION = struct.Struct(">IIIB")
 
 
 class IndexEntry(NamedTuple):
-    """One output in the data file; `by_url` is that of `Output`."""
+    """One output in the data file; for `by_url` see `Output`."""
 
     label: int
     offset: int
@@ -54,7 +54,7 @@ class Checksum:
 
     @property
     def value(self) -> bytes:
-        """Of all pieces so far."""
+        """The checksum of all pieces so far."""
         return self._hash.digest(CHECKSUM_BYTES)
 
 
@@ -88,12 +88,12 @@ NO_OUTPUTS = digest_of(b"")
 
 
 def count_of(index: bytes) -> int:
-    """The number of entries."""
+    """The number of entries in an index."""
     return len(index) // ENTRY.size
 
 
 def entry_at(index: bytes, position: int) -> IndexEntry:
-    """One entry."""
+    """The entry at a position of an index."""
     key, *rest = ENTRY.unpack_from(index, position * ENTRY.size)
     return IndexEntry(label_of(key), *rest)
 
@@ -125,7 +125,7 @@ class IndexPart(NamedTuple):
         )
 
     def between(self, first_label: int, last_label: int) -> IndexPart:
-        """Those of a range of labels. They are searched, not parsed."""
+        """The entries of a range of labels, found by a search that does not parse the others."""
 
         def key(position: int) -> bytes:
             return self.entries[position * ENTRY.size : position * ENTRY.size + KEY_BYTES]

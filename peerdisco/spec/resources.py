@@ -16,7 +16,7 @@ GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
 CPUS_MAX = 1024
 GPUS_MAX = 128
 LABELS_BYTES_MAX = 200
-"""Of a node's labels, with commas between: they are gossiped in one value with its other facts."""
+"""The size of a node's labels with commas: they are gossiped in one value with its other facts."""
 
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS",  # also Arrow, torch and scikit-learn
@@ -96,13 +96,13 @@ def resources_of(spec: JobSpec, stage: int) -> Resources:
 
 
 def memory_limit(spec: JobSpec, stage: int) -> int:
-    """That of the processes of a stage's tasks; 0 for none."""
+    """The memory limit of the processes of a stage's tasks; 0 for none."""
     own = spec.stages[stage].memory_bytes
     return (spec.options.memory_bytes or 0) if own is None else own
 
 
 def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
-    """Those of a task with these GPUs. What it does not ask for stays as the node has it."""
+    """The environment variables of a task with these GPUs, only for what it asks for."""
     threads = [(name, str(asked.cpus)) for name in THREAD_VARIABLES if asked.cpus]
     return (*threads, (GPU_VARIABLE, ",".join(devices))) if asked.gpus else tuple(threads)
 

@@ -18,13 +18,13 @@ STAGE_NAMES = ("sample", "ranges")
 
 INPUTS_MIN, INPUTS_MAX = 64, 4096
 INPUTS_STEP = 8
-"""Between these limits, one input in so many is sampled. If the inputs are sorted already, those
-between two sampled ones go to one partition."""
+"""Between these limits, one input in INPUTS_STEP is sampled. If the inputs are sorted already,
+those between two sampled ones go to one partition."""
 
 KEYS_PER_PARTITION = 256
 """The sizes of partitions then vary by about one in the square root of this."""
 KEYS_MIN = 1 << 14
-"""Of all tasks together."""
+"""The fewest keys that all tasks together sample."""
 TASK_KEYS_MIN, TASK_KEYS_MAX = 256, 1 << 14
 KEYS_MAX = INPUTS_MAX * TASK_KEYS_MIN
 

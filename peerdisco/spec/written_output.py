@@ -88,7 +88,7 @@ def is_part(name: str) -> bool:
 
 
 def is_later_part(name: str) -> bool:
-    """Whether it is that of a part after a job's first one."""
+    """Whether a file's name is that of a part after a job's first one."""
     return is_part(name) and int(name.split("-")[1]) > 0
 
 

@@ -8,9 +8,9 @@ heartbeats find the new leader.
 Slots are bound late: a slot belongs to no job until an assignment for it arrives, and the policy
 decides which job may ask for it (`slots.py`). While a job's attempts are short, a slot takes
 several at a time and runs them one after the other, so that they share a heartbeat and a commit.
-Those that wait too long go back. A heartbeat asks for tasks of one need (`state/placement.py`).
-A job that requires libraries or an environment gets no slot until that is there (`preparation.py`).
-The agent does not know what an attempt does (`execution`).
+Those that wait too long go back. A heartbeat asks for tasks of one need
+(`scheduling/placement.py`). A job that requires libraries or an environment gets no slot until that
+is there (`preparation.py`). The agent does not know what an attempt does (`execution`).
 """
 
 from __future__ import annotations
@@ -88,14 +88,14 @@ class _Job:
     Attributes:
         heard_at: Time of the last response.
         claims: One for each need that its tasks have had.
-        claim: The one that has asked last.
+        claim: The claim that has asked for slots last.
         running: Tasks of its attempts on this node.
         lost: Whether the last heartbeat found no coordinator.
         is_paused: Whether it waits for a moment after a failure.
         has_ended: Whether it only keeps outputs.
         is_declined: Whether its tasks are for nodes of another release.
         reports: Outcomes that no coordinator has acknowledged.
-        uncommitted: Those of them that the coordinator has received and will acknowledge later.
+        uncommitted: The reports that the coordinator has received and will acknowledge later.
         wire: The job's wire version, from its offers.
         printed: For each attempt the lines that no coordinator has acknowledged.
         listened_at: When the lines that its attempts print were last collected.
@@ -106,7 +106,7 @@ class _Job:
         call: The heartbeat in transit.
         heartbeats: The task that sends them.
         preparation: None unless it has requirements.
-        preparing: The task of that.
+        preparing: The task that runs `preparation`.
     """
 
     name: str
@@ -150,7 +150,7 @@ class _Job:
         return any(claim.has_work for claim in self.claims.values())
 
     def expect(self, needs: tuple[Resources, ...]) -> None:
-        """Its coordinator has tasks with just these needs for this node."""
+        """Note that the coordinator has tasks with exactly these needs for this node."""
         for need in needs:
             if need not in self.claims:
                 self.claims[need] = self.claim.for_need(need)
@@ -181,7 +181,7 @@ class Agent:
         async with background() as spawn:
             self._spawn = spawn
             calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
-            spawn(self._leftovers.watch_room())
+            spawn(self._leftovers.watch_space())
             await self._leftovers.sweep()
 
     def running(self) -> int:
@@ -405,7 +405,7 @@ class Agent:
         """How long after the last response a heartbeat is due without any other reason."""
         if len(job.reports) > len(job.uncommitted):
             return self._config.gather_s
-        # Lasting processes wait for the end of their stage, of which only a response tells.
+        # Persistent processes end with their stage, which only a response can report.
         busy = job.running or job.reports or self._ports.execution.has_lasting(job.name)
         busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
         # Nothing must stay held for a task that another node has got meanwhile.
@@ -455,7 +455,7 @@ class Agent:
                 wire,
                 printed,
                 job.claim.width,
-                self._ports.room_bytes(),
+                self._ports.usable_bytes(),
                 job.claim.need,
                 job.preparation.readiness if job.preparation else None,
             )
@@ -511,7 +511,7 @@ class Agent:
         claim.asking = 0
         assert self._spawn is not None
         for assignment in response.assignments:
-            if assignment.stage > job.stage:  # whose tasks may take long
+            if assignment.stage > job.stage:  # the new stage's tasks may be long
                 job.stage, claim.width = assignment.stage, 1
             if assignment.attempt not in job.running:
                 claim.running[assignment.attempt] = ()

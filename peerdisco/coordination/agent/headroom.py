@@ -1,6 +1,7 @@
 """`Headroom`: what is free of a node's slots, memory and devices. Pure; `slots.py` counts with it.
 
-Shares of GPUs are counted for each device: two that are half free have no room for a whole one.
+Shares of GPUs are counted for each device: two that are half free cannot serve a task that needs a
+whole one.
 """
 
 from __future__ import annotations
@@ -27,11 +28,10 @@ class Headroom:
 
     @classmethod
     def of(cls, capacity: Capacity) -> Headroom:
-        """That of an idle node."""
+        """The headroom of an idle node."""
         return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus)
 
     def copy(self) -> Headroom:
-        """An independent copy."""
         return Headroom(self.slots, self.memory_bytes, [*self.gpus])
 
     def count(self, need: Resources) -> int:
@@ -73,7 +73,7 @@ class Headroom:
             self.gpus[number] += min(need.gpus, GPU)
 
     def hold(self, need: Resources) -> None:
-        """Keep from later tasks what one that does not fit yet is waiting for.
+        """Set aside what a task that does not fit yet is waiting for, so later ones cannot take it.
 
         It collects devices, then memory, then slots. So while it waits for a GPU or for memory,
         tasks that need neither get the slots.

@@ -20,7 +20,7 @@ from peerdisco.coordination.state.messages import RecordState
 
 logger = logging.getLogger(__name__)
 
-ROOM_CHECK_S = 10.0
+SPACE_CHECK_S = 10.0
 """While the disk is short, the segments of one more job are given up at this interval."""
 
 
@@ -43,19 +43,19 @@ class Leftovers:
             await asyncio.sleep(self._config.garbage_interval_s)
             await self._review()
 
-    async def watch_room(self) -> None:
+    async def watch_space(self) -> None:
         """Give up kept segments while the disk is short, until cancelled."""
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(ROOM_CHECK_S):
+                async with asyncio.timeout(SPACE_CHECK_S):
                     await self._is_full.wait()
             is_full = self._is_full.is_set()
             self._is_full.clear()
-            if is_full or self._ports.room_bytes() == 0:
+            if is_full or self._ports.usable_bytes() == 0:
                 await self._give_up(None if is_full else 1)
 
     async def _give_up(self, jobs: int | None) -> None:
-        """Delete the kept segments of so many jobs, or of all; first those that expire first."""
+        """Delete the kept segments of some jobs, or of all; those that expire soonest go first."""
         kept = await self._review()
         for name in sorted(kept, key=kept.__getitem__)[:jobs]:
             logger.warning("event=finished_tasks_given_up job=%s reason=disk_short", name)
@@ -72,14 +72,14 @@ class Leftovers:
             await self._review(only=name)
 
     async def _forget(self, name: str, *, keeps_segments: bool) -> None:
-        """After a failure, the sweep tries again."""
+        """Delete a job's files. After a failure, the sweep tries again."""
         try:
             await self._ports.execution.forget(name, keeps_segments=keeps_segments)
         except OSError as error:
             logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     async def _review(self, only: str = "") -> dict[str, float]:
-        """Delete the files that nothing needs; until when ended jobs keep their segments."""
+        """Delete the files that nothing needs; return until when ended jobs keep their segments."""
         try:
             names = await self._ports.execution.jobs()
         except OSError as error:

@@ -1,7 +1,8 @@
 """`Preparation`: makes this node ready for a job's tasks, or finds out why it cannot be.
 
 It compares the job's libraries with the node's, or has the job's environment built and holds it.
-The agent sends its `readiness` with each heartbeat. Next: `state/readiness.py`, which judges that.
+The agent sends its `readiness` with each heartbeat. Next: `scheduling/readiness.py`, which judges
+that.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from peerdisco.messages import Environment, Need
 logger = logging.getLogger(__name__)
 
 REBUILD_PAUSE_S = 60.0
-"""Before an environment that has failed is tried again, while other nodes run the job."""
+"""The pause before a failed environment is built again, while other nodes run the job."""
 TEXT_CHARACTERS_MAX = 3000
 
 
 class Preparation:
-    """That of one job on this node. `on_change` is called whenever `readiness` has changed.
+    """Prepares this node for one job, and calls `on_change` whenever `readiness` has changed.
 
     Attributes:
         has_news: Set at the first change.
@@ -79,7 +80,7 @@ class Preparation:
             self._become(Readiness(ReadyState.READY, "", modules, self._other_versions(found)))
 
     async def _build(self, environment: Environment) -> None:
-        """Returns only if it has failed."""
+        """Build the job's environment and hold it; return only if that has failed."""
         try:
             await self._hold(environment)
         except NoEnvironment as error:
@@ -113,6 +114,6 @@ class Preparation:
 
 
 def _shortened(text: str) -> str:
-    """Without its middle, if it is long: an installer's last words say most."""
+    """A long text without its middle: an installer's last words say most."""
     half = TEXT_CHARACTERS_MAX // 2
     return text if len(text) <= TEXT_CHARACTERS_MAX else f"{text[:half]} ... {text[-half:]}"

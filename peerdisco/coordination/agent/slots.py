@@ -34,7 +34,7 @@ from peerdisco.spec.resources import reserved
 Rank = tuple[float, int, float, str]
 """The job's order by the policy, the slots of its attempts, its submission time and its name."""
 STALE_RANKS_MAX = 64
-"""Outdated ranks in the queue, beyond one for each waiting job."""
+"""How many outdated ranks the queue may hold, beyond one for each waiting job."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -55,7 +55,7 @@ class SlotClaim:
         has_work: Whether its coordinator may have tasks for another slot.
         may_ask: Whether it may have slots; else other jobs could have them.
         counted: How many of its tasks `Shares` counts as running at the same time.
-        seated: How many of these fit the node, or have begun all the same.
+        seated: How many of the counted tasks fit the node, or have begun although they do not.
         rank: Its place among the jobs that wait for slots; None when it does not.
         ticket: Higher for a claim that began to wait later.
     """
@@ -80,7 +80,7 @@ class SlotClaim:
 
     @property
     def tasks(self) -> int:
-        """How many it runs or has asked for at a time; a half empty slot counts as free."""
+        """How many tasks it runs or has asked for at a time; a half empty slot counts as free."""
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
     def for_need(self, need: Resources) -> SlotClaim:
@@ -105,7 +105,7 @@ class _Line:
         self.claims: dict[str, SlotClaim] = {}
         self.equals: Counter[float] = Counter()
         self._queue: list[Rank] = []
-        """Their ranks as a heap; some are out of date."""
+        """A heap of the claims' ranks; some are out of date."""
 
     def place(self, claim: SlotClaim, rank: Rank | None) -> None:
         """Add a claim, move it, or with None remove it."""
@@ -134,13 +134,13 @@ class _Line:
             heappop(self._queue)
 
     def turn(self) -> tuple[float, int, int]:
-        """Its order among the lines. Equals take turns, so that neither wide nor narrow starve."""
+        """The line's sort key. Equals take turns, so that neither large nor small tasks starve."""
         rank, claim = self.first()
         return rank[0], rank[1], claim.ticket
 
 
 class Shares:
-    """What a node has, and the jobs that want some of it. Call `update` when a claim changes."""
+    """Divides a node among the jobs that want some of it. Call `update` when a claim changes."""
 
     def __init__(self, capacity: Capacity, policy: Policy) -> None:
         self._capacity = capacity
@@ -161,7 +161,6 @@ class Shares:
         self._place(claim, claim.has_work and not claim.asking and self._may_have(claim))
 
     def remove(self, claim: SlotClaim) -> None:
-        """Remove a claim."""
         self._count(claim, 0)
         self._place(claim, is_waiting=False)
 
@@ -258,7 +257,7 @@ class Shares:
         return free
 
     def _may_have(self, claim: SlotClaim) -> bool:
-        """The coordinator may not know yet that the node has less than it had."""
+        """Whether a claim may ask and fits; its coordinator may not know that the node shrank."""
         return claim.may_ask and (claim.need is ONE_SLOT or suffices(self._capacity, claim.need))
 
     def _count(self, claim: SlotClaim, tasks: int) -> None:
@@ -302,7 +301,7 @@ _Key = tuple[float, SlotClaim]
 
 
 class SlotQueue:
-    """What a node has. Attempts wait for their part, by job: equal jobs get theirs in turn."""
+    """Lets attempts wait for a node's resources, by job: equal jobs get theirs in turn."""
 
     def __init__(self, capacity: Capacity, policy: Policy) -> None:
         self._capacity = capacity

@@ -45,9 +45,9 @@ RECORD_BYTES_MAX = 64 * 1024 * 1024
 TASKS_BYTES_MAX = 64 * 1024
 """Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
 NAMES_PER_PAGE = 12_500
-"""Each page is a call to every node. It may be shorter."""
+"""The size of a page of names, each of which costs a call to every node."""
 NAMES_MAX, NAME_PAGES_MAX = 100_000, 100
-"""So many names and pages are read at most; jobs beyond them are missing from lists."""
+"""The most names and pages that are read; jobs beyond them are missing from lists."""
 KINDS_MAX = NAMES_MAX
 """Maximum number of ambiguous names whose kind is cached: enough for a whole list."""
 ORDERED_MAX = 16_384

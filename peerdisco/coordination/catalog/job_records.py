@@ -31,7 +31,7 @@ CREATED = 1
 CHANGES_MAX = 10
 """Maximum compare-and-set attempts; there is one writer at a time, so a retry is rare."""
 KEEPERS_MAX = 64
-"""Of more, a record has those that expire last."""
+"""The most keepers in a record; those that expire first are dropped."""
 CREATED_REMEMBERED_MAX = 1000
 """Records whose first value is cached: the first change of such a record need not read it."""
 

@@ -15,13 +15,13 @@ from peerdisco.coordination.catalog.archive import newest_first
 from peerdisco.coordination.state.messages import JobChange, JobSummaries
 
 RECENT_S = 10.0
-"""For so long a node reports a change."""
+"""How long a node reports a change."""
 RECENT_MAX = 500
 UNFOLLOWED_S = 5.0
 """After a longer pause between two lists, or with nodes that do not report changes, the names
 are listed anew."""
 FOLLOWED_S = 120.0
-"""And after this time in any case: a node may have died before it could report a change."""
+"""Names are listed anew at least this often: a node may die before it reports a change."""
 
 
 class RecentChanges:
@@ -48,7 +48,7 @@ class KnownNames:
 
     Attributes:
         ordered: Newest first.
-        members: The same names.
+        members: The names as a set.
         is_whole: Whether all nodes had responded when they were listed.
     """
 

@@ -36,18 +36,18 @@ logger = logging.getLogger(__name__)
 
 LIST_MAX = 1000
 UNWATCHED_S = 10.0
-"""Reading in the background ends when nobody has asked for so long."""
+"""Reading in the background ends when nobody has asked for this long."""
 WANTED_MAX = 20_000
 """Jobs that wait to be read in the background; those of the latest request come first."""
 READ_AHEAD = 1000
 """Jobs that a search has read beyond the one that it waits for."""
 RECORDS_TIMEOUT_S = 0.5
 SHARED_S = 0.3
-"""For so long, periodic requests share what the nodes have reported."""
+"""How long periodic requests share what the nodes have reported."""
 SEARCHES_MAX = 8
 """Periodic searches that remember which archived jobs they have rejected."""
 RETRY_S = 10.0
-"""For so long, searches skip a job that could not be read, and say that they are incomplete."""
+"""How long searches skip a job that could not be read, and say that they are incomplete."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ class Listing:
         wait_s: float,
         periodic_as: Hashable = None,
     ) -> JobList:
-        """As `page`, for the jobs that match. After `wait_s` it ends at one that is not read yet.
+        """A page of the jobs that match. After `wait_s` it ends at the first job not read yet.
 
         So a page may be short, or empty, although others follow. A periodic search names what
         `matches` selects by `periodic_as`.
@@ -231,7 +231,7 @@ class Listing:
         return _Names(ordered, live, whole)
 
     async def _followed(self) -> tuple[Sequence[JobSummary], bool]:
-        """As `live`, and bring the known names up to date."""
+        """The jobs that are not archived, as `live` gives them; also updates the known names."""
         now, known = asyncio.get_running_loop().time, self._known_names
         async with self._periodic:
             if now() >= self._reported[0]:
@@ -245,7 +245,7 @@ class Listing:
         return jobs, whole and known.is_whole
 
     async def _archived_names(self, prefix: str) -> tuple[list[str], bool]:
-        """Newest first, and whether they are all."""
+        """The names of archived jobs, newest first, and whether the list is complete."""
         try:
             names, is_whole = await self._archive.names(prefix)
         except STORAGE_ERRORS as error:
@@ -293,7 +293,7 @@ class Listing:
     async def _summaries_of(
         self, names: Sequence[str], live: Mapping[str, JobSummary]
     ) -> dict[str, JobSummary]:
-        """Those of the archived jobs that can be read within `list_timeout_s`."""
+        """The summaries of the archived jobs that can be read within `list_timeout_s`."""
         # Kept here as well: new ones may evict others of the same list from the cache.
         known = {name: self._summaries[name] for name in names if name in self._summaries}
 
@@ -359,14 +359,14 @@ class _Reader:
         self._progressed = asyncio.Event()
 
     def want(self, names: Sequence[str]) -> None:
-        """Read these before all others."""
+        """Read these jobs before all others."""
         if names:
             self._wanted = dict.fromkeys([*names, *self._wanted][:WANTED_MAX])
             self._asked_at = asyncio.get_running_loop().time()
             self._asked.set()
 
     def is_wanted(self, name: str) -> bool:
-        """Whether it is still to be read."""
+        """Whether a job is still to be read."""
         return name in self._wanted
 
     async def progress(self, timeout_s: float) -> bool:

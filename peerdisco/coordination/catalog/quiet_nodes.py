@@ -26,7 +26,7 @@ WAIT_S = 30.0
 LOOK_S = 0.25
 """How often a node looks at its jobs while a call waits."""
 UNWATCHED_S = 5.0
-"""Calls are not renewed when no list was made for so long."""
+"""Calls are not renewed when no list was made for this long."""
 
 
 class QuietNodes:
@@ -48,7 +48,7 @@ class QuietNodes:
             self._spawn = None
 
     def reports(self) -> dict[str, JobSummaries]:
-        """Those that need no call."""
+        """The reports of the nodes that need no call."""
         self._asked_at = asyncio.get_running_loop().time()
         return dict.fromkeys(self._quiet, QUIET)
 

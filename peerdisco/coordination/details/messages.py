@@ -21,7 +21,7 @@ class TaskState(enum.StrEnum):
     RUNNING = "running"
     DONE = "done"
     FAILED = "failed"
-    """Its last attempt failed, and the job has ended."""
+    """The task's last attempt failed, and the job has ended."""
 
 
 class TaskFilter(enum.StrEnum):
@@ -37,7 +37,7 @@ class TasksRequest(JobRequest, frozen=True, array_like=True):
     """Asks for a page of tasks.
 
     Attributes:
-        first: How many of these come before the page.
+        first: How many matching tasks come before the page.
     """
 
     stage: int
@@ -109,7 +109,7 @@ class SlowTask(Message, frozen=True, array_like=True, gc=False):
 
 
 class Spread(Message, frozen=True, array_like=True):
-    """Measures of so many tasks: minimum, the quantiles of 25, 50, 75 and 95 %, and maximum."""
+    """A measure over some tasks: minimum, the quantiles of 25, 50, 75 and 95 %, and maximum."""
 
     tasks: int
     took_s: tuple[float, ...]
@@ -127,9 +127,9 @@ class StageSurvey(Message, frozen=True, array_like=True):
         median_bytes: The median size of their inputs.
         slowest: Numbers of the tasks that took longest (the first hundred).
         failed: Numbers of tasks of which an attempt failed or was lost (the first 10,000).
-        spread: Of its done tasks that were not reused; None if there are none.
+        spread: The quantiles of its done tasks that were not reused; None if there are none.
         slow: The tasks that stand out most by their duration.
-        large: Those that do by the size of their inputs.
+        large: The tasks that stand out most by the size of their inputs.
     """
 
     name: str
@@ -177,7 +177,7 @@ class JobSurvey(Message, frozen=True, array_like=True):
 
     Attributes:
         at: Wall time at which it was made.
-        stages: Those that have begun.
+        stages: The stages that have begun.
         spans: The attempts of each node; short ones are merged when there are many.
         coordinators: Wall time and node for each change of the coordinator.
         slow: The slowest tasks, compared with their stages.

@@ -44,7 +44,6 @@ class DetailReader:
         self._cache: BoundedDict[str, TaskArchive] = BoundedDict(CACHED_MAX)
 
     async def survey(self, job: str) -> JobSurvey:
-        """A survey of all attempts of a job."""
         try:
             return await self._leader_client.call(
                 calls.SURVEY, JobRequest(job), timeout_s=self._timeout_s
@@ -84,7 +83,7 @@ class DetailReader:
         return found.groups
 
     async def description(self, request: DescriptionRequest, *, is_served: bool) -> Description:
-        """What a job was submitted with. If its coordinator does not serve that: once it ends."""
+        """What a job was submitted with. Without `is_served`, only the archive is asked."""
         try:
             if is_served:
                 route = self._jobs.route(request.job)

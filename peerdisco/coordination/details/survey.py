@@ -30,7 +30,7 @@ SKEW_FACTOR = 3.0
 """A task that stands out takes, or reads, at least this multiple of its stage's median."""
 SLOW_S = 2.0
 LARGE_BYTES = 1_000_000
-"""It also exceeds the median by at least so many seconds, or bytes."""
+"""By how many seconds, or bytes, a task that stands out exceeds the median at least."""
 KNOWN_MIN = 3
 """Minimum number of successful tasks in a stage before any stands out."""
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 0.95, 1.0)
@@ -102,9 +102,9 @@ class _SeenStage:
         self.name, self.opened_at = name, opened_at
         self._number = number
         self._tasks: list[list[JobTask]] = []
-        """As they were last seen, a list for each step."""
+        """The tasks as they were last seen, a list for each step."""
         self._measures: tuple[list[float], ...] = ([], [], [], [])
-        """Those of `Spread`, of each success."""
+        """For each measure of `Spread`, the value of each successful attempt."""
         self._spread: Spread | None = None
         self._slowest: list[_Success] = []
         self._largest: list[_Success] = []
@@ -170,7 +170,7 @@ class _SeenStage:
             slow = [self._named(one) for one in self._slowest if one.took_s > limit_s]
             slow += _slow_now(state, self._number, now, limit_s)
             limit_bytes = max(SKEW_FACTOR * median_bytes, median_bytes + LARGE_BYTES)
-            if state.items is None:  # whose batches differ in size on purpose
+            if state.items is None:  # a map's batches differ in size on purpose
                 large = [self._named(one) for one in self._largest if one.bytes_in > limit_bytes]
         return StageSurvey(
             self.name,

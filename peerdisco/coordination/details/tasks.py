@@ -31,7 +31,7 @@ def task_page(
     tasks: int,
     read: Callable[[int], TaskDetail],
 ) -> TaskPage:
-    """The requested page."""
+    """The requested page of the tasks of a stage."""
     numbers: Sequence[int] = range(tasks)
     if request.only is TaskFilter.RUNNING:
         numbers = running

@@ -64,7 +64,7 @@ class InputPins:
         return TAG_OWNER
 
     async def _name_blobs(self, inputs: Sequence[Input], owner: str) -> None:
-        """Raises LookupError when one is gone already, and storage failures."""
+        """List blobs in the job's tag. Raises LookupError if one is gone, and storage failures."""
         every = in_steps(one.urls for one in inputs)
         entries = [urls async for urls in every if any(url.startswith(BLOB) for url in urls)]
         async with self._turn:

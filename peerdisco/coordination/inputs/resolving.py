@@ -30,7 +30,7 @@ GetTag = Callable[[str], Awaitable[Tag]]
 _Contents = Mapping[str, Sequence[Sequence[str]]]
 """What each of some tags lists."""
 _Level = Mapping[tuple[str, str], Sequence[Sequence[str]]]
-"""The same by the name of an input and a tag in it."""
+"""What each tag lists, by the name of its input and its own name."""
 
 
 class Unresolvable(Exception):

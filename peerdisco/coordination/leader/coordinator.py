@@ -72,7 +72,7 @@ PACED_ATTEMPTS = 20
 OWN_STEPS_MAX = 50
 """Steps of the event loop in which this node may request work of a new job."""
 FAILED = float("-inf")
-"""Instead of a time: the turn's events may or may not be committed, so the draft is invalid."""
+"""What `_turn` returns if its events may or may not be committed, so that the draft is invalid."""
 
 
 class Deposed(Exception):
@@ -157,7 +157,7 @@ class Coordinator:
     async def _offer_own(self, core: CoordinatorCore) -> None:
         """Offer a new job to this node first: its assignments are committed together with the job.
 
-        So a small job needs no other node, and can run ahead of its log (`state/batching.py`).
+        So a small job needs no other node, and can run ahead of its log (`scheduling/batching.py`).
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
@@ -547,7 +547,7 @@ class Coordinator:
         await calls.notify(self._ports.rpc, node, calls.OFFER, offer, self._config.call_timeout_s)
 
     async def _report_fault(self, node: str) -> None:
-        """A report may be lost: a node pauses itself only after many of them."""
+        """Report a fault to a node. The call may be lost: a node pauses itself only after many."""
         fault = Fault(self._job)
         await calls.notify(self._ports.rpc, node, calls.FAULT, fault, self._config.call_timeout_s)
 

@@ -41,7 +41,7 @@ from peerdisco_dht import OverQuota, StorageFull
 logger = logging.getLogger(__name__)
 
 PERMANENT_ERRORS = (ValueError, PermissionError, OverQuota, StorageFull)
-"""A purge must not wait for these to pass."""
+"""Errors that a retry does not fix, so a purge must not wait for them to end."""
 
 
 class Finalizer:

@@ -1,7 +1,7 @@
 """`StoredOutputs`: reads the stored outputs that a job may take, for its coordinator.
 
 A cache that cannot be read in time is a miss. A job that resumes another one fails instead, since
-its user expects hours of work not to be repeated. Next: `state/reuse.py`.
+its user expects hours of work not to be repeated. Next: `scheduling/reuse.py`.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class StoredOutputs:
         return await self._retrying(partial(self._entries.read, tag))
 
     async def _retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
-        """Raises the last error of the storage once `resolve_timeout_s` is over."""
+        """Retry a read of the storage; raise its last error once `resolve_timeout_s` is over."""
         loop, backoff = asyncio.get_running_loop(), self._config.backoff()
         deadline = loop.time() + self._config.resolve_timeout_s
         while True:
@@ -95,7 +95,7 @@ async def _partitioned_into(entries: Iterable[Stored]) -> int:
     """The one number that these tasks have passed to `partitioned_output`; else 0."""
     found = 0
     async for one in in_steps(entries):
-        with suppress(BadMessage):  # its node misses it
+        with suppress(BadMessage):  # its node treats it as a miss
             if number := Stamp.decoded(one.outcome.stamp).partitioned_into:
                 found = number if found in (0, number) else -1
     return max(0, found)

@@ -32,9 +32,9 @@ class Summing:
         self._ports = ports
         self._config = config
         self._turn = asyncio.Lock()
-        """Hundreds of nodes respond at once, and the loop must go on between them."""
+        """Lets the event loop run between the responses, of which hundreds may arrive at once."""
         self._common = Sums()
-        """Of the nodes with the same labels as the first: most, and adding these is fast."""
+        """The sums of nodes with the same labels as the first: the usual case, and a fast one."""
         self._others: dict[int, list[int]] = {}
         self.lost: list[int] = []
 

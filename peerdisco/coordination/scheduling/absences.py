@@ -19,14 +19,14 @@ from peerdisco.messages import Finished
 
 
 class Absences:
-    """Those of the holders of one job's outputs, as one coordinator has seen them."""
+    """Tracks since when the nodes that hold a job's outputs are absent, for one coordinator."""
 
     def __init__(self, draft: JobState, batcher: CommitBatcher, config: CoordinationConfig) -> None:
         self._draft, self._batcher, self._config = draft, batcher, config
         self._since: dict[str, float] = {}
 
     def note(self, present: Collection[str], now: float) -> None:
-        """These nodes are alive."""
+        """Note which nodes are alive."""
         draft = self._draft
         holders = (*draft.holders(), *(task.holder for task in self._left_behind().values()))
         absent = (node for node in holders if node not in present and draft.keeps_results)

@@ -35,28 +35,28 @@ from peerdisco.spec.resources import resources_of
 from peerdisco_common.codec import encode
 
 BATCH_S = 1.0
-"""A task with its result costs the cluster about a hundredth of this."""
+"""How long a batch should take. A task costs the cluster about a hundredth of this."""
 BATCH_MIN_S = 0.1
 """The batches at the end of a job get no shorter."""
 SLICE_FACTOR = 2
-"""A task stops after so many times the duration that batches are meant to take."""
+"""A task stops after this multiple of the time that its batch should take."""
 DOUBLING_TASKS = 4000
-"""Batches take twice as long after every so many, which bounds the tasks of a job of any length."""
+"""The number of tasks after which batches double in length, which bounds the tasks of any job."""
 PIECES_MIN = 16
-"""What a task leaves of its batch is cut into at least so many."""
+"""The fewest batches into which the rest of an unfinished batch is cut."""
 NODES_PER_READY = 4
 READY_MAX = 64
 """Some batches wait for a slot, so that nodes are offered work. They are few, since they are cut by
-older measurements: one, and another for every so many nodes, up to this."""
+older measurements: one, and another for every NODES_PER_READY nodes, up to READY_MAX."""
 MANY_ITEMS = 1000
-"""A job with so many for each slot has a trial."""
+"""A job with this many items for each slot begins with a trial."""
 TRIAL_ITEMS = 100
-"""The time of a single quick item is mostly that of a cold process."""
+"""The size of a trial: a single quick item would mostly measure the start of a process."""
 TRIAL_S = 0.2
 """The slice of a trial, and how long other batches wait for its measurement."""
 ITEM_MIN_S = 1e-8
 IDLE_S = 30.0
-"""An open job ends when it has had nothing to do for so long, since its client may be gone."""
+"""An open job ends when it has had nothing to do for this long, since its client may be gone."""
 
 
 class _Gap(NamedTuple):
@@ -78,7 +78,7 @@ class BatchCutter:
         assert draft.items is not None
         self._draft, self._items = draft, draft.items
         self._gaps: list[_Gap] = []
-        """A heap, so that results come roughly in order."""
+        """The uncut items as a heap, so that results come roughly in order."""
         self._uncut = 0
         self._blocks_seen = 0
         self._backlog = 0
@@ -122,7 +122,7 @@ class BatchCutter:
         return 0 if self._items.is_taken(gap.first) else gap.items
 
     def has_slots(self, node: str, slots: int, need: Resources) -> None:
-        """A node runs or requests so many attempts. At first it does not know what they need."""
+        """Note how many attempts a node runs or requests. At first it does not know their needs."""
         assert self._draft.spec is not None
         if need == resources_of(self._draft.spec, 0):
             self._slots[node] = max(slots, self._slots.get(node, 0))
@@ -188,7 +188,7 @@ class BatchCutter:
         return Input((), items=(gap.first, size))
 
     def _size(self, width: int) -> int:
-        """How many items the next batch should have, for so many slots."""
+        """How many items the next batch should have, for this number of slots."""
         if self._item_s is None:
             return 1
         assert self._draft.spec is not None
@@ -215,7 +215,7 @@ class BatchCutter:
 
 
 def checked_batch(outcome: Finished, count: int) -> Outcome:
-    """The outcome of a batch of so many items, as a failure if no worker can have had it."""
+    """The outcome of a batch, or a failure if it is impossible for a batch of that size."""
     if len(outcome.outputs) == 1 and 0 < outcome.records_in <= count:
         return outcome
     found = f"{outcome.records_in} of {count} items in {len(outcome.outputs)} outputs"

@@ -94,7 +94,7 @@ from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
 
 ANY_BLOB = Input((blob_url(f"b3-{0:064}"),))
-"""Results get as many replicas as this one would."""
+"""A sample input, whose replicas are counted to learn how many a result gets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +196,7 @@ class CoordinatorCore:
         self._faults = NodeFaults()
         self._failed_sums = 0
         self._bundles: dict[int, Bundles] = {}
-        """Those of the latest assignment of each stage."""
+        """The bundles of the latest assignment of each stage."""
         self._forecasts = Forecasts(self._draft, self._config.sizes)
         self._disks = Disks(self._draft, self._config.sizes)
         self._awaiting_inputs: dict[int, None] = {}
@@ -214,7 +214,6 @@ class CoordinatorCore:
 
     @property
     def submitted_at(self) -> float:
-        """Wall time of the submission."""
         return self._draft.submitted_at
 
     @property
@@ -261,7 +260,7 @@ class CoordinatorCore:
             self._cutter = None if self._draft.items is None else BatchCutter(self._draft)
 
     def add_items(self, request: AddItems, wall: float) -> None:
-        """Take further items, if the job is open and has room for them. Idempotent."""
+        """Take further items, if the job is open and not full. Idempotent."""
         draft, items = self._draft, self._draft.items
         if items is None or not items.is_open or request.first != items.total:
             return
@@ -290,7 +289,7 @@ class CoordinatorCore:
             self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
 
     def cache_opened(self, changes: Sequence[str], wall: float) -> None:
-        """See `CacheOpened`."""
+        """Record that the job has found its tags in the cache."""
         if not self._draft.ended:
             self._record(CacheOpened(tuple(changes), wall))
 
@@ -366,7 +365,7 @@ class CoordinatorCore:
         self._heartbeats[node] = request
         if self._cutter is not None:
             self._cutter.has_slots(node, request.slots + len(request.running), request.need)
-        self._disks.reported(node, request.room_bytes)
+        self._disks.reported(node, request.usable_bytes)
         self.readiness.heard(node, request.readiness, now)
         return True
 
@@ -418,7 +417,7 @@ class CoordinatorCore:
         return waits
 
     def _report_needs(self, pulls: Sequence[_Request], waits: tuple[str, ...], now: float) -> None:
-        """Tell nodes what the next tasks need, and the user if no node has that."""
+        """Announce to nodes what the next tasks need, and warn the user if no node has that."""
         for pull in pulls:
             is_refused = len(pull.assignments) < pull.request.slots
             refused = pull.request.need if is_refused else None
@@ -446,8 +445,8 @@ class CoordinatorCore:
         if (release := self._disks.release(self._able, replicas, now, self._wall)) is not None:
             self._record(release)
             return draft.segments_on
-        if (room_bytes := self._disks.room_bytes(self._able, now)) is not None:
-            self._warn(self._forecasts.disks(room_bytes, replicas))
+        if (usable_bytes := self._disks.usable_bytes(self._able, now)) is not None:
+            self._warn(self._forecasts.disks(usable_bytes, replicas))
         return ()
 
     def _warn(self, forecasts: Sequence[str]) -> None:

@@ -31,7 +31,7 @@ class Fitness:
         has_absent: Whether a node is down that may return, or is still preparing.
         may_restart: Whether nodes of the coordinator's release, a newer one, could run it.
         stages: The nodes for each stage; empty if the job asks for no resources.
-        candidates: The same, ready or not; empty if it requires no libraries or environment.
+        candidates: The nodes for each stage, ready or not; empty without libraries or environment.
     """
 
     unfit: Collection[str] = ()

@@ -27,7 +27,7 @@ class Peer:
 
     Attributes:
         session: The current run of its daemon.
-        number: Of its latest heartbeat.
+        number: The number of its latest heartbeat.
         heard_at: Time of that heartbeat.
         offered_at: Time of the latest offer to it.
         unserved: How many of the attempts that it requested it did not get.

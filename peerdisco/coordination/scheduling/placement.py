@@ -18,7 +18,7 @@ NEARLY_LARGEST = 0.9
 """A node with this share of the largest memory counts as equal: alike machines differ a little."""
 
 Capacities = Mapping[str, Capacity]
-"""Of the nodes that have announced theirs."""
+"""The capacity of each node that has announced one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class Placement:
         self.stages: Sequence[StageFit] = ()
 
     def nodes(self, stage: int, able: Collection[str]) -> Collection[str]:
-        """Those of the nodes that may run the job which fit a stage."""
+        """The nodes that may run the job and fit a stage."""
         return self.stages[stage].nodes if self.stages else able
 
     def admits(self, stage: int, node: str, need: Resources | None = None) -> bool:

@@ -1,8 +1,8 @@
 """`NodeReadiness`: what nodes say of a job's libraries or environment, and what follows. Pure.
 
-Offers tell a node what the job requires, and its heartbeats say whether it is ready, preparing or
-unable (`coordination/agent/preparation.py`). Only the coordinator knows that; its successor asks
-again. `fitness.py` keeps nodes off the job by it, and `core.py` records the events that it returns.
+Offers say what the job requires, and its heartbeats say whether it is ready, preparing or unable
+(`coordination/agent/preparation.py`). Only the coordinator knows that; its successor asks again.
+`fitness.py` keeps nodes off the job by it, and `core.py` records the events that it returns.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Candidates:
 
 
 class NodeReadiness:
-    """That of the nodes for one job; `peers` is what else the coordinator knows of them.
+    """Which nodes are ready for one job; `peers` is what else the coordinator knows of them.
 
     Attributes:
         is_changed: Whether the nodes' fitness must be judged anew; whoever does so resets it.
@@ -66,15 +66,15 @@ class NodeReadiness:
         self._peers = peers
         self._config = config
         self._name_of = name_of
-        self._said: dict[str, Readiness] = {}
-        self._hindered: dict[str, Readiness] = {}
-        """Those of them that are not ready, or lack something."""
+        self._reported: dict[str, Readiness] = {}
+        self._unready: dict[str, Readiness] = {}
+        """The nodes that have said that they are not ready, or lack something."""
         self._asked_since: dict[str, float] = {}
-        """For nodes that have not responded."""
+        """When each node that has not responded was first asked."""
         self._notes: list[tuple[str, str]] = []
         self._notes_left = NOTES_MAX
         self._differences: dict[Difference, list[str]] = {}
-        """Those that no event has named yet, with the names of their nodes."""
+        """The differing versions that no event has named yet, with the names of their nodes."""
         self._differs_since = 0.0
         self._gone_since: float | None = None
         warnings = draft.history.warnings
@@ -90,36 +90,36 @@ class NodeReadiness:
         return bool(spec.libraries) or spec.environment is not None
 
     def requirements_for(self, node: str) -> Requirements | None:
-        """Those to send to a node; None if it has them, since a lock may be large."""
+        """The requirements to send to a node; None if it has them, since a lock may be large."""
         spec = self._draft.spec
-        if spec is None or not self.applies or node in self._said or self._draft.ended:
+        if spec is None or not self.applies or node in self._reported or self._draft.ended:
             return None
         return Requirements(spec.libraries, spec.environment)
 
     def allows(self, heartbeat: Heartbeat) -> bool:
-        """Whether it may get tasks in response."""
-        said = heartbeat.readiness
-        return not self.applies or (said is not None and said.state is ReadyState.READY)
+        """Whether a heartbeat may get tasks in response."""
+        reported = heartbeat.readiness
+        return not self.applies or (reported is not None and reported.state is ReadyState.READY)
 
-    def heard(self, node: str, said: Readiness | None, now: float) -> None:
-        """Note a heartbeat. `said` is None without the requirements, as after a restart."""
-        before = self._said.get(node)
-        if said == before or not self.applies:
+    def heard(self, node: str, reported: Readiness | None, now: float) -> None:
+        """Note a heartbeat. `reported` is None without the requirements, as after a restart."""
+        before = self._reported.get(node)
+        if reported == before or not self.applies:
             return
-        self.is_changed |= bool(self._hindered)
-        self._hindered.pop(node, None)
+        self.is_changed |= bool(self._unready)
+        self._unready.pop(node, None)
         self._asked_since.pop(node, None)
-        if said is None:
-            del self._said[node]
+        if reported is None:
+            del self._reported[node]
             return
-        self._said[node] = said
-        if said.state is not ReadyState.READY or said.missing:
-            self._hindered[node], self.is_changed = said, True
-        if (text := self._note(said, before)) and self._notes_left:
+        self._reported[node] = reported
+        if reported.state is not ReadyState.READY or reported.missing:
+            self._unready[node], self.is_changed = reported, True
+        if (text := self._note(reported, before)) and self._notes_left:
             self._notes.append((node, text))
             self._notes_left -= 1
-        if said.versions and (before is None or said.versions != before.versions):
-            self._compare(node, dict(said.versions), now)
+        if reported.versions and (before is None or reported.versions != before.versions):
+            self._compare(node, dict(reported.versions), now)
 
     # Fitness.
 
@@ -132,15 +132,15 @@ class NodeReadiness:
         return self._state(node) is ReadyState.PREPARING
 
     def held_back(self, able: Sequence[str]) -> list[str]:
-        """Those of the nodes that prepare, or that lack what items need while others may have it.
+        """The nodes that still prepare, or that lack what items need while others may have it.
 
         If each lacks something, all get tasks, and each item finds out for itself.
         """
-        if not self._hindered:
+        if not self._unready:
             return []
         preparing = list(filter(self.is_preparing, able))
         lacks = {
-            node: self._hindered[node].missing if node in self._hindered else ()
+            node: self._unready[node].missing if node in self._unready else ()
             for node in able
             if not self._is_silent(node)
         }
@@ -150,7 +150,7 @@ class NodeReadiness:
         return preparing + [node for node, missing in lacks.items() if missing != best]
 
     def _state(self, node: str) -> ReadyState | None:
-        return self._said[node].state if node in self._said else None
+        return self._reported[node].state if node in self._reported else None
 
     def _is_silent(self, node: str) -> bool:
         """Whether a living node has not responded for so long that nothing waits for it."""
@@ -165,35 +165,35 @@ class NodeReadiness:
         """The nodes to ask for a heartbeat, beyond those that are offered work.
 
         These are all that have not said anything once one lacks something; before that, one for
-        each later stage, so that a job does not fail only then. Hindered nodes are asked at
-        intervals: they may have restarted, or have got what they lacked.
+        each later stage, so that a job does not fail only then. Nodes that are not ready are asked
+        at intervals: they may have restarted, or have got what they lacked.
         """
-        if not self._hindered and all(one is stages[0] for one in stages):
+        if not self._unready and all(one is stages[0] for one in stages):
             return ()
-        is_lacking = any(one.state is not ReadyState.PREPARING for one in self._hindered.values())
+        is_lacking = any(one.state is not ReadyState.PREPARING for one in self._unready.values())
         nodes: list[str] = []
         for stage in self._ahead(stages):
-            unknown = [node for node in stage.living if node not in self._said]
+            unknown = [node for node in stage.living if node not in self._reported]
             if is_lacking:
                 nodes += unknown
             elif len(unknown) == len(stage.living) and stage != stages[0]:
                 nodes += unknown[:1]
-            nodes += (node for node in stage.living if node in self._hindered)
+            nodes += (node for node in stage.living if node in self._unready)
         due = [node for node in dict.fromkeys(nodes) if self._is_due(node, now)]
         for node in due[: self._config.offers_max]:
             self._peers.setdefault(node, Peer()).offered_at = now
-        asked = (node for node in nodes if node in self._peers and node not in self._said)
+        asked = (node for node in nodes if node in self._peers and node not in self._reported)
         self._asked_since = {node: self._asked_since.get(node, now) for node in asked}
         return tuple(due[: self._config.offers_max])
 
     def _is_due(self, node: str, now: float) -> bool:
         peer = self._peers.get(node) or Peer()
-        if node in self._said:
+        if node in self._reported:
             return now >= max(peer.heard_at, peer.offered_at) + self._config.unseen_grace_s
         return now >= peer.offered_at + self._config.offer_interval_s
 
     def _ahead(self, stages: Sequence[Candidates]) -> list[Candidates]:
-        """Those of the stages that are not opened yet, or not done."""
+        """The candidates of the stages that are not opened yet, or not done."""
         opened = self._draft.stages
         if self._draft.ended or self._draft.complete:
             return []
@@ -207,7 +207,7 @@ class NodeReadiness:
         A job that has begun waits instead, if the nodes that were ready may be those that are away.
         """
         since, self._gone_since = self._gone_since, None
-        for stage in self._ahead(stages) if self._hindered else ():
+        for stage in self._ahead(stages) if self._unready else ():
             unable = [node for node in stage.living if self.is_unable(node)]
             silent = [node for node in stage.living if self._is_silent(node)]
             if not unable or len(unable) + len(silent) < len(stage.living):
@@ -239,7 +239,7 @@ class NodeReadiness:
         return [] if self._draft.ended else events
 
     def _is_table_due(self, heartbeats: Iterable[Heartbeat], now: float) -> bool:
-        """It waits a moment for the nodes that were offered work, unless the job may end now."""
+        """Whether to warn of versions now: once the nodes have responded, or if the job may end."""
         if now >= self._differs_since + self._config.offer_interval_s:
             return True
         outcomes = [report.outcome for one in heartbeats for report in one.reports]
@@ -262,34 +262,36 @@ class NodeReadiness:
 
     # Texts.
 
-    def _note(self, said: Readiness, before: Readiness | None) -> str:
+    def _note(self, reported: Readiness, before: Readiness | None) -> str:
         """The event for a node's change; empty if it is worth none."""
-        if said.state is ReadyState.PREPARING:
-            return f"{PREPARING}{said.text}" if said.text else ""
-        if said.state is ReadyState.UNABLE:
-            reason = said.text or f"it lacks {described(self._libraries(said.missing))}"
+        if reported.state is ReadyState.PREPARING:
+            return f"{PREPARING}{reported.text}" if reported.text else ""
+        if reported.state is ReadyState.UNABLE:
+            reason = reported.text or f"it lacks {described(self._libraries(reported.missing))}"
             return f"This node gets no tasks: {reason}"
-        if said.missing:
-            return f"This node lacks {described(self._libraries(said.missing))}, which items need"
-        has_told = before is not None and bool(before.text or before.missing)
-        return "This node is ready for the job's tasks" if has_told else ""
+        if reported.missing:
+            return (
+                f"This node lacks {described(self._libraries(reported.missing))}, which items need"
+            )
+        had_note = before is not None and bool(before.text or before.missing)
+        return "This node is ready for the job's tasks" if had_note else ""
 
     def _reasons(self, unable: Sequence[str]) -> str:
         """Why these nodes are unable, with the nodes of each reason, and what to do."""
         groups: dict[Readiness, list[str]] = {}
         for node in unable:
-            said = self._said[node]
-            groups.setdefault(Readiness(said.state, said.text, said.missing), []).append(node)
+            one = self._reported[node]
+            groups.setdefault(Readiness(one.state, one.text, one.missing), []).append(node)
         parts = [
-            f"on {self._names(nodes)}: {said.text}"
-            if said.text
-            else f"{self._names(nodes)} cannot import {described(self._libraries(said.missing))}"
-            for said, nodes in list(groups.items())[:REASONS_SHOWN_MAX]
+            f"on {self._names(nodes)}: {one.text}"
+            if one.text
+            else f"{self._names(nodes)} cannot import {described(self._libraries(one.missing))}"
+            for one, nodes in list(groups.items())[:REASONS_SHOWN_MAX]
         ]
         if len(groups) > REASONS_SHOWN_MAX:
             parts.append("the job's events have the reasons of the other nodes")
-        if missing := self._libraries([module for said in groups for module in said.missing]):
-            installers = [self._said[node].installer for node in unable]
+        if missing := self._libraries([module for one in groups for module in one.missing]):
+            installers = [self._reported[node].installer for node in unable]
             return f"{'; '.join(parts)}. {remedy(missing, installers)}"
         return "\n".join(["its environment cannot be built", *parts])
 

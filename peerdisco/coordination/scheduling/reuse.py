@@ -25,7 +25,7 @@ class Reusable:
 
     Attributes:
         used: For each tag of the cache, the keys that tasks were given.
-        partitioned_into: By stage, as in an Assignment.
+        partitioned_into: For each stage, what its resumed tasks gave `partitioned_output`.
     """
 
     def __init__(self, draft: JobState, locate: Callable[[Input], Sequence[str]]) -> None:

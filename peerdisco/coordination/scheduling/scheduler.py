@@ -51,7 +51,7 @@ ELSEWHERE_FACTOR = 8
 MACHINES = (ErrorKind.NODE, ErrorKind.WORKER_LOST)
 """Failures that may not happen on another node."""
 SEARCH_LASTS_S = 0.001
-"""For each running attempt, so that the search takes the same share of any job's time."""
+"""How long a search for overdue attempts is reused, per running attempt, to bound its cost."""
 DURATIONS_MAX = 1000
 """Samples kept for a median of a stage; when there are more, every second one is dropped."""
 
@@ -159,7 +159,6 @@ class _Median:
         self._samples: list[float] = []
 
     def add(self, sample: float) -> None:
-        """Add a sample."""
         insort(self._samples, sample)
         if len(self._samples) > DURATIONS_MAX:
             del self._samples[::2]
@@ -195,9 +194,9 @@ class Scheduler:
         """The attempts that were due for a backup at the latest search, the most overdue first."""
         self._search_at = -math.inf
         self._durations: dict[int, _Median] = {}
-        """Of the attempts of each stage that succeeded."""
+        """The durations of each stage's successful attempts."""
         self._sizes: dict[int, _Median] = {}
-        """How many bytes these read."""
+        """How many bytes each stage's successful attempts have read."""
         self._held: dict[int, dict[int, dict[str, int]]] = {}
         """For a stage and a label: how many bytes of its outputs each node holds."""
         self._probe: TaskKey | None = None
@@ -460,7 +459,7 @@ class Scheduler:
         now: float,
         need: Resources | None = None,
     ) -> Choice:
-        """Another copy of the task whose newest attempt is most overdue, if one is.
+        """Choose a second copy of the task whose newest attempt is most overdue, if one is.
 
         Where the task failed, it runs again only when it runs or failed on all other nodes too.
         """
@@ -496,10 +495,10 @@ class Scheduler:
     def _backup_among_many(
         self, state: JobState, node: str, alive: Collection[str], now: float, need: Resources | None
     ) -> Choice:
-        """As `backup`, from the latest search for overdue attempts."""
+        """Choose a backup from the latest search for overdue attempts, without searching again."""
 
         def due(number: int, node: str = "") -> float:
-            """Without a node: for one that has had nothing to do with the task."""
+            """When a backup is due on a node; without one, on a node that is new to the task."""
             if (attempt := state.attempts.get(number)) is None or number not in self._started:
                 return math.inf
             fitting = self.placement.nodes(attempt.stage, alive) if node else ()

@@ -1,1 +1,1 @@
-"""What a job's group agrees on, and what its coordinator decides: pure."""
+"""What a job's group agrees on: the log, the state, and what follows from them. Pure."""

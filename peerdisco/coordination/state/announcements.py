@@ -1,4 +1,4 @@
-"""What users are told of whole stages, and of a job's end. Pure; part of `transitions.py`."""
+"""The events that announce whole stages and a job's end. Pure; part of `transitions.py`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from peerdisco_common.urls import SEGMENT
 
 
 def add_opened(state: JobState, stage: int, at: float) -> None:
-    """A stage has its tasks."""
+    """Announce that a stage has its tasks."""
     tasks = len(state.stages[stage].tasks)
     message = "Stage %s scheduled with %d tasks"
     if state.stages[stage].is_growing:
@@ -24,13 +24,13 @@ def add_opened(state: JobState, stage: int, at: float) -> None:
 
 
 def add_ready(state: JobState, at: float) -> None:
-    """The job has its results."""
+    """Announce that the job has its results."""
     add_reused(state, at)
     state.history.add_event(at, "", "READY: Job done in %.3f s", at - state.submitted_at)
 
 
 def add_reused(state: JobState, at: float) -> None:
-    """How much a job has reused, and why not more. At its end, when no later event displaces it."""
+    """Say how much a job has reused and why not more; at its end, so that nothing displaces it."""
     if state.reuse is None or state.items is not None or state.is_draft or not state.stages:
         return
     counts = []

@@ -1,4 +1,4 @@
-"""`Bundles`: the outputs of a large stage by node, so that no task is told of each. Pure.
+"""`Bundles`: the outputs of a large stage by node, so that no assignment lists them all. Pure.
 
 A *bundle* is what one node holds of a stage, and its id is a hash of that. An assignment names the
 bundles and a range of labels, and each node asks once what its bundle contains. Tasks that ran
@@ -21,7 +21,7 @@ from peerdisco.messages import Bundle, BundleContents, Member
 from peerdisco_common.codec import encode
 
 OUTPUTS_LISTED_MAX = 16
-"""Of more outputs the log holds only the totals, if the next stage can read bundles."""
+"""If a task has more outputs, and they can be bundled, the log holds only their totals."""
 TASKS_LISTED_MAX = 256
 """The outputs of more tasks are bundled, however few each has."""
 ID_BYTES = 12
@@ -59,7 +59,7 @@ class Bundles:
     """The bundles of a stage, for the one after it.
 
     Attributes:
-        encoded: For an Assignment.
+        encoded: The bundles as an Assignment carries them.
     """
 
     def __init__(self, before: StageState, stage: StageState) -> None:

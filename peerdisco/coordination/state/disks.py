@@ -1,9 +1,9 @@
-"""`Disks`: the room that a job's nodes have, and which outputs make way when it is short. Pure.
+"""`Disks`: the free space of a job's nodes, and which outputs are deleted when it is short. Pure.
 
 Outputs before the last finished stage are only needed if later ones are lost. They are *released*:
 they count as lost, so they are recomputed on demand, and their nodes delete them once that is
 committed. A stage that a reader outside the job has asked for stays, or its outputs might be
-deleted again each time before they are read. Part of `core.py`.
+deleted again each time before they are read. Part of `scheduling/core.py`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from peerdisco.spec.disk_space import says_no_space
 RELEASED_TASKS_MAX = 2000
 """Tasks whose outputs are released in one turn."""
 DELETING_S = 10.0
-"""How long nodes may take to delete released outputs, and to measure their room again."""
+"""How long nodes may take to delete released outputs, and to measure their free space again."""
 
 
 def apply_release(state: JobState, event: OutputsReleased) -> None:
@@ -43,7 +43,7 @@ class Disks:
     def __init__(self, draft: JobState, config: SizeConfig) -> None:
         self._draft = draft
         self._config = config
-        self._room: dict[str, int] = {}
+        self._usable: dict[str, int] = {}
         self._wanted: dict[int, None] = {}
         self._begun: dict[int, OutputsReleased] = {}
         """The latest release of each stage, unless one of its tasks has finished since."""
@@ -60,10 +60,10 @@ class Disks:
             for number, stage in enumerate(draft.stages)
         )
 
-    def reported(self, node: str, room_bytes: int) -> None:
+    def reported(self, node: str, usable_bytes: int) -> None:
         """A node has said how much more it can store; negative if it does not know."""
-        if room_bytes >= 0:
-            self._room[node] = room_bytes
+        if usable_bytes >= 0:
+            self._usable[node] = usable_bytes
 
     def ended(self, stage: int, outcome: Outcome) -> None:
         """An attempt of a stage has ended."""
@@ -78,9 +78,9 @@ class Disks:
         if 0 <= stage < len(self._draft.stages):
             self._wanted[stage] = None
 
-    def room_bytes(self, able: Collection[str], now: float) -> int | None:
-        """The room of these nodes, if silent ones are like the others; None if unknown."""
-        known = [self._room[node] for node in able if node in self._room]
+    def usable_bytes(self, able: Collection[str], now: float) -> int | None:
+        """The free space of these nodes, if silent ones are like the others; None if unknown."""
+        known = [self._usable[node] for node in able if node in self._usable]
         if not known or now < self._released_at + DELETING_S:
             return None
         return sum(known) * len(able) // len(known)
@@ -114,7 +114,7 @@ class Disks:
         return stage not in self._wanted and size >= max(1, self._config.disk_bytes_min)
 
     def _is_short(self, stage: int, able: Collection[str], replicas: int) -> bool:
-        """Whether a node lacks the room for its share of the running stage."""
+        """Whether a node lacks the space for its share of the running stage."""
         draft, share = self._draft, 0
         if stage < len(draft.stages):
             known, copies = draft.stages[stage], replicas if draft.is_final(stage) else 1
@@ -122,4 +122,4 @@ class Disks:
             if not known.done:  # it may write as much as it reads
                 needed = draft.totals(stage - 1).bytes_out * copies
             share = needed // max(1, min(len(able), (len(known.tasks) - known.done) * copies))
-        return self._was_full or any(self._room.get(node, share + 1) <= share for node in able)
+        return self._was_full or any(self._usable.get(node, share + 1) <= share for node in able)

@@ -1,7 +1,8 @@
 """`Forecasts`: warns early of a job that is too large for its reduce or for the disks. Pure.
 
 The tasks of a stage that are done are taken for typical. That may be wrong, so a forecast is only a
-warning, given once. Part of `core.py`; a new coordinator finds the earlier warnings in the history.
+warning, given once. Part of `scheduling/core.py`; a new coordinator finds the earlier warnings in
+the history.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ KEYS_NAMED_MAX = 3
 KEY_SHARE_MIN = 0.02
 """The samples of the maps are too small to show a rarer key."""
 SAMPLED_RECORDS_MIN = 100_000
-"""Keys are judged once the maps have sampled so many records, or a tenth of all."""
+"""Keys are judged once the maps have sampled this many records, or a tenth of all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,23 +82,27 @@ class Forecasts:
             return []
         return self._new((*self._single_reduce(size, records), *self._heavy_keys(size, records)))
 
-    def disks(self, room_bytes: int, replicas: int) -> list[str]:
-        """New warnings if the rest of a stage needs more than the room of all nodes."""
+    def disks(self, usable_bytes: int, replicas: int) -> list[str]:
+        """New warnings if the rest of a stage needs more than the free space of all nodes."""
         stages = range(len(self._draft.stages))
-        return self._new(text for one in stages for text in self._disks(one, room_bytes, replicas))
+        return self._new(
+            text for one in stages for text in self._disks(one, usable_bytes, replicas)
+        )
 
-    def _disks(self, stage: int, room_bytes: int, replicas: int) -> Iterator[str]:
+    def _disks(self, stage: int, usable_bytes: int, replicas: int) -> Iterator[str]:
         draft, known = self._draft, self._draft.stages[stage]
         needed = bytes_to_come(draft, stage, replicas)
         # One task may be unlike the others, but the disks may be full after three.
-        is_known = known.done >= TASKS_MIN or TASKS_MIN * draft.totals(stage).bytes_out > room_bytes
-        if not is_known or needed <= room_bytes or needed < self._config.disk_bytes_min:
+        is_known = (
+            known.done >= TASKS_MIN or TASKS_MIN * draft.totals(stage).bytes_out > usable_bytes
+        )
+        if not is_known or needed <= usable_bytes or needed < self._config.disk_bytes_min:
             return
         copies = f" with {replicas} replicas" if draft.is_final(stage) and replicas > 1 else ""
         yield (
             f"the outputs of {draft.stage_name(stage)} may not fit the disks: "
             f"{self._basis(stage)}, the others will write about {format_size(needed)}{copies}, "
-            f"and the nodes have room for {format_size(room_bytes)}. Purge old jobs, delete tags "
+            f"and the nodes have room for {format_size(usable_bytes)}. Purge old jobs, delete tags "
             "or add nodes; or stop this job and let it write less"
         )
 

@@ -33,7 +33,7 @@ class NodeFaults:
     fails them asks for few. Only the coordinator knows this; its successor begins anew.
 
     Attributes:
-        stage: That of the last attempt.
+        stage: The stage of the last attempt.
     """
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class NodeFaults:
         self.stage = 0
 
     def note(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
-        """An attempt has ended."""
+        """Note how an attempt has ended."""
         if outcome == RETURNED:
             return
         self.stage = stage

@@ -42,7 +42,7 @@ class InputGroup:
         label: The common label, 0 when the grouping ignores labels.
         node: The common node, empty when the grouping ignores nodes.
         sources: (producer, label) of each part; none if the stage before is bundled.
-        last_label: As of a Task.
+        last_label: The last label, if the group has a range of labels that begins with `label`.
     """
 
     label: int
@@ -51,7 +51,7 @@ class InputGroup:
     last_label: int | None = None
 
     def task(self) -> JobTask:
-        """A new task for it."""
+        """A new task that reads this group."""
         return JobTask(self.label, self.node, self.sources, last_label=self.last_label)
 
 
@@ -102,8 +102,8 @@ def grow(
     Args:
         grouping: The stage's grouping.
         parts: All outputs of the producer.
-        tasks: Those of the stage; new ones are appended.
-        known: Their numbers by label and node, which is updated.
+        tasks: The stage's tasks; new ones are appended.
+        known: The numbers of the tasks by label and node; it is updated.
 
     Returns: The numbers of the tasks that are new or have changed.
     """

@@ -26,7 +26,7 @@ PRINTED_MAX = 200
 WARNINGS_MAX = 100
 """Maximum number of distinct warnings; repetitions do not count."""
 CALL_WARNINGS_MAX = 50
-"""How many of them may be of calls, so that these leave room for the others."""
+"""How many warnings may come from calls, so that these do not crowd out the others."""
 MORE_CALL_WARNINGS = f"{CALL_WARNING}too many different warnings; the others are omitted"
 LINE = re.compile(r"\bline \d+")
 MORE_WARNINGS = "WARNING: too many different warnings; the others are omitted"
@@ -45,7 +45,7 @@ class JobHistory:
         warnings: Warnings for the user, each once.
         events_total: How many events there have been: the number of the last one.
         column_orders: The first that a task has reported for each table.
-        errors: Those of attempts and items, which no limit of events displaces.
+        errors: The errors of attempts and items, which no limit of events displaces.
     """
 
     events: list[Event] = field(default_factory=list)
@@ -116,7 +116,7 @@ class JobHistory:
             self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
 
     def add_check(self, event: NodeChecked) -> None:
-        """Record it. There is one such warning, and others do not keep it out."""
+        """Record the warning about versions. There is only one, and others do not keep it out."""
         if not event.is_warning:
             self.add_event(event.at, event.node, event.text)
         elif not self.is_muted:

@@ -1,8 +1,8 @@
 """`Items`: the replicated state of a job over items, such as that of `peerdisco.map`. Pure.
 
 Each task has a *batch*, a range of items, as its input. It is done with the first items of these,
-perhaps with none, and the others become new batches (`batches.py`). Since a task is done only once
-and its result is a blob, each item has exactly one result.
+perhaps with none, and the others become new batches (`scheduling/batches.py`). Since a task is done
+only once and its result is a blob, each item has exactly one result.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from peerdisco.coordination.state.messages import DoneBatch
 from peerdisco.messages import Batch, Block, ErrorKind, Finished, TaskError
 
 CRASHED_FEW = 20
-"""A job ends when so many items have crashed their workers, and fewer than that have not."""
+"""A job ends when this many items have crashed their workers, and fewer than that have not."""
 CRASHED_MAX = 1000
-"""It ends in any case with this many, since its log holds their errors."""
+"""A job always ends when this many items have crashed, since its log holds their errors."""
 TRACEBACK_CHARACTERS_MAX = 2000
 OPEN_TASKS_MAX = 20_000
 OPEN_BYTES_MAX = 8 << 20
-"""A job with so many tasks, or bytes of blocks in its log, takes no further items."""
+"""A job with this many tasks, or bytes of blocks in its log, takes no further items."""
 
 
 class Items(msgspec.Struct, array_like=True):
@@ -49,7 +49,6 @@ class Items(msgspec.Struct, array_like=True):
         return msgspec.structs.replace(self, **lists)
 
     def add(self, blocks: Sequence[Block]) -> None:
-        """Append items."""
         for block in blocks:
             self.blocks.append(block)
             self.starts.append(self.total)
@@ -57,7 +56,7 @@ class Items(msgspec.Struct, array_like=True):
             self.logged_bytes += len(block.data) + sum(map(len, block.urls))
 
     def is_full(self, tasks: int) -> bool:
-        """Whether a job with so many tasks is too large for further items."""
+        """Whether a job with this many tasks is too large for further items."""
         return max(tasks, len(self.blocks)) >= OPEN_TASKS_MAX or self.logged_bytes >= OPEN_BYTES_MAX
 
     def batch(self, first: int, count: int, slice_s: float) -> Batch:

@@ -1,14 +1,14 @@
 """The events in a job's replicated log.
 
-The leader decides what happens and stamps it with its time; `apply` only turns events into
-state, so that another version comes to the same state. Events that are committed together form an
-`EventBatch`, which is one log entry.
+The leader decides what happens and adds its time; `apply` only turns events into state, so that
+another version comes to the same state. Events that are committed together form an `EventBatch`,
+which is one log entry.
 
 A node cannot continue a job whose log has an event that it does not know. So a new kind of event
 needs a new wire version, and appears only in the logs of jobs of that version (`LinesPrinted`,
 `InputsListed` and `NodesPaused`: 2; `JobRestarted`, `ResultsWithheld`, `OutputsReleased`,
-`OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`,
-`RangesFixed`, `ItemsAdded` and `CacheOpened`: 3).
+`OutputsSummed`, `ForecastMade`, `NodesLacking`, `NodeChecked`, `RangesFixed`, `ItemsAdded` and
+`CacheOpened`: 3).
 
 Next: `transitions.py`, which applies them.
 """
@@ -74,7 +74,7 @@ class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
 
     Attributes:
         data: The inputs, encoded (`input_list.py`).
-        nodes: As in `InputsResolved`, if the first stage groups by node.
+        nodes: The node that each input belongs to, if the first stage groups by node.
         is_first: The list begins, again if an earlier coordinator did not complete it.
         is_last: The list is complete.
     """
@@ -107,7 +107,7 @@ class RangesFixed(Message, frozen=True, array_like=True, tag="ranges"):
     """The job has sampled its keys, and begins anew (`peerdisco/spec/sampling.py`).
 
     Attributes:
-        url: Of the blob with the ranges; empty if the sample is too small for any.
+        url: The URL of the blob with the ranges; empty if the sample is too small for any.
     """
 
     url: str
@@ -207,7 +207,7 @@ class OutputsSummed(Message, frozen=True, array_like=True, tag="summed"):
     """What the tasks of a large stage have written under each label, as their nodes report it.
 
     Attributes:
-        changes: That of the stage when the nodes were asked.
+        changes: The stage's `changes` when the nodes were asked.
     """
 
     stage: int

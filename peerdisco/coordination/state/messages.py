@@ -109,7 +109,7 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
         until: Wall time of its end; 0 while it runs.
         state: DONE for the one whose outputs count. LOST: its node or its inputs went away.
             STOPPED: another attempt was first, its inputs have changed, or the job ended.
-        reason: Of a failure or loss, in a line.
+        reason: Why it failed or was lost, in a line.
         backup: Whether it was a second copy of a slow attempt.
     """
 
@@ -126,9 +126,9 @@ class ResultSource(Message, frozen=True, array_like=True):
     """Which task made a result of a worker in another language, and what the worker said of it.
 
     Attributes:
-        task: Its number in the last stage.
+        task: The task's number in the last stage.
         size: In bytes; -1 if it is not known.
-        by_url: See Output.
+        by_url: Whether the worker named it by a URL, not as a local file.
     """
 
     task: int
@@ -158,14 +158,14 @@ class JobStatus(Message, frozen=True, array_like=True):
         saved: Whether the results get a tag.
         sources: For each result of a worker in another language, how it was made.
         sampling: The stages that find the ranges of its keys, until they have.
-        ranges: Then the URL of these.
+        ranges: The URL of the blob with those ranges, once they are found.
         items: How many a job over items has; -1 for other jobs.
-        lacks: As in the latest `NodesLacking`.
+        lacks: A warning for each stage whose tasks no node can take now.
         wire: The job's wire version; 0 from releases before version 3.
         resumable_until: Wall time until which another job can take over its tasks; else 0.
         resumes: The job that it resumes.
-        cache_changes: As in `CacheOpened`; None without a cache.
-        function: As in its spec.
+        cache_changes: What has changed since the last job of its name; None without a cache.
+        function: The name of a map's function, for display.
         commands_failed: Items that are shell commands, and have exited with a code other than 0.
     """
 
@@ -207,7 +207,7 @@ class DoneBatch(Message, frozen=True, array_like=True, gc=False):
 
     Attributes:
         work_s: How long they took, without loading.
-        size: Of the blob.
+        size: The size of the blob.
         failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
     """
 
@@ -224,9 +224,9 @@ class DoneBatches(Message, frozen=True, array_like=True):
     """A page of the batches that are done, in the order of their ends.
 
     Attributes:
-        items: As in the job's status.
+        items: How many items the job has; -1 if it is no job over items.
         has_more: Whether further ones are done.
-        warnings: Those of the job's events that clients always show.
+        warnings: The job's events that clients always show.
         said: The warnings and lines of calls that were asked for; see `said.py`.
         lacks_lines: Whether lines before these may have been dropped.
     """
@@ -263,7 +263,7 @@ class ArchivedJob(Message, frozen=True, array_like=True):
         tasks_blob: The blob that has them, if they are many.
         logged_pack: The job pack, unless it is a blob.
         done: The batches of a job over items, however it has ended.
-        errors: Those of its attempts and items; None if an earlier release has archived it.
+        errors: The errors of its attempts and items; None if an earlier release has archived it.
     """
 
     status: JobStatus
@@ -302,7 +302,7 @@ class JobRecord(Message, frozen=True, array_like=True):
         wire: The job's wire version, which all its voters support.
         owner: The user who submitted it, for lists when its voters are down.
         submitted: Wall time of that; 0 if an earlier release created the record.
-        keepers: For which its segments stay when it is over; see `finished_work.py`.
+        keepers: The tags for which its segments stay when it is over; see `finished_work.py`.
     """
 
     state: RecordState
@@ -410,8 +410,8 @@ class DoneRequest(JobRequest, frozen=True, array_like=True):
     """Asks for the done batches but the first `after`, waiting up to `timeout_s` for one.
 
     Attributes:
-        said_after: Also for the warnings of calls after the event of this number; -1 for none.
-        with_lines: And for their printed lines, of which a new one ends the wait, too.
+        said_after: Ask for the warnings of calls after the event of this number; -1 for none.
+        with_lines: Ask for the lines that calls have printed, too; a new line ends the wait.
     """
 
     after: int = 0
@@ -459,7 +459,7 @@ class Offer(Message, frozen=True, array_like=True):
         voters: The nodes to call if it does not respond.
         submitted: Wall time of the submission, by which `first-come` orders jobs.
         wire: The job's wire version; coordinators of releases before version 3 leave it out.
-        is_nested: As in `RunOptions`.
+        is_nested: Whether a task has submitted the job.
         requirements: If the job has any, until the node has said how it meets them.
     """
 
@@ -477,8 +477,8 @@ class InputsRequest(JobRequest, frozen=True, array_like=True):
     """An attempt has read all inputs that it had, and needs those that the others have made since.
 
     Attributes:
-        missing: As in its Assignment, or in the last `MoreInputs`.
-        attempt: Its number; 0 from nodes below wire version 3.
+        missing: The tasks of the stage before whose outputs the attempt still lacks.
+        attempt: The attempt's number; 0 from nodes below wire version 3.
     """
 
     stage: int
@@ -521,7 +521,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         wire: The highest wire version that the node supports.
         printed: Lines that attempts printed and that are not acknowledged yet.
         width: How many short assignments it takes for each free slot.
-        room_bytes: How much more it can store until its disk is low; -1 if unknown.
+        usable_bytes: How much more it can store until its disk is low; -1 if unknown.
         need: What it has for each assignment, if the job asks for resources.
         readiness: None unless it was sent requirements.
     """
@@ -534,7 +534,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     wire: int = 1
     printed: tuple[Printed, ...] = ()
     width: int = 1
-    room_bytes: int = -1
+    usable_bytes: int = -1
     need: Resources = Resources()
     readiness: Readiness | None = None
 
@@ -549,8 +549,8 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
         released: Stages, each with the last of its attempts whose outputs the node can delete.
         complete: Stages that have no more tasks, so that their lasting processes can end.
-        needs: Of the further tasks that the node could have now; None if the job asks for nothing.
-        requirements: As in an offer.
+        needs: What the node's next tasks could need; None if the job asks for no resources.
+        requirements: What the job requires, until the node has said how it meets that.
         has_ended: No further task will run, but the job is not over, since it keeps outputs.
     """
 
@@ -601,7 +601,7 @@ class JobSummaries(Message, frozen=True, array_like=True):
     """The jobs that one node reports, and whether it knows of all that it should report.
 
     Attributes:
-        changes: Its latest ones, see `known_names.py`; None if it cannot say.
+        changes: The jobs that it has just archived or purged (`known_names.py`); None if unknown.
     """
 
     jobs: tuple[JobSummary, ...] = ()

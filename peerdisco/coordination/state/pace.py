@@ -12,11 +12,11 @@ LONG_TASK_S = 2.0
 """Shorter tasks spend much of their time outside a worker, so the running ones are no measure."""
 SILENT_TASKS = 3
 SILENT_S_MIN = 10.0
-"""An estimate expires if no task ends for so many mean durations, and at least so many seconds."""
+"""An estimate expires when no task ends for this many mean durations, and this many seconds."""
 
 
 def estimate(state: JobState, number: int) -> Estimate | None:
-    """None unless the stage runs, its size is known, and enough of it is done."""
+    """When a stage will be done; None unless it runs, its size is known, and enough is done."""
     totals = state.totals(number)
     observed_s = totals.until - totals.since
     if totals.measured < MEASURED_MIN or observed_s < OBSERVED_S_MIN or totals.work_s <= 0:
@@ -40,7 +40,7 @@ def estimate(state: JobState, number: int) -> Estimate | None:
 
 
 def _tasks_left(state: JobState, number: int) -> float | None:
-    """None while more may come. Items count as batches of the mean size so far."""
+    """How many tasks are left; None while more may come. Items count as batches of mean size."""
     stage, items = state.stages[number], state.items
     if items is None:
         return None if stage.is_growing else len(stage.tasks) - stage.done

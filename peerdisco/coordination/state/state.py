@@ -58,7 +58,7 @@ from peerdisco.spec.written_output import MANIFEST, commit_inputs, is_commit, is
 from peerdisco_common.codec import decode, encode
 
 LOGGING_TASKS_MAX = 16
-"""More tasks store their results themselves, which one coordinator would do slower."""
+"""A stage with more tasks keeps its results out of the log: one coordinator would be too slow."""
 HISTORY = ("events", "events_total", "printed", "warnings", "column_orders", "errors")
 """The fields of a snapshot that are attributes of the state's history."""
 COPIED = tuple(
@@ -66,7 +66,7 @@ COPIED = tuple(
     for name in JobSnapshot.__struct_fields__
     if name not in (*HISTORY, "listed", "blocks", "newer")
 )
-"""Those that are attributes of the state itself."""
+"""The fields of a snapshot that are attributes of the state itself."""
 
 
 class JobState:
@@ -97,10 +97,10 @@ class JobState:
         coordinators: The last of them, each with the wall time from which it led.
         logged_pack: The job pack, unless it is a blob.
         logged_results: The results that the coordinator has to make blobs of.
-        ranges: As in `RangesFixed`; None before that.
-        items: Those of a job over items, whose `inputs` are its batches.
-        lacks: As in the latest `NodesLacking`.
-        recipe_changes: As in `CacheOpened`; None before that.
+        ranges: The URL of the blob with the ranges of its keys; None before `RangesFixed`.
+        items: The items of a job over items, whose `inputs` are its batches.
+        lacks: A warning for each stage whose tasks no node can take now.
+        recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
         common_inputs, equal_tasks: Cached for `task_keys.py`, by stage.
     """
 
@@ -168,7 +168,7 @@ class JobState:
 
     @property
     def sample_keys(self) -> int:
-        """As in an Assignment."""
+        """How many keys a map may write while the job samples; else 0."""
         return keys_per_task(self.partitions, len(self.stages[0].tasks)) if self.is_sampling else 0
 
     @property
@@ -270,7 +270,6 @@ class JobState:
         return self.grouping(0) is Grouping.SPLIT and bool(self.spec.options.max_failed_inputs)
 
     def task(self, key: TaskKey) -> JobTask:
-        """The task with this stage and number."""
         return self.stages[key[0]].tasks[key[1]]
 
     def has_failed(self, key: TaskKey) -> bool:

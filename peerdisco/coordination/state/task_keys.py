@@ -3,7 +3,7 @@
 Inputs count by their content and names, and never by the numbers of tasks, which shift when an
 input is added. Tasks with equal inputs are counted, so that each has outputs of its own: they may
 draw random samples. What a job does with its inputs is not in the key: the tag that holds an entry
-stands for that (`peerdisco/reuse/`). Next: `reuse.py`.
+stands for that (`peerdisco/reuse/`). Next: `scheduling/reuse.py`.
 """
 
 from __future__ import annotations

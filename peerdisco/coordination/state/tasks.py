@@ -51,7 +51,7 @@ REASON_CHARACTERS_MAX = 300
 
 BY_NODE = (Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
-"""Their tasks read from all tasks of the stage before."""
+"""The groupings whose tasks read from all tasks of the stage before."""
 
 
 class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -89,10 +89,10 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         sources: (producer, label) of what it reads: tasks of the stage before, or job inputs.
             Unused where `READING_ALL` applies.
         running: Numbers of its attempts that run now; all but the first are backups.
-        done: It succeeded, and its outputs need not be recomputed.
-        available: Its outputs can be read. A done task whose outputs are lost is re-opened only
-            when they are needed.
-        outputs: Those of the attempt that counts, in label order.
+        done: Whether it has succeeded, and its outputs need not be recomputed.
+        available: Whether its outputs can be read. A done task whose outputs are lost is re-opened
+            only when they are needed.
+        outputs: The outputs of the attempt that counts, in label order.
         holder: Node that holds the outputs.
         finished_version: The job's version at that success.
         failures: How often it failed, by kind.
@@ -113,7 +113,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
         is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
         put_version: The job's version when it first had these side results.
         last_label: If it reads a range of labels, which begins with `label`.
-        stamp: As in its `Finished`, and so is `made_by`.
+        stamp, made_by: Copied from the `Finished` of the attempt that counts.
     """
 
     label: int
@@ -225,7 +225,7 @@ class StageState(msgspec.Struct, array_like=True):
 
     @property
     def numbers(self) -> Sequence[int]:
-        """Its task numbers, in the order in which their outputs are read and listed."""
+        """The numbers of the tasks, in the order in which their outputs are read and listed."""
         return self.order or range(len(self.tasks))
 
 
@@ -252,7 +252,7 @@ class Totals:
     until: float = 0.0
 
     def add(self, task: JobTask, times: int = 1) -> None:
-        """Another task is done; with -1, it is not any more."""
+        """Count a task that is done; with -1, one that is not done any more."""
         self.records_in += times * task.records_in
         self.records_out += times * task.records_out
         self.cpu_s += times * task.cpu_s
@@ -272,9 +272,9 @@ class Idle:
     """The tasks of a stage that neither run nor are done.
 
     Attributes:
-        untried: Those that never ran, in their order.
+        untried: The tasks that never ran, in their order.
         again: The others, in the order in which they came back.
-        pausing: Those of the others that the scheduler retries only after a pause.
+        pausing: The tasks of `again` that the scheduler retries only after a pause.
     """
 
     __slots__ = ("again", "pausing", "untried")

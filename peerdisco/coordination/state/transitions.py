@@ -5,7 +5,7 @@ Repeated and late events are harmless: attempt numbers are used once, the first 
 wins, and after `JobEnded` nothing changes any more, unless the results are withheld.
 
 The subtle parts are the loss of outputs, in `losses.py`, and outputs that differ when they are
-recomputed, in `revision.py`. Which events happen is decided in `core.py`.
+recomputed, in `revision.py`. Which events happen is decided in `scheduling/core.py`.
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ def done_batches(
 
 
 def without_items(spec: JobSpec | None, phase: JobPhase, error: TaskError | None) -> DoneBatches:
-    """The page of any other job. One that was abandoned or has lost its log may have had items."""
+    """The page for a job without items; one that was abandoned or lost may have had some."""
     return DoneBatches(0 if spec is None else -1, (), False, phase, error)
 
 
@@ -128,7 +128,7 @@ def job_summary(status: JobStatus) -> JobSummary:
 
 
 def _side_results(state: JobState) -> tuple[SideResults, ...]:
-    """In the order of a run without failures: a task that only repeats itself keeps its place."""
+    """The side results in the order of a run without failures: a repeated task keeps its place."""
     tasks = [(key[0], state.task(key)) for key in state.with_side_results]
     tasks.sort(key=lambda one: (one[0], one[1].put_version or one[1].finished_version))
     return tuple(

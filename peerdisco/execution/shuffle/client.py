@@ -41,7 +41,7 @@ UNKNOWN = "its node cannot learn from the job's coordinator which outputs these 
 
 
 class OutputsMissing(OSError):
-    """Outputs of a selection are gone or damaged; `lost` is that of `Head`."""
+    """Outputs of a selection are gone or damaged; `lost` has their tasks or numbers."""
 
     def __init__(self, lost: Sequence[int]) -> None:
         super().__init__(f"{GONE}, or {DAMAGED}")

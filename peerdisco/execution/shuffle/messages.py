@@ -54,8 +54,8 @@ class Head(Message, frozen=True, array_like=True):
     """The response to a Read. No bytes follow if anything is lost or unknown.
 
     Attributes:
-        size: Of the whole stream.
-        table: See `peerdisco/spec/output_index.py`.
+        size: The size of the whole stream.
+        table: Lists the outputs in the stream; see `peerdisco/spec/output_index.py`.
         lost: The tasks, or numbers of outputs, that are gone or damaged.
         is_unknown: The job's coordinator has no such bundle any more, or does not respond.
     """

@@ -77,7 +77,6 @@ class Selected:
             self.extents.append(extent)
 
     def head(self, *, with_table: bool = True) -> Head:
-        """The response."""
         if self.lost or self.is_unknown:
             return Head(lost=tuple(self.lost), is_unknown=self.is_unknown)
         size = sum(extent.size for extent in self.extents)
@@ -86,11 +85,11 @@ class Selected:
 
 @dataclass(slots=True)
 class _Bundle:
-    """A bundle, which `prepared` says to be found and merged, or not to be found.
+    """A bundle on this node; `prepared` is set once it is found and merged, or known to be missing.
 
     Attributes:
         stage: The one that reads it.
-        starts: As in `BundleContents`.
+        starts: The first label of each task that reads it.
         groups: Its tasks, each with the file that they are merged into.
     """
 

@@ -653,7 +653,7 @@ class Node:
             wall_time=lambda: 1000.0 + asyncio.get_running_loop().time(),
             rng=random.Random(name),
             read_spec=_read_spec,
-            room_bytes=lambda: world.room_bytes,
+            usable_bytes=lambda: world.room_bytes,
         )
         self.room = Coordination(ports, replace(world.config, wire=world.wire(name)))
         self.task = asyncio.get_running_loop().create_task(self.room.run())

@@ -102,7 +102,7 @@ class Site:
 
     def upkeep(self, node):
         ports = Ports(
-            room_bytes=lambda: -1,
+            usable_bytes=lambda: -1,
             me=node,
             rpc=self,
             members=self,
