@@ -64,7 +64,7 @@ class Inputs:
     warnings: list[str] = field(default_factory=list)
 
     def without_workers(self) -> Inputs:
-        """These inputs with the workers' requirements only as constraints on the request's own."""
+        """A copy in which the workers' requirements only constrain those of the request."""
         theirs = list(_of_workers())  # each try ends with them
         tries = [(lines[: -len(theirs)], [*other, *theirs]) for lines, other in self.tries]
         return replace(self, tries=tries)
