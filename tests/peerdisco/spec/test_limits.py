@@ -152,7 +152,7 @@ def test_labels_count_together_whenever_they_come(monkeypatch):
 def test_a_map_of_tables_is_refused_before_it_makes_a_table_for_each_partition():
     collect = pytest.importorskip("peerdisco.dataflow.columns.collect")
     with pytest.raises(OverLimit, match="use fewer partitions"):
-        collect.TableCollector(SegmentWriter(None, ""), 1 << 20, collect.Target(OUTPUTS_MAX + 1))
+        collect.TableCollector(SegmentWriter(None, ""), 1 << 20, collect.RowTarget(OUTPUTS_MAX + 1))
 
 
 @pytest.mark.parametrize(
