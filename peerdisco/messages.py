@@ -196,7 +196,7 @@ class Block(Message, frozen=True, array_like=True):
         return (self.url, *self.values) if self.url else self.values
 
 
-class Batch(Message, frozen=True, array_like=True):
+class ItemBatch(Message, frozen=True, array_like=True):
     """The items of one task, which are in one block; see `coordination/scheduling/batches.py`.
 
     Attributes:
@@ -581,9 +581,9 @@ class Assignment(Message, frozen=True, array_like=True):
     bundled: Bundled | None = None
     outputs_listed_max: int = 0
     resources: Resources = Resources()
-    batch: Batch | None = None
+    batch: ItemBatch | None = None
     queued_s_max: float = 0.0
-    stored: Stored | None = None
+    stored: StoredTask | None = None
     cache: CachePlace | None = None
     writes_output: bool = False
     partitioned_into: int = 0
@@ -692,7 +692,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
         work_s: How long the items of a batch took, without loading. `records_in` of them are done,
             and `records_out` of these have returned a value.
-        stamp: What else the outputs depend on, as only its node can tell; see `Stored`.
+        stamp: What else the outputs depend on, as only its node can tell; see `StoredTask`.
         made_by: If the outputs were restored, the job that has made them.
         failed_items: A byte for each item, 1 if it has failed, compressed by zlib; empty if none.
         item_errors: Why they have failed.
@@ -717,7 +717,7 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
     item_errors: tuple[ErrorGroup, ...] = ()
 
 
-class Stored(Message, frozen=True, array_like=True):
+class StoredTask(Message, frozen=True, array_like=True):
     """The outputs of a task that has finished, for another one with the same key.
 
     Attributes:

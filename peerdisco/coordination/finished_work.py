@@ -17,7 +17,7 @@ from peerdisco.coordination.state.messages import JobRecord, JobStatus, Keeper
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import finished_tasks
 from peerdisco.execution.paths import job_of, split_segment_url
-from peerdisco.messages import JobSpec, Stored
+from peerdisco.messages import JobSpec, StoredTask
 from peerdisco.reuse.names import resume_tag
 from peerdisco.spec.written_output import is_writing, resumed_writers
 from peerdisco_common.urls import SEGMENT
@@ -53,7 +53,7 @@ class FinishedWork:
         for job, some in keepers.items():
             await self._job_records.add_keepers(job, tuple(some))
 
-    async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, Stored]:
+    async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
         """The entries of the job that this one has resumed: a second failure loses none."""
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}
@@ -79,12 +79,12 @@ class FinishedWork:
         return 0.0
 
 
-def _with_maker(stored: Stored, job: str) -> Stored:
+def _with_maker(stored: StoredTask, job: str) -> StoredTask:
     outcome = msgspec.structs.replace(stored.outcome, made_by=stored.outcome.made_by or job)
     return msgspec.structs.replace(stored, outcome=outcome)
 
 
-def _job_with_segments(stored: Stored) -> str:
+def _job_with_segments(stored: StoredTask) -> str:
     """The job in whose directory the outputs of an entry are; empty if they are blobs."""
     url = next((one.url for one in stored.outcome.outputs if one.url.startswith(SEGMENT)), "")
     return job_of(split_segment_url(url)[1].split("/")[1]) if url else ""

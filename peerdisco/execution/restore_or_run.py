@@ -39,7 +39,7 @@ from peerdisco.messages import (
     Input,
     Library,
     Outcome,
-    Stored,
+    StoredTask,
 )
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import COMMIT
@@ -61,7 +61,7 @@ LOST = "these are lost or damaged, or cannot be reached"
 Installed = tuple[tuple[str, str], ...]
 Versions = Callable[[str, Sequence[Library]], Awaitable[Mapping[str, str]]]
 """The versions of Python and of some libraries, as the workers of a job have them here."""
-AddEntries = Callable[[str, Sequence[Stored]], Awaitable[object]]
+AddEntries = Callable[[str, Sequence[StoredTask]], Awaitable[object]]
 """Adds entries to a tag of the cache."""
 
 
@@ -133,7 +133,7 @@ class Reuser:
         return replace(outcome, warnings=(*outcome.warnings, *warnings)) if warnings else outcome
 
     async def _restore(
-        self, attempt: RunnableAttempt, stored: Stored, installed: Installed
+        self, attempt: RunnableAttempt, stored: StoredTask, installed: Installed
     ) -> Finished:
         assignment, outcome = attempt.assignment, stored.outcome
         stamp = Stamp.decoded(outcome.stamp)
@@ -244,7 +244,7 @@ class Reuser:
             stamp=replace(stamp, installed=installed).encoded(),
             made_by=assignment.job,
         )
-        stored = Stored(place.key, entry, self._machine.wall_time(), blob, self._restorer.me)
+        stored = StoredTask(place.key, entry, self._machine.wall_time(), blob, self._restorer.me)
         await self._add_entries(place.tag, [stored])
 
     async def _installed(self, assignment: Assignment) -> Installed:

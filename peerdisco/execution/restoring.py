@@ -21,7 +21,7 @@ from peerdisco.execution.shuffle.client import ShuffleClient
 from peerdisco.execution.shuffle.messages import OutputSelection
 from peerdisco.execution.spool import read_file
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Finished, Member, Output, Stored
+from peerdisco.messages import Assignment, Finished, Member, Output, StoredTask
 from peerdisco.spec.output_index import (
     DATA,
     ENTRY,
@@ -56,7 +56,7 @@ class OutputRestorer:
         self._config = config
         self._silent_at: BoundedDict[str, float] = BoundedDict(SILENT_NODES_MAX)
 
-    async def restore(self, assignment: Assignment, stored: Stored, target: str) -> Finished:
+    async def restore(self, assignment: Assignment, stored: StoredTask, target: str) -> Finished:
         """The stored outcome, with its kept outputs in the directory `target`."""
         outcome = stored.outcome
         urls = [one.url for one in outcome.outputs] if assignment.final else []
@@ -87,7 +87,7 @@ class OutputRestorer:
             async for _ in pieces:
                 pass
 
-    async def _restore_kept(self, stored: Stored, target: str) -> bytes:
+    async def _restore_kept(self, stored: StoredTask, target: str) -> bytes:
         """Write the data and the index of kept outputs, and return the index."""
         outcome = stored.outcome
         if stored.blob:

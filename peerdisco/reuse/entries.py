@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.messages import JobSpec, Stored
+from peerdisco.messages import JobSpec, StoredTask
 from peerdisco.reuse.last_runs import note_run
 from peerdisco.reuse.names import (
     CUTS,
@@ -144,11 +144,11 @@ class EntryTags:
         is_empty = ends_at <= self._wall_time()
         return await note_run(self._storage.registers, spec, stage, is_empty=is_empty)
 
-    async def read(self, tag: str) -> dict[bytes, Stored]:
+    async def read(self, tag: str) -> dict[bytes, StoredTask]:
         """The entries that are neither expired nor damaged, by key; none without the tag."""
         if (contents := await self.contents(tag)) is None:
             return {}
-        found: dict[bytes, Stored] = {}
+        found: dict[bytes, StoredTask] = {}
         needed = 0
         async for entry in in_steps(contents.live):
             if (stored := entry.stored()) is not None:
@@ -159,7 +159,7 @@ class EntryTags:
                 await self._rewrite(contents, [one for one in contents.live if one.key in found])
         return found
 
-    async def add(self, tag: str, entries: Sequence[Stored]) -> None:
+    async def add(self, tag: str, entries: Sequence[StoredTask]) -> None:
         """Add entries to a cache that is open. Results that are only in their logs become blobs.
 
         Raises NotCached if the tag is gone or full, or a quota is exceeded.
@@ -183,7 +183,7 @@ class EntryTags:
         if rows and (found := await self._head(tag)) is not None:
             await self._tags.append(tag, rows, caller=await self._caller(tag, found.owner))
 
-    async def keep(self, spec: JobSpec, stage: int, entries: Sequence[Stored]) -> None:
+    async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
         """Write what a stage of a failed job has finished, for `spec.resumable_s` from now.
 
         It counts against quotas, but is never refused: its bytes are stored already.
@@ -285,7 +285,7 @@ class EntryTags:
         for name in others[: 1 - JOBS_MAX]:
             await self._tags.delete_attribute(tag, JOB + name, caller=caller)
 
-    async def _with_blobs(self, tag: str, stored: Stored) -> Stored:
+    async def _with_blobs(self, tag: str, stored: StoredTask) -> StoredTask:
         for data in stored.outcome.logged_results:
             await self._storage.blobs.put_bytes(data, owner=tag)
         return replace(stored, outcome=replace(stored.outcome, logged_results=()))

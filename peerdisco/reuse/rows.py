@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from peerdisco.messages import Output, SideResults, Stored
+from peerdisco.messages import Output, SideResults, StoredTask
 from peerdisco_common.codec import decode, encode
 from peerdisco_common.urls import BLOB
 
@@ -36,7 +36,7 @@ Row = tuple[str, ...]
 
 @dataclass(slots=True)
 class EncodedEntry:
-    """A `Stored` that is not decoded.
+    """A `StoredTask` that is not decoded.
 
     Attributes:
         at: Wall time of its last use.
@@ -51,7 +51,7 @@ class EncodedEntry:
     blobs: tuple[str, ...]
 
     @classmethod
-    def of(cls, stored: Stored, at: float) -> EncodedEntry:
+    def of(cls, stored: StoredTask, at: float) -> EncodedEntry:
         """The entry of a task's outputs."""
         outcome = stored.outcome
         files: list[Output | SideResults] = [*outcome.outputs]
@@ -66,12 +66,12 @@ class EncodedEntry:
         """The entry as a row of its tag."""
         return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
 
-    def stored(self) -> Stored | None:
+    def stored(self) -> StoredTask | None:
         """The decoded entry; None if it is damaged."""
         with suppress(ValueError, zlib.error):
             stream = zlib.decompressobj()
             data = stream.decompress(b64decode(self.data), DECODED_BYTES_MAX)
-            if stream.eof and (stored := decode(data, Stored)).key == self.key:
+            if stream.eof and (stored := decode(data, StoredTask)).key == self.key:
                 return replace(stored, at=self.at)
         return None
 

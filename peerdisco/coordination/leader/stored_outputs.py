@@ -18,7 +18,7 @@ from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.execution.stamps import Stamp
-from peerdisco.messages import ErrorKind, JobSpec, Reuse, Stored, TaskError
+from peerdisco.messages import ErrorKind, JobSpec, Reuse, StoredTask, TaskError
 from peerdisco.reuse.names import cache_tag, resume_tag
 from peerdisco_common.background import each
 from peerdisco_common.codec import BadMessage
@@ -52,7 +52,7 @@ class StoredOutputs:
             return
         for stage, entries in enumerate(resumed):
             core.reusable.partitioned_into[stage] = await _partitioned_into(entries.values())
-        cached: list[dict[bytes, Stored]] = []
+        cached: list[dict[bytes, StoredTask]] = []
         changes: list[str] = []
         try:
             for stage in range(len(reuse.recipes)):
@@ -74,7 +74,7 @@ class StoredOutputs:
 
         await each(list(self._core.reusable.used), renew)
 
-    async def _read(self, tag: str) -> dict[bytes, Stored]:
+    async def _read(self, tag: str) -> dict[bytes, StoredTask]:
         return await self._retrying(partial(self._entries.read, tag))
 
     async def _retrying(self, operation: Callable[[], Awaitable[T]]) -> T:
@@ -91,7 +91,7 @@ class StoredOutputs:
             await asyncio.sleep(backoff.next())
 
 
-async def _partitioned_into(entries: Iterable[Stored]) -> int:
+async def _partitioned_into(entries: Iterable[StoredTask]) -> int:
     """The one number that these tasks have passed to `partitioned_output`; else 0."""
     found = 0
     async for one in in_steps(entries):

@@ -22,11 +22,11 @@ from typing import NamedTuple
 from peerdisco.coordination.state.log_events import InputsListed
 from peerdisco.coordination.state.state import JobState
 from peerdisco.messages import (
-    Batch,
     ErrorKind,
     Failed,
     Finished,
     Input,
+    ItemBatch,
     Outcome,
     Resources,
     TaskError,
@@ -168,7 +168,7 @@ class BatchCutter:
         is_over = not self._items.is_open or now >= self._idle_since + IDLE_S
         return _listed((), wall, is_last=True) if is_over else None
 
-    def batch(self, task: int) -> Batch:
+    def batch(self, task: int) -> ItemBatch:
         """What an attempt of a task is to do."""
         assert self._draft.spec is not None
         slice_s = TRIAL_S if self._is_trial(task) else SLICE_FACTOR * self._batch_s

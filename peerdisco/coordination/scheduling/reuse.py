@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping, Sequence
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.task_keys import has_keys, key_of
 from peerdisco.coordination.state.tasks import TaskKey
-from peerdisco.messages import CachePlace, Input, Stored
+from peerdisco.messages import CachePlace, Input, StoredTask
 from peerdisco.reuse.names import cache_tag
 from peerdisco_common.urls import FILE
 
-ByStage = Sequence[Mapping[bytes, Stored]]
+ByStage = Sequence[Mapping[bytes, StoredTask]]
 """Entries by their keys, for the stages from the first on."""
 
 
@@ -45,7 +45,7 @@ class Reusable:
         """The entries have been read."""
         self._cached, self._resumed = cached, resumed
 
-    def for_attempt(self, task: TaskKey) -> tuple[Stored | None, CachePlace | None]:
+    def for_attempt(self, task: TaskKey) -> tuple[StoredTask | None, CachePlace | None]:
         """`stored` and `cache` of a task's Assignment."""
         if (key := self._key(task)) is None:
             return None, None
@@ -76,9 +76,9 @@ class Reusable:
         is_known = task[0] < stages and has_keys(self._draft, task[0]) and self._draft.ready(task)
         return key_of(self._draft, task) if is_known else None
 
-    def _stored(self, stage: int, key: bytes) -> Stored | None:
+    def _stored(self, stage: int, key: bytes) -> StoredTask | None:
         return _entry(self._cached or (), stage, key) or _entry(self._resumed, stage, key)
 
 
-def _entry(entries: ByStage, stage: int, key: bytes) -> Stored | None:
+def _entry(entries: ByStage, stage: int, key: bytes) -> StoredTask | None:
     return entries[stage].get(key) if stage < len(entries) else None

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 import msgspec
 
 from peerdisco.coordination.state.messages import DoneBatch
-from peerdisco.messages import Batch, Block, ErrorKind, Finished, TaskError
+from peerdisco.messages import Block, ErrorKind, Finished, ItemBatch, TaskError
 
 CRASHED_FEW = 20
 """A job ends when this many items have crashed their workers, and fewer than that have not."""
@@ -59,10 +59,10 @@ class Items(msgspec.Struct, array_like=True):
         """Whether a job with this many tasks is too large for further items."""
         return max(tasks, len(self.blocks)) >= OPEN_TASKS_MAX or self.logged_bytes >= OPEN_BYTES_MAX
 
-    def batch(self, first: int, count: int, slice_s: float) -> Batch:
+    def batch(self, first: int, count: int, slice_s: float) -> ItemBatch:
         """A range of items as a worker needs it."""
         number = bisect_right(self.starts, first) - 1
-        return Batch(first, count, first - self.starts[number], slice_s, self.blocks[number])
+        return ItemBatch(first, count, first - self.starts[number], slice_s, self.blocks[number])
 
     def is_taken(self, item: int) -> bool:
         """Whether all items of its block only copy the values of an earlier map."""

@@ -16,7 +16,7 @@ from blake3 import blake3
 from peerdisco.coordination.state.kept_outputs import output_address
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import READING_ALL, JobTask, TaskKey
-from peerdisco.messages import Finished, Input, Stored
+from peerdisco.messages import Finished, Input, StoredTask
 from peerdisco.spec.output_index import NO_OUTPUTS
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
@@ -42,9 +42,9 @@ def has_keys(state: JobState, stage: int) -> bool:
     return not is_commit(state.spec, stage)
 
 
-def finished_tasks(state: JobState) -> list[Iterator[Stored]]:
+def finished_tasks(state: JobState) -> list[Iterator[StoredTask]]:
     """For each stage of a job that has ended, the tasks that another job may take over."""
-    stages: list[Iterator[Stored]] = []
+    stages: list[Iterator[StoredTask]] = []
     for number, stage in enumerate(state.stages):
         if stage.is_outdated or not has_keys(state, number):
             break
@@ -52,11 +52,11 @@ def finished_tasks(state: JobState) -> list[Iterator[Stored]]:
     return stages
 
 
-def _finished(state: JobState, stage: int) -> Iterator[Stored]:
+def _finished(state: JobState, stage: int) -> Iterator[StoredTask]:
     for number, task in enumerate(state.stages[stage].tasks):
         if task.done and task.available and task.holder:  # one that was given up has none
             key = key_of(state, (stage, number))
-            yield Stored(key, _outcome(task), state.ended_at, node=task.holder)
+            yield StoredTask(key, _outcome(task), state.ended_at, node=task.holder)
 
 
 def _has_own(state: JobState, stage: int) -> bool:

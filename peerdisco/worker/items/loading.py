@@ -31,7 +31,7 @@ from peerdisco.items.parcels import (
     trailer_of,
 )
 from peerdisco.items.shared import Mapped
-from peerdisco.messages import Batch
+from peerdisco.messages import ItemBatch
 from peerdisco.program.class_ids import id_of
 from peerdisco.program.per_process import built
 from peerdisco.program.pickling import LABEL
@@ -125,7 +125,9 @@ class ItemLoader:
         self.loading_s = 0.0
         self.has_left_files = False
 
-    def begin(self, request: RunTask, batch: Batch, files: Files) -> Iterator[Entry | KeptResult]:
+    def begin(
+        self, request: RunTask, batch: ItemBatch, files: Files
+    ) -> Iterator[Entry | KeptResult]:
         """The items of a task. Raises InputError."""
         self._open = partial(_content_of, files, request)
         self.loading_s = 0.0

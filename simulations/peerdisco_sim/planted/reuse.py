@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from peerdisco.coordination.scheduling.reuse import Reusable
 from peerdisco.coordination.state import task_keys
-from peerdisco.messages import WIRE, Stored
+from peerdisco.messages import WIRE, StoredTask
 from peerdisco_sim.planted.bug import bug, focused, put
 from peerdisco_sim.run.schedule import Schedule
 
@@ -25,7 +25,7 @@ def mended_input_resumed() -> None:
     """A task without a finished one of its key takes over another of its stage."""
     original = Reusable._stored
 
-    def stored(self: Reusable, stage: int, key: bytes) -> Stored | None:
+    def stored(self: Reusable, stage: int, key: bytes) -> StoredTask | None:
         others = self._resumed[stage].values() if stage < len(self._resumed) else ()
         return original(self, stage, key) or next(iter(others), None)
 

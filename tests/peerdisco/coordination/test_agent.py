@@ -22,12 +22,12 @@ from peerdisco.messages import (
     RETURNED,
     WIRE,
     Assignment,
-    Batch,
     Block,
     ErrorKind,
     Failed,
     Finished,
     Input,
+    ItemBatch,
 )
 from peerdisco_common.codec import decode, encode
 
@@ -169,7 +169,7 @@ async def test_long_attempts_that_come_with_restored_ones_go_back_soon(world):
 async def test_batches_never_queue_behind_each_other(world):
     await world.start("n0", slots=2)
     boss = await play(world)
-    answer, batch = boss.answer, Batch(0, 1, 0, 1.0, Block(1))
+    answer, batch = boss.answer, ItemBatch(0, 1, 0, 1.0, Block(1))
 
     def with_batches(request):
         given = (msgspec.structs.replace(one, batch=batch) for one in answer(request).assignments)

@@ -27,7 +27,7 @@ from peerdisco.messages import (
     SideResults,
     Split,
     Stage,
-    Stored,
+    StoredTask,
     TaskError,
 )
 
@@ -66,7 +66,7 @@ class Run:
             outcomes = {one: change(one, self.outcome(one)) for one in given}
             for one, outcome in outcomes.items():
                 if one.cache and not one.stored:
-                    self.made[one.stage][one.cache.key] = Stored(one.cache.key, outcome, 1.0)
+                    self.made[one.stage][one.cache.key] = StoredTask(one.cache.key, outcome, 1.0)
             given = self.beat(TaskReport(one.attempt, outcome) for one, outcome in outcomes.items())
         return self
 

@@ -20,7 +20,7 @@ from peerdisco.messages import (
     Input,
     InputsLost,
     Library,
-    Stored,
+    StoredTask,
 )
 from peerdisco.spec.input_versions import InputVersions
 from peerdisco.worker.messages import SideResultWanted
@@ -43,7 +43,7 @@ class Jobs:
 
     def __init__(self, world):
         self.world = world
-        self.entries: list[Stored] = []
+        self.entries: list[StoredTask] = []
         self.libraries = {"python": "3.11.9"}
         self.pack = world.pack({"map": words, "reduce": unchanged})
         self._count = 0
@@ -99,7 +99,7 @@ async def one(jobs):
 
 
 def left_by(outcome):
-    return Stored(b"key", outcome, 0.0)
+    return StoredTask(b"key", outcome, 0.0)
 
 
 def file_of(node, outcome, name):

@@ -19,7 +19,7 @@ from peerdisco.dataflow.records import read_records
 from peerdisco.dataflow.values.item_results import ItemError
 from peerdisco.items import blocks, sharing
 from peerdisco.items.blocks import BlockContent, BlockMaker
-from peerdisco.messages import Assignment, Batch
+from peerdisco.messages import Assignment, ItemBatch
 from peerdisco.worker.items.loading import VALUES_MAX
 from peerdisco.worker.messages import RunTask
 from peerdisco.worker.service import Service
@@ -82,7 +82,7 @@ def test_any_range_of_items_comes_back_as_it_was(seed, monkeypatch):
         skip = 0
         while skip < block.count:
             count = rng.randint(1, block.count - skip)
-            _, file = batch(Batch(first, count, skip, 1.0, block))
+            _, file = batch(ItemBatch(first, count, skip, 1.0, block))
             assert list(read_records(file)) == list(enumerate(items))[first : first + count]
             first, skip = first + count, skip + count
     assert first == len(items)
@@ -91,7 +91,7 @@ def test_any_range_of_items_comes_back_as_it_was(seed, monkeypatch):
 def test_a_batch_ends_with_the_item_that_uses_up_its_time():
     (block,), batch = mapped(abs, zip(range(100)), partial(next, itertools.count()))
     for slice_s, counts in ((0, [1]), (30, range(2, 31))):
-        outcome, file = batch(Batch(10, 90, 10, slice_s, block))
+        outcome, file = batch(ItemBatch(10, 90, 10, slice_s, block))
         assert outcome.records_in in counts
         assert item_results(file, trusted=False) == list(range(10, 10 + outcome.records_in))
         assert outcome.work_s >= slice_s
@@ -122,7 +122,7 @@ def test_a_long_iterable_of_large_items_is_not_kept_and_fills_several_blocks(mon
 def results(function, items):
     """Those of a map, with one batch for each block."""
     made, batch = mapped(function, zip(items))
-    files = [batch(Batch(0, block.count, 0, 1.0, block))[1] for block in made]
+    files = [batch(ItemBatch(0, block.count, 0, 1.0, block))[1] for block in made]
     return [one for file in files for one in item_results(file, trusted=True)]
 
 
@@ -215,7 +215,7 @@ def test_reading_without_trust_runs_no_code_of_a_result(tmp_path):
         return [Marking()]
 
     (block,), batch = mapped(give, zip(["raise", "return"]))
-    _, file = batch(Batch(0, 2, 0, 1.0, block))
+    _, file = batch(ItemBatch(0, 2, 0, 1.0, block))
     assert [type(one.exception) for one in item_results(file, trusted=False)] == [ItemError] * 2
     assert not list(tmp_path.iterdir())
 
@@ -233,7 +233,7 @@ def test_the_numbers_of_an_array_keep_their_types_and_are_pickled_together():
     np = pytest.importorskip("numpy")
     items = [*np.arange(3, dtype="u1"), *np.ones(3, "f4"), np.True_, np.timedelta64(3, "D")]
     (block,), run_batch = mapped(repr, zip(items))
-    _, results = run_batch(Batch(0, len(items), 0, 1.0, block))
+    _, results = run_batch(ItemBatch(0, len(items), 0, 1.0, block))
     assert item_results(results, trusted=True) == [*map(repr, items)]
     assert [*blocks.BlockContent.of(block.data).entries(0, len(items))] == [*zip(items)]
 
@@ -246,5 +246,5 @@ def test_a_flipped_bit_in_a_large_value_fails_the_task_and_not_the_item():
     (url,) = block.values
     store[url] = store[url][:5000] + b"\1" + store[url][5001:]
     store["out/0"] = b""
-    outcome, _ = run(Service(store), store, Batch(0, 1, 0, 1.0, block))
+    outcome, _ = run(Service(store), store, ItemBatch(0, 1, 0, 1.0, block))
     assert (outcome.error.kind, "is damaged" in outcome.error.message) == ("input", True)

@@ -12,7 +12,7 @@ import pytest
 import peerdisco
 from peerdisco.items import sharing
 from peerdisco.items.blocks import BlockMaker, CallMaker
-from peerdisco.messages import Batch
+from peerdisco.messages import ItemBatch
 from peerdisco.program import cloudpickle_internals
 from peerdisco.worker.items import loading as item_loading
 from tests.peerdisco.items.test_blocks import Store, mapped, results
@@ -110,7 +110,7 @@ def test_slow_comparing_and_copying_are_told_once(monkeypatch):
         len, ((rows,) for _ in "abc")
     )
     (block,), batch = mapped(len, [(rows,)] * 3, partial(next, itertools.count()))
-    outcome, _ = batch(Batch(0, 3, 0, 1000.0, block))
+    outcome, _ = batch(ItemBatch(0, 3, 0, 1000.0, block))
     told += outcome.warnings
     assert ["a large list" in one and "peerdisco.shared" in one for one in told] == [True] * 2
 

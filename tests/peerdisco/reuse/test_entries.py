@@ -17,7 +17,7 @@ from peerdisco.messages import (
     Reuse,
     SideResults,
     Stage,
-    Stored,
+    StoredTask,
 )
 from peerdisco.reuse import entries as module
 from peerdisco.reuse.entries import EntryTags, NotCached
@@ -43,7 +43,7 @@ def key(number):
 
 
 def stored(number, blob=""):
-    return Stored(key(number), Finished((Output(0, "segment://n/p", 10, number),)), 0.0, blob)
+    return StoredTask(key(number), Finished((Output(0, "segment://n/p", 10, number),)), 0.0, blob)
 
 
 class Cache:
@@ -100,7 +100,7 @@ async def test_all_blobs_of_an_entry_outlive_their_job_and_go_with_the_entry(clu
         side_results=SideResults(side, 1, ("a",)),
         logged_results=(b"logged",),
     )
-    await cache.entries.add(cache.tag, [Stored(key(1), outcome, 0.0, kept)])
+    await cache.entries.add(cache.tag, [StoredTask(key(1), outcome, 0.0, kept)])
     for url in [*urls, logged]:
         await cache.storage.blobs.delete(blob_id(url), owner="count@1")
 
@@ -237,7 +237,7 @@ async def test_beyond_the_limits_an_entry_is_a_miss(cluster, monkeypatch):
 
     def with_outputs(number, count):
         outputs = (Output(n, f"segment://n/{rng.random()}", 1, number) for n in range(count))
-        return Stored(key(number), Finished(tuple(outputs)), 0.0)
+        return StoredTask(key(number), Finished(tuple(outputs)), 0.0)
 
     await cache.entries.add(cache.tag, [with_outputs(1, 10_000)])
     monkeypatch.setattr(module, "ROW_CHARACTERS_MAX", 10_000)
