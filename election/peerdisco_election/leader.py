@@ -84,6 +84,11 @@ class Leader:
         matched = {peer: progress.match for peer, progress in self._progress.items()}
         return {self._core.me: self._core.log.stable, **matched}
 
+    def followers(self) -> tuple[str, ...]:
+        """The peers that have acknowledged an entry, and were not unreachable since."""
+        progress = self._progress.items()
+        return tuple(peer for peer, one in progress if one.match and one.phase is not Phase.PROBE)
+
     @property
     def is_changing(self) -> bool:
         """Whether a change of members is under way; at first it may be a predecessor's."""

@@ -169,7 +169,7 @@ class VoterUpkeep:
         return is_full and not self._missing_since and not self._unfit
 
     async def _complete(self, alive: Sequence[str]) -> None:
-        """Ask living voters that have acknowledged nothing yet to join the group."""
+        """Ask living voters that do not follow to join: they lack the log, or cannot read it."""
         known = (self._ports.me, *self._group.followers)
         for node in self._group.electorate:
             if node in known or node not in alive:

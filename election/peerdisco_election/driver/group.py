@@ -132,9 +132,8 @@ class Group:
 
     @property
     def followers(self) -> tuple[str, ...]:
-        """While this node leads, the other members that have acknowledged its log."""
-        match = self.core.role.match() if isinstance(self.core.role, Leader) else {}
-        return tuple(node for node, index in match.items() if index and node != self.core.me)
+        """While this node leads, the other members that are known to follow its log."""
+        return self.core.role.followers() if isinstance(self.core.role, Leader) else ()
 
     @property
     def is_changing(self) -> bool:
