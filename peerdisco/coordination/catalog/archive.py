@@ -68,6 +68,11 @@ class Archive:
         if job.status.results:
             await self._tags.replace(RESULTS_TAG + job.status.name, job.status.results)
 
+    async def drop_results(self, name: str) -> None:
+        """Delete the tag that `save_results` writes, if it exists."""
+        with suppress(LookupError, PermissionError):  # a tag with a token is not the job's
+            await self._tags.delete(RESULTS_TAG + name, now=True)
+
     async def write(self, job: ArchivedJob) -> None:
         """Archive a job, durably. Idempotent."""
         name, results = job.status.name, job.status.results

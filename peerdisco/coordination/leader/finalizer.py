@@ -222,6 +222,10 @@ class Finalizer:
         self._on_saved()
 
     async def _leave(self, record: ArchivedJob, pins: InputPins) -> None:
+        status = record.status
+        if status.saved and status.status is JobPhase.KILLED and self._replica.state.complete:
+            # The write of withheld results may have taken effect during or after the kill.
+            await self._archive.drop_results(self._job)
         await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
