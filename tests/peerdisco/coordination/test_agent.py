@@ -70,7 +70,7 @@ class Play:
         record = JobRecord(RecordState.ACTIVE, (self.node,), b"")
         await self.world.registers.create(f"job/{job}", encode(record))
         offer = encode(Offer(job, self.node, (self.node,), submitted, wire=wire))
-        await self.world.nodes[self.node].rpc.call(to, "job/offer", offer, timeout=1.0)
+        await self.world.nodes[self.node].call(to, "job/offer", offer)
 
 
 async def play(world, node="boss"):
@@ -78,7 +78,7 @@ async def play(world, node="boss"):
     if node not in world.nodes:
         await world.start(node, slots=0)
     played = Play(world, node)
-    world.nodes[node].rpc.serve("job/exchange", played.serve)
+    world.nodes[node].peers.handlers["job/exchange"] = played.serve
     return played
 
 
@@ -124,7 +124,7 @@ async def test_never_more_attempts_run_than_there_are_slots(world):
         await boss.offer("n0", name)
     await world.until(lambda: len(ran(world)) == 3)
     await asyncio.sleep(0.02)
-    assert world.nodes["n0"].room.agent.running() == 3
+    assert world.nodes["n0"].coordination.agent.running() == 3
     world.gates["map"].set()
     await world.until(lambda: len(ran(world)) == 25)
 
@@ -270,7 +270,7 @@ async def test_a_job_that_is_over_is_forgotten_with_its_attempts(world):
     boss.over.append("a")
     await boss.offer("n0", "a")
     await world.until(lambda: world.nodes["n0"].execution.forgotten == ["a"])
-    assert world.nodes["n0"].room.agent.running() == 0
+    assert world.nodes["n0"].coordination.agent.running() == 0
     await boss.offer("n0", "a")
     await asyncio.sleep(0.02)
     assert ran(world) == ["a"]
@@ -305,9 +305,9 @@ async def test_a_file_that_cannot_be_deleted_stops_no_node(world):
     node = world.nodes["n0"]
     node.execution.segments["gone", "x"] = {}
     node.execution.refusals = 2
-    node.room.agent.over("gone")
-    await world.until(lambda: "gone" in node.execution.forgotten or node.task.done())
-    assert not node.task.done()
+    node.coordination.agent.over("gone")
+    await world.until(lambda: "gone" in node.execution.forgotten)
+    assert node.machine.is_running
 
 
 async def test_a_job_without_a_coordinator_leaves_the_slots_to_others(world):
@@ -330,7 +330,7 @@ async def test_a_job_that_was_out_of_reach_for_long_is_taken_up_again(world):
     boss.leader = "nobody"
     await boss.offer("n0", "a")
     await world.until(lambda: boss.seen)
-    await world.until(lambda: not world.nodes["n0"].room.agent._jobs)
+    await world.until(lambda: not world.nodes["n0"].coordination.agent._jobs)
     boss.leader, boss.work = "", {"a": 1}
     await boss.offer("n0", "a")
     await world.until(lambda: ran(world) == ["a"])
@@ -411,7 +411,7 @@ async def test_a_paused_node_finishes_its_tasks_and_requests_no_others(world):
     await world.until(lambda: len(ran(world)) == 2)
     world.nodes["n0"].pauses.change("new disk")
     world.gates["map"].set()
-    await world.until(lambda: not world.nodes["n0"].room.agent.running())
+    await world.until(lambda: not world.nodes["n0"].coordination.agent.running())
     await boss.offer("n0", "a")
     await asyncio.sleep(0.1)
     assert 2 == len(ran(world))
@@ -427,10 +427,10 @@ async def test_a_node_gains_and_loses_slots_amid_a_job(world):
     await boss.offer("n0", "a")
     await world.until(lambda: len(ran(world)) == 1)
     node.execution.slots = 3
-    node.room.agent.adapt()
+    node.coordination.agent.adapt()
     await world.until(lambda: len(ran(world)) == 3)
     node.execution.slots = 1
-    node.room.agent.adapt()
+    node.coordination.agent.adapt()
     second = world.gates["map"] = asyncio.Event()
     first.set()
     await world.until(lambda: len(ran(world)) == 4)

@@ -9,21 +9,40 @@ from hypothesis import strategies as st
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.catalog.archive import NAMES_PER_PAGE, Archive, newest_first
 from peerdisco.coordination.state.messages import ArchivedJob
-from peerdisco_common.background import AT_ONCE_MAX
+from peerdisco_common.background import AT_ONCE_MAX, each
 from peerdisco_common.urls import JOB_TAG
-from tests.peerdisco.coordination.conftest import FakeBlobs, FakeTags, World
+from peerdisco_dht import Unavailable
 
 
-async def test_all_of_many_ended_jobs_are_named():
-    tags = FakeTags()
+async def archive_on(world, *names):
+    """Start nodes; the archive as the first one reaches it."""
+    await world.start(*names)
+    node = world.nodes[names[0]]
+    return node.remote(Archive(node.storage.blobs, node.storage.tags, 1))
+
+
+def ended(name, phase=JobPhase.DEAD, **more):
+    return ArchivedJob(JobStatus(name, "me@here", phase, 1, **more), None, "")
+
+
+@pytest.mark.slow
+async def test_all_of_many_ended_jobs_are_named(world):
+    archive = await archive_on(world, "n0")
     names = [f"job@703:{second:x}:{second % 7:x}" for second in range(NAMES_PER_PAGE + 500)]
-    for name in [*names, "by-hand"]:
-        tags.urls[JOB_TAG + name] = ()
-    archive = Archive(FakeBlobs(World()), tags, 1)
+    node = world.nodes["n0"]
+    tags = [JOB_TAG + name for name in (*names, "by-hand")]
+    await node.do(each(tags, lambda tag: node.storage.tags.replace(tag, [])))
     found, whole = await archive.names("")
     assert [*names[::-1], "by-hand"] == sorted(found, key=newest_first)
     assert whole
-    tags.missing = (17,)
+
+
+async def test_names_are_incomplete_without_a_majority_of_their_replicas(world):
+    archive = await archive_on(world, "n0", "n1", "n2")
+    for name in ("by-hand", "other"):
+        await archive.write(ended(name))
+    for name in ("n1", "n2"):
+        await world.crash(name)
     assert (["by-hand"], False) == await archive.names("by")
 
 
@@ -37,54 +56,46 @@ def test_names_are_ordered_by_the_numbers_in_their_stamps(jobs):
     assert expected == sorted(stamps, key=newest_first)
 
 
-async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job():
-    tags = FakeTags()
-    archive = Archive(FakeBlobs(World()), tags, 1)
+async def test_a_list_is_incomplete_while_it_is_unknown_whether_a_tag_is_a_job(world):
+    await world.start_storage()
+    archive = await archive_on(world, "n0")
     for name in ("oob:j", "plain"):
-        await archive.write(ArchivedJob(JobStatus(name, "me@here", JobPhase.DEAD, 1), None, ""))
-    tags.fail = 1
+        await archive.write(ended(name))
+    outage = world.lose_tags(JOB_TAG + "oob:j")
     assert (["plain"], False) == await archive.names("")
+    outage.end()
     assert (["oob:j", "plain"], True) == await archive.names("")
 
 
-async def test_what_a_client_pushed_for_a_job_that_never_came_goes_with_it():
-    tags = FakeTags()
-    archive = Archive(FakeBlobs(World()), tags, 1)
-    tags.urls["disco:input:never-heard-of"] = ()
-    tags.urls["disco:input:given-up"] = ()
-    await archive.write(ArchivedJob(JobStatus("given-up", "me@here", JobPhase.DEAD, 1), None, ""))
+async def test_what_a_client_pushed_for_a_job_that_never_came_goes_with_it(world):
+    archive = await archive_on(world, "n0")
+    for name in ("never-heard-of", "given-up"):
+        await world.tags.replace(f"disco:input:{name}", [["raw://a"]])
+    await archive.write(ended("given-up"))
     await archive.delete("given-up")
     await archive.delete("never-heard-of")
-    assert tags.urls == {}
+    assert await world.tag_names() == []
 
 
-async def test_many_results_are_given_up_a_few_at_a_time():
+async def test_many_results_are_given_up_a_few_at_a_time(world):
     """One after the other took a minute for six thousand: whoever purged the job gave up first."""
 
-    class SlowBlobs(FakeBlobs):
-        now = most = 0
-
-        async def delete(self, blob_id, *, owner):
-            self.now += 1
-            self.most = max(self.most, self.now)
-            await asyncio.sleep(0.001)
-            self.now -= 1
-
-    blobs = SlowBlobs(World())
-    archive = Archive(blobs, FakeTags(), 1)
-    results = tuple((f"blob:{number}",) for number in range(100))
-    status = JobStatus("large", "me@here", JobPhase.READY, 1, results=results)
-    await archive.write(ArchivedJob(status, None, ""))
-    await archive.delete("large")
-    assert 1 < blobs.most <= AT_ONCE_MAX
+    await world.start_storage()
+    archive = await archive_on(world, "n0")
+    blobs = [await world.blobs.put_bytes(b"%d" % number, owner="large") for number in range(100)]
+    results = tuple((f"blob:{blob.id}",) for blob in blobs)
+    await archive.write(ended("large", JobPhase.READY, results=results))
+    waiting = world.lose("dht/blob/release", silently=True)
+    deleting = world.spawn(archive.delete("large"))
+    await asyncio.sleep(0.1)
+    assert 1 < waiting.count <= AT_ONCE_MAX
+    deleting.cancel()
 
 
-async def test_a_failure_to_give_up_a_result_is_told_as_it_is():
-    class BrokenBlobs(FakeBlobs):
-        async def delete(self, blob_id, *, owner):
-            raise ConnectionError(blob_id, owner)
-
-    archive = Archive(BrokenBlobs(World()), FakeTags(), 1)
-    await archive.write(ArchivedJob(JobStatus("j", "me@here", JobPhase.DEAD, 1), None, ""))
-    with pytest.raises(ConnectionError):
+async def test_a_failure_to_give_up_a_result_is_told_as_it_is(world):
+    await world.start_storage()
+    archive = await archive_on(world, "n0")
+    await archive.write(ended("j"))
+    world.lose("dht/blob/release")
+    with pytest.raises(Unavailable, match="no replica of"):
         await archive.delete("j")

@@ -1,5 +1,6 @@
 """What people learn of a job's tasks: while it runs, and from the archive."""
 
+import asyncio
 import itertools
 from collections import Counter
 
@@ -287,13 +288,17 @@ async def test_the_archive_lacks_tasks_that_would_make_it_unreadable(monkeypatch
 @pytest.mark.parametrize("inputs", [("raw://a b a", "raw://b c"), ("raw://a b",) * 1000])
 async def test_any_node_knows_the_tasks_of_a_job_that_has_ended(world, pack, inputs):
     """Those of a large job are archived apart from it, also by a coordinator without space."""
-    await world.start("n0", "n1")
+    await world.start("n0", "n1", "n2")
+    world.gates["reduce"] = asyncio.Event()
+    world.nodes["n0"].pauses.change("full")
     await world.nodes["n0"].jobs.submit(pack(inputs=inputs))
-    world.blobs.is_full = True
+    world.fill_disk("n0")
+    await asyncio.sleep(1.0)
+    world.gates["reduce"].set()
     await world.ended("n0", "job@1")
-    await world.until(lambda: "disco:job:job@1" in world.tags.urls)
+    await world.archived()
     await world.until(lambda: not any(world.stored.values()))
-    details = world.nodes["n1"].room.details
+    details = world.nodes["n1"].details
     page = await details.tasks(TasksRequest("job@1", 0, TaskFilter.ALL, 1, 2000))
     assert [*range(1, len(inputs))] == [task.number for task in page.tasks]
     assert all(task.state is TaskState.DONE and task.tries for task in page.tasks)

@@ -6,10 +6,12 @@ import pytest
 
 from peerdisco.coordination.state.history import forecasts_in
 from peerdisco.messages import Finished, Grouping, Output, Stage
+from tests.peerdisco.coordination.world import STORAGE
 
 SINGLE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL))
 MANY = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
 MAPS, FIRST = 100, 4
+NODES = ("n0", "n1", "n2")
 
 
 async def first_maps(world, pack, stages, size, records, keys=()):
@@ -19,9 +21,15 @@ async def first_maps(world, pack, stages, size, records, keys=()):
     world.misbehave = lambda node, task: Finished(
         (Output(0, f"segment://{node}/x", size, records),), 1, records, heavy_keys=keys
     )
-    await world.start("n0", "n1", "n2")
+    await world.start(*NODES)
     await world.nodes["n0"].jobs.submit(pack(inputs=["raw://a"] * MAPS, stages=stages))
     return await warnings(world, "n0")
+
+
+def leave_space(world, size):
+    """Fill the disks until each can take `size` bytes before it is low on space."""
+    for name in NODES:
+        world.fill_disk(name, int(STORAGE.low_share * world.disk(name).files.capacity_bytes) + size)
 
 
 async def warnings(world, node):
@@ -56,12 +64,13 @@ async def test_nothing_is_said_if_no_task_gets_too_much(world, pack, stages, rec
 
 
 async def test_the_log_of_an_earlier_release_gets_no_forecast(world, pack):
-    world.wires, world.room_bytes = dict.fromkeys(("n0", "n1", "n2"), 2), 0
+    world.wires = dict.fromkeys(NODES, 2)
+    leave_space(world, 1 << 20)
     assert not await first_maps(world, pack, SINGLE, 1 << 30, 1_000_000)
 
 
 async def test_a_new_coordinator_repeats_no_warning(world, pack):
-    world.room_bytes = 1 << 30
+    leave_space(world, 1 << 30)
     before = await first_maps(world, pack, SINGLE, 100 << 20, 1_000_000, (("1", 900_000),))
     assert len(before) == 3
     assert sum("the nodes have room for 3.0 GB" in warning for warning in before) == 1

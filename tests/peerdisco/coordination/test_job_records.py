@@ -1,60 +1,40 @@
 """Who created a record may change it once without reading it, and never over somebody's change."""
 
-from types import SimpleNamespace
+import pytest
 
 from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.state.messages import JobRecord, RecordState
-from peerdisco_common.codec import decode
 
 OURS = JobRecord(RecordState.ACTIVE, ("n0", "n1", "n2"), b"digest")
 
 
-class OneRegister:
-    def __init__(self):
-        self.version, self.value = 0, b""
-        self.reads = 0
-
-    async def create(self, _key, value):
-        if not self.version:
-            self.version, self.value = 1, value
-        return self.value
-
-    async def read(self, _key):
-        self.reads += 1
-        return SimpleNamespace(version=self.version, value=self.value)
-
-    async def compare_and_set(self, _key, expected_version, value):
-        if self.version != expected_version:
-            return False
-        self.version, self.value = self.version + 1, value
-        return True
-
-
-async def test_the_first_change_of_a_pointer_that_was_created_here_needs_no_read():
-    register = OneRegister()
-    job_records = JobRecords(register)
+@pytest.fixture
+async def ours(world):
+    """The job records of the node that has created the record of job j."""
+    await world.start("n0", "n1", "n2")
+    node = world.nodes["n1"]
+    job_records = node.remote(JobRecords(node.storage.registers))
     await job_records.create("j", OURS)
-    assert await job_records.finish("j", RecordState.DONE)
-    assert register.reads == 0
-    assert decode(register.value, JobRecord).state is RecordState.DONE
+    return job_records
 
 
-async def test_what_somebody_else_changed_meanwhile_stays():
-    register = OneRegister()
-    job_records, others = JobRecords(register), JobRecords(register)
-    await job_records.create("j", OURS)
-    assert await others.release("j", ["n2"])
-    assert await job_records.finish("j", RecordState.DONE)
-    assert decode(register.value, JobRecord) == JobRecord(
-        RecordState.DONE, ("n0", "n1"), b"digest", ("n2",)
-    )
+async def test_the_first_change_of_a_pointer_that_was_created_here_needs_no_read(
+    world, ours, monkeypatch
+):
+    monkeypatch.setattr(world.nodes["n1"].storage.registers, "read", None)
+    assert await ours.finish("j", RecordState.DONE)
+    assert (await world.records.read("j")).state is RecordState.DONE
 
 
-async def test_a_deposed_coordinator_releases_nobody_whom_its_successor_admitted():
-    register = OneRegister()
-    job_records, successor = JobRecords(register), JobRecords(register)
-    await job_records.create("j", OURS)
-    assert await job_records.admit("j", ("n0", "n1", "n3")) == ("n0", "n1", "n3", "n2")
-    assert await successor.admit("j", ("n4",))
-    assert await job_records.release("j", ["n2"])
-    assert {*decode(register.value, JobRecord).voters} == {"n0", "n1", "n3", "n4"}
+async def test_what_somebody_else_changed_meanwhile_stays(world, ours):
+    assert await world.records.release("j", ["n2"])
+    assert await ours.finish("j", RecordState.DONE)
+    expected = JobRecord(RecordState.DONE, ("n0", "n1"), b"digest", ("n2",))
+    assert await world.records.read("j") == expected
+
+
+async def test_a_deposed_coordinator_releases_nobody_whom_its_successor_admitted(world, ours):
+    assert await ours.admit("j", ("n0", "n1", "n3")) == ("n0", "n1", "n3", "n2")
+    assert await world.records.admit("j", ("n4",))
+    assert await ours.release("j", ["n2"])
+    assert {*(await world.records.read("j")).voters} == {"n0", "n1", "n3", "n4"}

@@ -1,4 +1,4 @@
-"""Whole jobs on the pretended cluster: they end, and with the right results, whatever happens."""
+"""Whole jobs on a cluster: they end, and with the right results, whatever happens."""
 
 import asyncio
 import hashlib
@@ -8,8 +8,7 @@ import pytest
 
 from peerdisco.coordination import JobPhase, JobRefused, NoSuchJob
 from peerdisco.coordination.leader import coordinator
-from peerdisco.coordination.replica import JobReplica
-from peerdisco.coordination.state.log_events import Assigned, EventBatch
+from peerdisco.coordination.state.log_events import Assigned, CoordinatorElected
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,
@@ -21,6 +20,9 @@ from peerdisco.coordination.state.messages import (
 )
 from peerdisco.messages import ErrorKind, Grouping, RunOptions, Stage
 from peerdisco_common.codec import decode, encode
+from peerdisco_dht import Blobs, Registers
+from peerdisco_election.messages import Envelope, Frame, Heartbeat
+from tests.peerdisco.coordination.world import RAFT, STORAGE_NODE
 
 ANSWER = {"a": 2, "b": 2, "c": 1}
 MAP = Stage("map", Grouping.SPLIT)
@@ -38,7 +40,7 @@ async def test_a_job_runs_to_its_end_on_a_cluster_of_any_size(world, pack, size)
     assert len(handle.voters) == (3 if size >= 3 else 1)
     status = await world.ended(names[-1], "job@1")
     assert status.status is JobPhase.READY
-    assert world.counts(status) == ANSWER
+    assert await world.counts(status) == ANSWER
     assert [stage.done for stage in status.stages] == [2, 2]
 
 
@@ -50,9 +52,8 @@ async def test_an_ended_job_is_archived_and_its_group_dissolved_everywhere(world
     workers = [node.execution for node in world.nodes.values() if node.execution.ran]
     await world.until(lambda: all(worker.forgotten for worker in workers))
     status = await world.nodes["n2"].jobs.status("job@1")
-    assert world.counts(status) == ANSWER
-    assert "disco:job:job@1" in world.tags.urls
-    assert "disco:results:job@1" not in world.tags.urls
+    assert await world.counts(status) == ANSWER
+    assert await world.tag_names() == ["disco:job:job@1"]
     assert not any(node.execution.segments for node in world.nodes.values())
 
 
@@ -60,8 +61,8 @@ async def test_results_get_discos_tag_when_the_job_asks(world, pack):
     await world.start("n0")
     await submit(world, "n0", pack(save_results=True))
     status = await world.ended("n0", "job@1")
-    await world.until(lambda: "disco:job:job@1" in world.tags.urls)
-    assert world.tags.urls["disco:results:job@1"] == status.results
+    await world.archived()
+    assert await world.tag("disco:results:job@1") == status.results
 
 
 async def test_a_trivial_job_on_one_node_needs_few_commits_in_series(world, pack):
@@ -74,12 +75,12 @@ async def test_a_trivial_job_on_one_node_needs_few_commits_in_series(world, pack
 async def test_a_node_accepts_many_jobs_in_turn(world, pack):
     """Each is quick then; hundreds at once would all time out."""
     world.config = replace(world.config, submissions_max=2)
+    await world.start_storage()
     await world.start("n0")
-    world.disks_answer.clear()
-    jobs = [world.spawn(submit(world, "n0", pack(name=f"job@{number}"))) for number in range(6)]
-    await asyncio.sleep(0.1)
-    assert len(world.groups) == 2
-    world.disks_answer.set()
+    with world.slow_disks("n0", sync_s=0.1):
+        jobs = [world.spawn(submit(world, "n0", pack(f"job@{number}"))) for number in range(6)]
+        await asyncio.sleep(0.1)
+    assert len(world.stored["n0"]) == 2
     assert {handle.name for handle in await asyncio.gather(*jobs)} == {f"job@{n}" for n in range(6)}
 
 
@@ -92,46 +93,49 @@ async def test_a_job_without_inputs_is_ready_at_once(world, pack):
 
 async def test_tags_are_expanded_and_may_name_tags(world, pack):
     await world.start("n0", "n1", "n2")
-    world.tags.urls["texts"] = (("raw://a",), ("tag://more",), ("raw://b c",))
-    world.tags.urls["more"] = (("raw://a b",), ("tag://texts",))
+    await world.tags.replace("texts", (("raw://a",), ("tag://more",), ("raw://b c",)))
+    await world.tags.replace("more", (("raw://a b",), ("tag://texts",)))
     await submit(world, "n1", pack(inputs=("tag://texts",)))
     status = await world.ended("n0", "job@1")
-    assert world.counts(status) == ANSWER
+    assert await world.counts(status) == ANSWER
     assert status.inputs == 3
 
 
 async def test_a_long_job_keeps_what_it_reads_although_its_tag_is_replaced(world, pack):
     """Garbage collection took blobs that only a running job still needed."""
     world.config = replace(world.config, keep_inputs_after_s=0.02)
+    await world.start_storage()
     await world.start("n0", "n1", "n2")
     world.gates["map"] = asyncio.Event()
     blob = await world.blobs.put_bytes(encode({"a": 2, "b": 2, "c": 1}), owner="me")
-    world.tags.urls["texts"] = ((f"blob:{blob.id}",),)
+    await world.tags.replace("texts", ((f"blob:{blob.id}",),))
     handle = await submit(world, "n0", pack(inputs=("tag://texts", "raw://")))
-    world.tags.fail = 1
     kept = "disco:inputs:job@1"
-    await world.until(lambda: world.tags.urls.get(kept) == ((f"blob:{blob.id}",),))
+    outage = world.lose_tags(kept, for_s=0.5)
+    await world.until(lambda: world.tag(kept))
+    assert outage.count
+    assert await world.tag(kept) == ((f"blob:{blob.id}",),)
     await world.crash(handle.coordinator)
     world.gates["map"].set()
     survivor = next(name for name, node in world.nodes.items() if node.alive)
-    assert world.counts(await world.ended(survivor, "job@1")) == ANSWER
-    await world.until(lambda: "disco:job:job@1" in world.tags.urls)
-    await world.until(lambda: kept not in world.tags.urls)
+    assert await world.counts(await world.ended(survivor, "job@1")) == ANSWER
+    await world.archived()
+    await world.until(lambda: not any(world.stored[node.name] for node in world.living()))
+    assert await world.tag(kept) is None
 
 
 async def test_a_long_job_holds_the_blobs_that_it_names_only_until_it_ends(world, pack):
     world.config = replace(world.config, keep_inputs_after_s=0.02)
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
-    data, kept = encode({"a": 1}), "disco:inputs:job@1"
-    blob = await world.blobs.put_bytes(data, owner="earlier@1")
-    await submit(world, "n0", pack(inputs=(f"blob:{blob.id}",)))
-    await world.until(lambda: kept in world.tags.urls)
-    await world.blobs.put_bytes(data, owner=world.tags.pinned_for[kept])  # as real tags do
+    blob = await world.blobs.put_bytes(encode({"a": 1}), owner="earlier@1")
+    await submit(world, "n0", pack(inputs=(f"blob:{blob.id}", "raw://a")))
+    await world.until(lambda: world.tag("disco:inputs:job@1"))
     await world.blobs.disown(["earlier@1"])
-    assert blob.id in world.blobs.data
+    assert blob.id in world.blob_ids()
     world.gates["map"].set()
-    await world.until(lambda: set(world.blobs.owners[blob.id]) <= {"job@1"})  # its result is equal
+    assert await world.counts(await world.ended("n0", "job@1")) == {"a": 2}
+    await world.until(lambda: blob.id not in world.blob_ids())
 
 
 async def test_a_missing_tag_is_named_in_the_error(world, pack):
@@ -145,47 +149,53 @@ async def test_a_missing_tag_is_named_in_the_error(world, pack):
 
 
 async def test_tags_that_cannot_be_read_now_are_read_later(world, pack):
+    await world.start_storage()
     await world.start("n0")
-    world.tags.urls["texts"] = (("raw://a b a",), ("raw://b c",))
-    world.tags.fail = 3
+    await world.tags.replace("texts", (("raw://a b a",), ("raw://b c",)))
+    outage = world.lose_tags(for_s=2.0)
     await submit(world, "n0", pack(inputs=("tag://texts",)))
-    assert world.counts(await world.ended("n0", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n0", "job@1")) == ANSWER
+    assert outage.count
 
 
 async def test_an_archive_that_cannot_be_written_now_is_written_later(world, pack):
+    await world.start_storage()
     await world.start("n0")
     world.gates["reduce"] = asyncio.Event()
     await submit(world, "n0", pack())
-    world.tags.fail = 3
+    outage = world.lose_tags(for_s=1.0)
     world.gates["reduce"].set()
     await world.ended("n0", "job@1")
-    await world.until(lambda: "disco:job:job@1" in world.tags.urls)
+    await world.archived()
+    assert outage.count
 
 
 async def test_who_waits_for_the_end_is_told_before_the_job_is_archived(world, pack):
+    await world.start_storage()
     await world.start("n0")
     world.gates["reduce"] = asyncio.Event()
     await submit(world, "n0", pack())
-    world.tags.fail = 1_000_000
+    world.lose_tags()
     waiting = world.nodes["n0"].jobs.wait("job@1", since=1 << 53, timeout_s=30.0)
     world.gates["reduce"].set()
     async with asyncio.timeout(20):
-        assert world.counts(await waiting) == ANSWER
+        assert await world.counts(await waiting) == ANSWER
 
 
 async def test_a_job_is_ready_when_the_tag_of_its_saved_results_is_there(world, pack):
+    await world.start_storage()
     await world.start("n0")
-    world.tags.fail = 1_000_000
+    outage = world.lose_tags()
     await submit(world, "n0", pack(save_results=True))
     jobs = world.nodes["n0"].jobs
     await world.until(lambda: world.nodes["n0"].execution.ran)
     status = await jobs.wait("job@1", since=1 << 53, timeout_s=30.0)
     assert (JobPhase.ACTIVE, ()) == (status.status, status.results)
     assert [2, 2] == [stage.done for stage in status.stages]
-    world.tags.fail = 0
+    outage.end()
     status = await jobs.wait("job@1", since=status.version, timeout_s=30.0)
-    assert (JobPhase.READY, ANSWER) == (status.status, world.counts(status))
-    assert world.tags.urls["disco:results:job@1"] == status.results
+    assert (JobPhase.READY, ANSWER) == (status.status, await world.counts(status))
+    assert await world.tag("disco:results:job@1") == status.results
 
 
 async def test_a_deterministic_user_error_ends_the_job_with_the_users_traceback(world, pack, fails):
@@ -206,7 +216,7 @@ async def test_a_task_that_fails_on_one_node_succeeds_on_another(world, pack, fa
     bad = fails(ErrorKind.NODE, "disk full")
     world.misbehave = lambda node, task: bad if node == "n1" else None
     await submit(world, "n1", pack(inputs=("raw://a b", "raw://a", "raw://b", "raw://c")))
-    assert world.counts(await world.ended("n0", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n0", "job@1")) == ANSWER
     faulty = {node for _, node, method in world.calls if method == "node/fault"}
     assert faulty == {"n1"}, "it is told"
 
@@ -229,7 +239,7 @@ async def test_a_job_runs_no_more_tasks_at_a_time_than_it_may(world, pack):
 
 def _jobs(world):
     """The job as each node knows it."""
-    return [job for node in world.nodes.values() for job in node.room.agent._jobs.values()]
+    return [job for node in world.nodes.values() for job in node.coordination.agent._jobs.values()]
 
 
 async def test_a_job_runs_where_its_python_is(world, pack):
@@ -256,15 +266,13 @@ async def test_outputs_lost_with_a_node_are_made_again(world, pack):
     await world.start("n0", "n1", "n2", "n3", slots=1)
     world.gates["reduce"] = asyncio.Event()
     handle = await submit(world, "n0", pack(inputs=[f"raw://w{n}" for n in range(8)]))
-    group = world.groups["job/job@1"]
-    replica = group.members[handle.coordinator].machine
-    assert isinstance(replica, JobReplica)
+    replica = world.replica()
     await world.until(lambda: len(replica.state.stages) == 2)
     victim = next(n for n in replica.state.holders() if n != handle.coordinator)
     await world.crash(victim)
     world.gates["reduce"].set()
     status = await world.ended("n0", "job@1")
-    assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
+    assert await world.counts(status) == {f"w{n}": 1 for n in range(8)}
     assert any("node lost" in event.message for event in status.events)
 
 
@@ -276,7 +284,7 @@ async def test_a_node_that_dies_while_it_maps_costs_only_its_attempts(world, pac
     await world.crash("n3")
     world.gates["map"].set()
     status = await world.ended("n1", "job@1")
-    assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
+    assert await world.counts(status) == {f"w{n}": 1 for n in range(8)}
 
 
 async def test_a_job_survives_its_coordinator_and_attempts_outlive_it(world, pack):
@@ -289,7 +297,7 @@ async def test_a_job_survives_its_coordinator_and_attempts_outlive_it(world, pac
     world.gates["map"].set()
     reader = others[0].name
     status = await world.ended(reader, "job@1")
-    assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
+    assert await world.counts(status) == {f"w{n}": 1 for n in range(8)}
     assert any("Took over" in event.message for event in status.events)
     ran = [a.task for node in others for a in node.execution.ran if a.stage_name == "map"]
     assert len(ran) == len(set(ran)) == 8
@@ -297,49 +305,50 @@ async def test_a_job_survives_its_coordinator_and_attempts_outlive_it(world, pac
 
 async def test_attempts_are_numbered_once_although_a_commit_comes_after_its_timeout(world, pack):
     """The coordinator begins again while what it decided before is on its way into the log."""
+    world.config = replace(world.config, commit_timeout_s=0.05)
     await world.start("n0", "n1", "n2", slots=1)
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack(inputs=[f"raw://w{n}" for n in range(8)]))
     await world.until(lambda: all(node.execution.ran for node in world.nodes.values()))
-    group = world.groups["job/job@1"]
-    group.late = 1
-    world.gates["map"].set()
+    with world.slow_disks(*world.nodes, sync_s=0.06):
+        world.gates["map"].set()
+        await asyncio.sleep(0.05)
     status = await world.ended("n1", "job@1")
-    assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
-    events = [event for entry in group.log for event in decode(entry, EventBatch).events]
-    numbers = [event.attempt for event in events if isinstance(event, Assigned)]
-    assert group.late == 0
+    assert await world.counts(status) == {f"w{n}": 1 for n in range(8)}
+    terms = [event.term for event in world.events() if isinstance(event, CoordinatorElected)]
+    assert len(terms) > len(set(terms)) == 1, "the same leader has begun again"
+    numbers = [event.attempt for event in world.events() if isinstance(event, Assigned)]
     assert numbers == sorted(set(numbers))
 
 
 async def test_a_dead_voter_is_replaced_so_that_a_job_survives_failures_one_by_one(world, pack):
+    await world.start_storage()
     await world.start("n0", "n1", "n2", "n3", "n4")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack())
-    group = world.groups["job/job@1"]
     for _ in range(2):
-        assert group.leader is not None
-        await world.crash(group.leader)
-        await world.until(lambda: all(world.is_alive(node) for node in group.voters))
-        assert len(group.voters) == 3
+        await world.crash(world.leader())
+        await world.until(lambda: world.voters() and all(map(world.is_alive, world.voters())))
+        assert len(world.voters()) == 3
     world.gates["map"].set()
     reader = next(name for name in world.nodes if world.is_alive(name))
-    assert world.counts(await world.ended(reader, "job@1")) == ANSWER
+    assert await world.counts(await world.ended(reader, "job@1")) == ANSWER
 
 
-async def test_a_voter_that_cannot_read_its_log_is_replaced(world, pack, damaged):
-    """It began anew otherwise, and had forgotten how it voted."""
+async def test_a_voter_that_cannot_read_its_log_is_replaced(world, pack):
+    """It must not begin anew, having forgotten its votes. It is back before gossip misses it."""
     await world.start("n0", "n1", "n2", "n3")
     world.gates["map"] = asyncio.Event()
     leader = (await submit(world, "n0", pack())).coordinator
-    group = world.groups["job/job@1"]
-    victim = next(node for node in group.voters if node != leader)
-    await world.crash(victim)
-    world.damaged = {(victim, "job/job@1"): damaged("checksum")}
-    await world.restart(victim)
-    await world.until(lambda: victim not in group.voters)
+    victim = next(node for node in world.voters() if node != leader)
+    await world.until(lambda: victim in world.members()[leader].followers)
+    await world.crash(victim, notice=False)
+    await asyncio.sleep(0.1)
+    world.damage_log(victim)
+    await world.start(victim)
+    await world.until(lambda: world.voters() and victim not in world.voters())
     world.gates["map"].set()
-    assert world.counts(await world.ended(victim, "job@1")) == ANSWER
+    assert await world.counts(await world.ended(victim, "job@1")) == ANSWER
 
 
 async def test_a_pointer_that_cannot_be_read_holds_up_no_other_job_after_a_restart(
@@ -349,36 +358,36 @@ async def test_a_pointer_that_cannot_be_read_holds_up_no_other_job_after_a_resta
     world.gates["map"] = asyncio.Event()
     for name in ("job@1", "job@2"):
         await submit(world, "n0", pack(name))
-    await world.crash("n0", elect=False)
-    read = world.registers.read
+    await world.crash("n0")
+    read = Registers.read
 
-    async def half(key):
+    async def half(registers, key):
         if key == "job/job@1":
             await asyncio.sleep(60)
-        return await read(key)
+        return await read(registers, key)
 
-    monkeypatch.setattr(world.registers, "read", half)
-    await world.restart("n0")
-    await world.until(lambda: "n0" in world.groups["job/job@2"].members)
+    monkeypatch.setattr(Registers, "read", half)
+    await world.start("n0")
+    await world.until(lambda: world.members("job@2"))
 
 
 async def test_a_group_of_one_grows_with_the_cluster(world, pack):
+    await world.start_storage()
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack())
     await world.start("n1", "n2")
-    group = world.groups["job/job@1"]
-    await world.until(lambda: len(group.voters) == 3)
+    await world.until(lambda: len(world.voters()) == 3 and not world.members()["n0"].is_changing)
     await world.crash("n0")
     world.gates["map"].set()
-    assert world.counts(await world.ended("n1", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
 async def test_the_same_submission_at_two_nodes_is_one_job(world, pack):
     await world.start("n0", "n1", "n2", "n3", "n4")
     first, second = await asyncio.gather(submit(world, "n0", pack()), submit(world, "n4", pack()))
     assert (first.name, first.coordinator) == (second.name, second.coordinator)
-    assert world.counts(await world.ended("n2", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n2", "job@1")) == ANSWER
     maps = [a.task for n in world.nodes.values() for a in n.execution.ran if a.stage == 0]
     assert sorted(maps) == [0, 1]
 
@@ -389,7 +398,7 @@ async def test_repeating_a_submission_of_a_job_that_has_ended_changes_nothing(wo
     await world.ended("n0", "job@1")
     await world.until(lambda: not any(world.stored.values()))
     assert (await submit(world, "n1", pack())).name == "job@1"
-    assert world.counts(await world.nodes["n2"].jobs.status("job@1")) == ANSWER
+    assert await world.counts(await world.nodes["n2"].jobs.status("job@1")) == ANSWER
     assert not any(world.stored.values())
 
 
@@ -410,37 +419,37 @@ async def test_a_submission_survives_a_first_voter_that_does_not_answer(world, p
     await world.start("n0", "n1", "n2")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack())
-    await world.crash("n0", elect=True, notice=False)
+    await world.crash("n0", notice=False)
     assert (await submit(world, "n1", pack())).coordinator in ("n1", "n2")
     world.gates["map"].set()
     world.seen_alive.remove("n0")
     world.members_changed()
-    assert world.counts(await world.ended("n2", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n2", "job@1")) == ANSWER
 
 
 async def test_a_killed_job_stops_its_attempts(world, pack):
     await world.start("n0", "n1", "n2")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack())
-    await world.until(lambda: any(n.room.agent.running() for n in world.nodes.values()))
+    await world.until(lambda: any(n.coordination.agent.running() for n in world.nodes.values()))
     await world.nodes["n1"].jobs.kill("job@1")
     await world.nodes["n1"].jobs.kill("job@1")
     status = await world.ended("n2", "job@1")
     assert status.status is JobPhase.KILLED
-    await world.until(lambda: not any(n.room.agent.running() for n in world.nodes.values()))
+    await world.until(lambda: not any(n.coordination.agent.running() for n in world.nodes.values()))
 
 
 async def test_a_purged_job_is_unknown_and_its_clients_files_are_gone(world, pack):
     await world.start("n0", "n1", "n2")
-    world.tags.urls["files"] = (("raw://a b a",), ("raw://b c",))
+    await world.tags.replace("files", (("raw://a b a",), ("raw://b c",)))
     directory = world.nodes["n1"].jobs
     await submit(world, "n0", pack(inputs=("tag://files",), temporary_tag="files"))
     await world.ended("n0", "job@1")
-    assert {"job@1": None} in world.blobs.owners.values()
+    assert world.blob_ids()
     await directory.purge("job@1")
     await directory.purge("job@1")
-    assert world.tags.urls == {}
-    assert world.blobs.data == {}
+    assert await world.tag_names() == []
+    assert not world.blob_ids()
     with pytest.raises(NoSuchJob):
         await directory.status("job@1")
     with pytest.raises(JobRefused, match="purged"):
@@ -467,7 +476,7 @@ async def test_any_node_lists_live_and_archived_jobs(world, pack):
     await world.start("n0", "n1", "n2", "n3")
     await submit(world, "n0", pack("old@1"))
     await world.ended("n0", "old@1")
-    await world.until(lambda: "disco:job:old@1" in world.tags.urls)
+    await world.archived("old@1")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n1", pack("new@1"))
     directory = world.nodes["n3"].jobs
@@ -485,8 +494,7 @@ async def test_a_list_is_whole_though_few_of_its_lines_are_kept(world, pack):
     await world.start("n0")
     for name in ("job@1", "job@2"):
         await submit(world, "n0", pack(name))
-        await world.ended("n0", name)
-    await world.until(lambda: len(world.tags.urls) == 2)
+        await world.archived(name)
     for _ in range(2):
         found = await world.nodes["n0"].jobs.list()
         assert {job.name for job in found.jobs} == {"job@1", "job@2"}
@@ -495,11 +503,14 @@ async def test_a_list_is_whole_though_few_of_its_lines_are_kept(world, pack):
 
 async def test_a_list_says_when_ended_jobs_may_be_lacking(world, pack):
     """A node on the small side of a partition listed what it had, as if that were all."""
-    await world.start("n0")
+    await world.start("n0", "n1", "n2")
     await submit(world, "n0", pack())
     await world.ended("n0", "job@1")
-    await world.until(lambda: "disco:job:job@1" in world.tags.urls)
-    world.tags.missing = (3,)
+    await world.archived()
+    await world.until(lambda: not any(world.stored.values()))
+    assert (await world.nodes["n0"].jobs.list()).whole
+    for name in ("n1", "n2"):
+        await world.crash(name)
     found = await world.nodes["n0"].jobs.list()
     assert [job.name for job in found.jobs] == ["job@1"]
     assert not found.whole
@@ -526,43 +537,38 @@ async def test_a_restarted_node_goes_on_with_its_groups(world, pack):
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack())
-    await world.crash("n0", elect=False)
-    await world.restart("n0")
-    await world.until(lambda: "n0" in world.groups["job/job@1"].members)
-    world.elect()
+    await world.crash("n0")
+    await world.start("n0")
     world.gates["map"].set()
-    assert world.counts(await world.ended("n0", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n0", "job@1")) == ANSWER
 
 
-async def test_a_damaged_log_of_one_job_keeps_no_node_from_starting(world, pack, monkeypatch):
+async def test_a_damaged_log_of_one_job_keeps_no_node_from_starting(world, pack, caplog):
     await world.start("n0", "n1", "n2")
     world.gates["map"] = asyncio.Event()
     damaged = (await submit(world, "n0", pack())).voters[0]
     await world.crash(damaged)
-
-    def open_damaged(self, name, machine):
-        raise ConnectionError(f"the log of {name} is damaged")
-
-    monkeypatch.setattr(type(world.nodes[damaged].room.groups._ports.groups), "open", open_damaged)
-    await world.restart(damaged)
+    world.damage_log(damaged)
+    await world.start(damaged)
     world.gates["map"].set()
-    assert world.counts(await world.ended(damaged, "job@1")) == ANSWER
+    assert await world.counts(await world.ended(damaged, "job@1")) == ANSWER
+    assert "event=group_unreadable job=job@1" in caplog.text
 
 
 async def test_a_group_may_be_over_before_a_restarted_node_has_read_whether_it_is(world, pack):
+    await world.start_storage()
     await world.start("n0")
     world.gates["map"] = asyncio.Event()
     await submit(world, "n0", pack())
-    await world.crash("n0", elect=False)
-    world.registers.answer.clear()
-    await world.restart("n0")
-    rpc = world.nodes["n0"].rpc
-    await rpc.call("n0", "job/form", encode(Form("job@1", ("n0",), campaign=True)), timeout=1.0)
-    await rpc.call("n0", "job/over", encode(JobRequest("job@1")), timeout=1.0)
-    world.registers.answer.set()
+    await world.crash("n0")
+    world.simulator.network.clog(world.machine(STORAGE_NODE), 0.1)
+    await world.start("n0")
+    node = world.nodes["n0"]
+    await node.call("n0", "job/form", encode(Form("job@1", ("n0",), campaign=True)))
+    await node.call("n0", "job/over", encode(JobRequest("job@1")))
     world.gates.clear()
     await submit(world, "n0", pack("job@2"))
-    assert world.counts(await world.ended("n0", "job@2")) == ANSWER
+    assert await world.counts(await world.ended("n0", "job@2")) == ANSWER
     assert "job/job@1" not in world.stored["n0"]
 
 
@@ -576,7 +582,7 @@ async def test_a_voter_that_slept_through_the_end_forgets_the_group(world, pack)
     await world.ended(handle.coordinator, "job@1")
     await world.until(lambda: not world.stored[handle.coordinator])
     assert world.stored[sleeper]
-    await world.restart(sleeper)
+    await world.start(sleeper)
     await world.until(lambda: not world.stored[sleeper])
 
 
@@ -589,12 +595,14 @@ async def test_who_joins_a_group_that_is_over_forgets_it_although_it_believes_in
     await world.until(lambda: not world.stored[handle.coordinator])
     outsider = next(name for name in world.nodes if name not in handle.voters)
     await world.crash(outsider)
-    await world.restart(outsider)
+    await world.start(outsider)
     form = encode(Form("job@1", handle.voters, campaign=False, candidate=handle.voters[0]))
-    await world.nodes["n0"].rpc.call(outsider, "job/form", form, timeout=1.0)
-    assert world.groups["job/job@1"].leader, "the leader that it believes in"
-    assert world.stored[outsider]
-    await world.until(lambda: not world.stored[outsider])
+    await world.nodes["n0"].call(outsider, "job/form", form)
+    late = encode(Frame((Envelope("job/job@1", Heartbeat(1), 0),)))
+    world.nodes[outsider].groups.receive(handle.coordinator, late)
+    await world.until(lambda: world.members()[outsider].leader)
+    await asyncio.sleep(3 * world.config.sweep_interval_s)
+    assert not world.stored[outsider]
 
 
 async def test_attempts_that_a_restarted_node_does_not_know_are_run_again(world, pack):
@@ -604,10 +612,10 @@ async def test_attempts_that_a_restarted_node_does_not_know_are_run_again(world,
     outsider = next(name for name in world.nodes if name not in handle.voters)
     await world.until(lambda: world.nodes[outsider].execution.ran)
     await world.crash(outsider, notice=False)
-    await world.restart(outsider, slots=1)
+    await world.start(outsider, slots=1)
     world.gates["map"].set()
     status = await world.ended(handle.coordinator, "job@1")
-    assert world.counts(status) == {f"w{n}": 1 for n in range(8)}
+    assert await world.counts(status) == {f"w{n}": 1 for n in range(8)}
 
 
 async def test_many_jobs_share_the_slots_and_all_end(world, pack):
@@ -615,7 +623,7 @@ async def test_many_jobs_share_the_slots_and_all_end(world, pack):
     names = [f"job@{number}" for number in range(6)]
     await asyncio.gather(*(submit(world, "n0", pack(name)) for name in names))
     for name in names:
-        assert world.counts(await world.ended("n1", name)) == ANSWER
+        assert await world.counts(await world.ended("n1", name)) == ANSWER
 
 
 async def test_a_job_is_taken_although_its_first_voter_is_gone(world, pack):
@@ -627,22 +635,21 @@ async def test_a_job_is_taken_although_its_first_voter_is_gone(world, pack):
     await world.registers.create("job/job@1", encode(record))
     await world.crash("n2")
     await submit(world, "n0", data)
-    assert world.counts(await world.ended("n1", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
 async def test_a_group_is_formed_to_the_end_although_who_asked_has_given_up(world, pack):
     """A slow disk takes longer than callers wait, and they ask again."""
+    await world.start_storage()
     await world.start("n0")
     data = pack()
     record = JobRecord(RecordState.ACTIVE, ("n0",), hashlib.sha256(data).digest())
     await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", ("n0",), campaign=True))
-    world.disks_answer.clear()
-    with pytest.raises(TimeoutError):
-        await world.nodes["n0"].rpc.call("n0", "job/form", form, timeout=0.02)
-    world.disks_answer.set()
+    with world.slow_disks("n0", sync_s=0.05), pytest.raises(TimeoutError):
+        await world.nodes["n0"].call("n0", "job/form", form, timeout=0.02)
     await submit(world, "n0", data)
-    assert world.counts(await world.ended("n0", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n0", "job@1")) == ANSWER
 
 
 async def test_a_large_job_is_described_less_often_to_those_who_watch_it(world, pack, monkeypatch):
@@ -657,28 +664,50 @@ async def test_a_large_job_is_described_less_often_to_those_who_watch_it(world, 
     assert loop.time() - began >= 5 * world.config.status_pace_s
 
 
+async def form_without_n2(world):
+    """Form a group of n0, n1 and n2 under n0. Returns the loss that keeps n2 from joining."""
+    voters, unreached = ("n0", "n1", "n2"), world.lose("job/form")
+    await world.records.create("job@1", JobRecord(RecordState.ACTIVE, voters, b""))
+    for name in ("n1", "n0"):
+        form = Form("job@1", voters, campaign=name == "n0")
+        await world.nodes[name].call(name, "job/form", encode(form))
+    await world.until(lambda: world.members()["n0"].followers)
+    return unreached
+
+
+async def elect_n1_in_vain(world):
+    """Make n1 the leader, and lose the entry with which its coordinator would begin."""
+    world.lose(RAFT, "elected")
+    await world.transfer("n1")
+
+
 async def test_a_leader_that_can_commit_nothing_lets_the_other_voters_join(world):
     """One that had joined may be gone for good, and another may never have been reached."""
+    world.config = replace(world.config, sweep_interval_s=60.0)  # a sweep would ask them too
     await world.start("n0", "n1", "n2")
-    voters = ("n0", "n1", "n2")
-    record = JobRecord(RecordState.ACTIVE, voters, hashlib.sha256(b"").digest())
-    await world.registers.create("job/job@1", encode(record))
-    form = encode(Form("job@1", voters, campaign=True))
-    await world.nodes["n0"].rpc.call("n0", "job/form", form, timeout=1.0)
-    await world.until(lambda: len(world.groups["job/job@1"].members) == len(voters))
+    unreached = await form_without_n2(world)
+    await elect_n1_in_vain(world)
+    await world.crash("n0")
+    unreached.end()
+    await world.until(lambda: "n2" in world.members())
+    assert (world.leader(), world.commits) == ("n1", 0)
 
 
 async def test_amid_a_change_of_voters_the_old_ones_may_join_too(world):
     """Both halves must elect; of the old one, a voter was never reached and another is gone."""
-    await world.start("n1", "n2", "n3")
-    old, new = ("n0", "n1", "n2"), ("n0", "n1", "n3")
-    record = JobRecord(RecordState.ACTIVE, (*new, "n2"), hashlib.sha256(b"").digest())
-    await world.registers.create("job/job@1", encode(record))
-    form = encode(Form("job@1", new, campaign=False))
-    await world.nodes["n1"].rpc.call("n1", "job/form", form, timeout=1.0)
-    world.groups["job/job@1"].outgoing = old
-    await world.nodes["n1"].rpc.call("n3", "job/form", form, timeout=1.0)
-    await world.until(lambda: world.groups["job/job@1"].leader)
+    world.config = replace(world.config, upkeep_interval_s=60.0)
+    await world.start("n0", "n1", "n2", "n3")
+    unreached = await form_without_n2(world)
+    await world.nodes["n3"].call("n3", "job/form", encode(Form("job@1", (), campaign=False)))
+    await world.records.admit("job@1", ("n3",))
+    groups = world.members()
+    world.spawn(world.nodes["n0"].do(groups["n0"].change_voters(("n0", "n1", "n3"), timeout=1.0)))
+    await world.until(lambda: len(groups["n1"].electorate) == 4, every_s=10e-6)
+    await world.crash("n0")
+    await asyncio.sleep(3.0)
+    assert world.leader() is None
+    unreached.end()
+    await world.until(world.leader)
 
 
 @pytest.mark.parametrize("left_out", ["n3", "n1"])
@@ -690,23 +719,20 @@ async def test_who_was_never_left_out_may_join_although_somebody_else_was(world,
     record = JobRecord(RecordState.ACTIVE, voters, digest, left_out=(left_out,))
     await world.registers.create("job/job@1", encode(record))
     form = encode(Form("job@1", voters, campaign=False))
-    await world.nodes["n1"].rpc.call("n1", "job/form", form, timeout=1.0)
+    await world.nodes["n1"].call("n1", "job/form", form)
     await asyncio.sleep(10 * world.config.sweep_interval_s)
-    joined = "n2" in world.groups["job/job@1"].members
+    joined = "n2" in world.members()
     assert joined == (left_out == "n3"), "who was left out may have forgotten how he voted"
 
 
 async def test_a_leader_that_can_commit_nothing_tells_no_status(world):
     """It may lack what another leader has committed, the end of the job among it."""
-    await world.start("n0")
-    voters = ("n0", "n1", "n2")
-    record = JobRecord(RecordState.ACTIVE, voters, hashlib.sha256(b"").digest())
-    await world.registers.create("job/job@1", encode(record))
-    rpc = world.nodes["n0"].rpc
-    await rpc.call("n0", "job/form", encode(Form("job@1", voters, campaign=True)), timeout=1.0)
+    await world.start("n0", "n1", "n2")
+    await form_without_n2(world)
+    await elect_n1_in_vain(world)
     request = encode(StatusRequest("job@1", 0, 0.01))
-    reply = decode(await rpc.call("n0", "job/status", request, timeout=5.0), Response)
-    assert reply.code is ResponseCode.NOT_LEADER
+    reply = decode(await world.nodes["n1"].call("n1", "job/status", request, 5.0), Response)
+    assert (reply.code, world.leader()) == (ResponseCode.NOT_LEADER, "n1")
 
 
 async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_still_runs(
@@ -717,68 +743,67 @@ async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_sti
     world.gates["map"] = asyncio.Event()
     leader = (await submit(world, "n0", pack())).coordinator
     request = encode(StatusRequest("job@1", 0, 0.01))
-    rpc = world.nodes[leader].rpc
-    running = decode(await rpc.call(leader, "job/status", request, timeout=5.0), Response)
+    call = world.nodes[leader].call
+    running = decode(await call(leader, "job/status", request, timeout=5.0), Response)
     assert running.code is ResponseCode.OK
     for node in {"n0", "n1", "n2"} - {leader}:
-        await world.crash(node, elect=False, notice=False)
-    reply = decode(await rpc.call(leader, "job/status", request, timeout=5.0), Response)
+        await world.crash(node, notice=False)
+    reply = decode(await call(leader, "job/status", request, timeout=5.0), Response)
     assert reply.code is ResponseCode.NOT_LEADER
 
 
 async def test_a_job_that_was_given_up_is_not_accepted_after_all(world, pack, monkeypatch):
     """Its functions are stored at last, in the moment before DDFS takes its record too."""
     world.config = replace(world.config, abandoned_s=0.02)
+    await world.start_storage()
     await world.start("n0", "n1", "n2")
-    data, put = pack(is_large=True), world.blobs.put_bytes
+    blobs, outage = world.nodes["n0"].storage.blobs, world.lose_tags(for_s=1.0)
+    data, put = pack(is_large=True), blobs.put_bytes
 
     async def slow(content, *, owner, vital=False):
         if content == data:
-            await world.until(lambda: world.tags.fail < 3)  # it is given up, and being archived
+            await world.until(lambda: outage.count)  # it is given up, and being archived
         return await put(content, owner=owner, vital=vital)
 
-    monkeypatch.setattr(world.blobs, "put_bytes", slow)
-    world.tags.fail = 3
+    monkeypatch.setattr(blobs, "put_bytes", slow)
     with pytest.raises(JobRefused, match="abandoned"):
         await submit(world, "n0", data)
 
 
-async def test_a_purged_job_stays_purged_although_a_voter_wakes_up_that_has_it(
-    world, pack, faults, monkeypatch
-):
-    world.fault = lambda method: faults[0] if method == "job/over" else None
+async def test_a_purged_job_stays_purged_although_a_voter_wakes_up_that_has_it(world, pack):
+    world.lose("job/over")
     world.config = replace(world.config, sweep_interval_s=9.0)
     await world.start("n0", "n1", "n2")
-    elect = world.elect
-    monkeypatch.setattr(world, "elect", lambda: None)
     handle = await submit(world, "n0", pack())
     await world.ended("n0", "job@1")
+    no_election = world.lose(RAFT)
     await world.until(lambda: not world.stored[handle.coordinator])
     other = next(name for name in world.nodes if name != handle.coordinator)
     await world.crash(handle.coordinator)
     await world.nodes[other].jobs.purge("job@1")
-    elect()
-    await world.until(lambda: len(world.groups["job/job@1"].members) == 1)
-    assert not world.tags.urls
+    assert len(world.members()) == 2
+    no_election.end()
+    await world.until(lambda: len(world.members()) == 1)
+    assert not await world.tag_names()
     assert not (await world.nodes[other].jobs.list()).jobs
 
 
 async def test_a_fault_in_coordination_costs_one_job_and_no_node(world, pack, monkeypatch):
     await world.start("n0", "n1", "n2")
-    replica_set = world.blobs.replica_set
+    bad, replica_set = (await world.blobs.put_bytes(b"bad")).id, Blobs.replica_set
+    await world.tags.replace("tag", [[f"blob:{bad}"]])
 
-    def broken(blob):
-        assert blob != "bad", "a bug"
-        return replica_set(blob)
+    def broken(blobs, blob):
+        assert blob != bad, "a bug"
+        return replica_set(blobs, blob)
 
-    monkeypatch.setattr(world.blobs, "replica_set", broken)
-    world.tags.urls["tag"] = (("blob:bad",),)
+    monkeypatch.setattr(Blobs, "replica_set", broken)
     await submit(world, "n0", pack("bad", inputs=["tag://tag"]))
     dead = await world.ended("n1", "bad")
     assert dead.error is not None
     assert "a bug" in dead.error.message
     await submit(world, "n0", pack())
-    assert world.counts(await world.ended("n1", "job@1")) == ANSWER
+    assert await world.counts(await world.ended("n1", "job@1")) == ANSWER
 
 
 async def test_a_group_that_never_receives_its_job_ends(world, pack):
@@ -789,7 +814,7 @@ async def test_a_group_that_never_receives_its_job_ends(world, pack):
     record = JobRecord(RecordState.ACTIVE, ("n0",), hashlib.sha256(late).digest())
     await world.registers.create("job/lost", encode(record))
     form = encode(Form("lost", ("n0",), campaign=True))
-    await world.nodes["n0"].rpc.call("n0", "job/form", form, timeout=1.0)
+    await world.nodes["n0"].call("n0", "job/form", form)
     status = await world.ended("n0", "lost")
     assert status.status is JobPhase.DEAD
     await world.until(lambda: not world.stored["n0"])

@@ -34,7 +34,7 @@ async def test_a_job_ends_however_few_slots_its_stages_share(world, pack, groupi
     await world.start(*(f"n{number}" for number in range(nodes)), slots=1)
     last = Stage("last", Grouping.GROUP_ALL, concurrent=True)
     await submit(world, pack, stages=(*stages(grouping), last), options=options)
-    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
 async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
@@ -44,7 +44,7 @@ async def test_a_task_begins_while_the_last_one_before_it_runs(world, pack):
     await world.until(lambda: len(ran(world, "along")) == 2)
     assert all(0 in one.missing for one in ran(world, "along"))
     gate.set()
-    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
 async def test_a_waiting_attempt_does_not_leave_its_slot_to_one_that_would_wait_too(world, pack):
@@ -55,7 +55,7 @@ async def test_a_waiting_attempt_does_not_leave_its_slot_to_one_that_would_wait_
     await world.until(lambda: ran(world, "along"))
     await asyncio.sleep(10 * world.config.inputs_wait_s)
     gate.set()
-    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
     assert [0, 1] == sorted(one.task for one in ran(world, "along"))
 
 
@@ -67,7 +67,7 @@ async def test_a_waiting_attempt_leaves_its_slot_to_a_copy_of_a_slow_task(world,
     await world.until(lambda: ran(world, "along"))
     await world.until(lambda: [one.task for one in ran(world, "first")].count(20) == 2)
     gate.set()
-    assert len(inputs) == len(world.counts(await world.ended("n0", "job@1")))
+    assert len(inputs) == len(await world.counts(await world.ended("n0", "job@1")))
 
 
 async def test_waiting_attempts_leave_their_slots_to_another_job(world, pack):
@@ -77,9 +77,9 @@ async def test_waiting_attempts_leave_their_slots_to_another_job(world, pack):
     await world.until(lambda: ran(world, "along"))
     await submit(world, pack, name="other")
     other = await world.ended("n0", "other")
-    assert (JobPhase.READY, ANSWER) == (other.status, world.counts(other))
+    assert (JobPhase.READY, ANSWER) == (other.status, await world.counts(other))
     gate.set()
-    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
 async def test_a_slot_that_a_waiting_attempt_leaves_is_not_taken_by_the_next_one(world, pack):
@@ -92,7 +92,7 @@ async def test_a_slot_that_a_waiting_attempt_leaves_is_not_taken_by_the_next_one
     await world.until(lambda: ran(world, "map"))
     assert 1 == len(ran(world, "along"))
     gate.set()
-    assert ANSWER == world.counts(await world.ended("n0", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 
 
 async def test_waiting_attempts_leave_their_slots_to_a_task_that_runs_again(world, pack):
@@ -105,7 +105,7 @@ async def test_waiting_attempts_leave_their_slots_to_a_task_that_runs_again(worl
     await world.crash(slow)
     gate.set()
     reader = next(name for name in world.nodes if name != slow)
-    assert ANSWER == world.counts(await world.ended(reader, "job@1"))
+    assert ANSWER == await world.counts(await world.ended(reader, "job@1"))
 
 
 async def test_waiting_attempts_outlive_their_coordinator(world, pack):
@@ -113,11 +113,10 @@ async def test_waiting_attempts_outlive_their_coordinator(world, pack):
     await world.start("n0", "n1", "n2", "n3", slots=2)
     await submit(world, pack, stages=stages())
     await world.until(lambda: len(ran(world, "along")) == 2)
-    busy = [name for name, node in world.nodes.items() if node.room.agent.running()]
-    group = world.groups["job/job@1"]
-    leader, attempts = group.leader, len(ran(world, "along"))
+    busy = [name for name, node in world.nodes.items() if node.coordination.agent.running()]
+    leader, attempts = world.leader(), len(ran(world, "along"))
     await world.crash(leader)
     gate.set()
     reader = next(name for name in world.nodes if name != leader)
-    assert ANSWER == world.counts(await world.ended(reader, "job@1"))
+    assert ANSWER == await world.counts(await world.ended(reader, "job@1"))
     assert leader in busy or attempts == len(ran(world, "along"))

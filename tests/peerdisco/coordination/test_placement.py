@@ -52,7 +52,7 @@ class Site:
         original = execution.run
 
         async def run(task, devices=()):
-            one = Run(name, task, devices, asyncio.get_running_loop().time(), [*here.values()])
+            one = Run(name, task, devices, self.world.now, [*here.values()])
             self.runs.append(one)
             here[id(one)] = one
             try:
@@ -142,7 +142,7 @@ async def test_drawn_jobs_all_finish_and_no_node_runs_more_than_it_has(site, see
         stages.append(stage("c", Grouping.GROUP_LABEL))
         await site.submit(job, 8, stages, priority=rng.randint(0, 1), backups=rng.random() < 0.5)
     for job in "abcd":
-        assert 8 == site.world.counts(await site.ready(job))["all"]
+        assert 8 == (await site.world.counts(await site.ready(job)))["all"]
     for run in site.runs:
         slots, memory, gpus, labels = has[run.node]
         needs, load = [one.task.resources for one in (run, *run.beside)], Counter()
@@ -173,7 +173,7 @@ async def test_each_stage_runs_on_the_nodes_that_fit_it(site):
         Stage("reduce", Grouping.GROUP_LABEL, gpus=GPU),
     ]
     await site.submit("a", 6, stages)
-    assert 6 == site.world.counts(await site.ready("a"))["all"]
+    assert 6 == (await site.world.counts(await site.ready("a")))["all"]
     assert [{"n0"}, {"n1"}] == [site.nodes("a", 0), site.nodes("a", 1)]
 
 
@@ -267,7 +267,7 @@ async def test_a_job_that_no_node_fits_is_refused_with_what_it_lacks(site):
         "each task of stage 'embed' needs cpus=4 and gpus=2, and no node has that; "
         "the closest is n1, with 4 slots, 1 GPU and the labels ssd."
     )
-    assert not site.world.registers.values
+    assert await site.world.records.read("a") is None
 
 
 async def test_a_repeated_submission_is_accepted_although_its_nodes_have_changed(site):
@@ -337,7 +337,7 @@ async def test_a_node_full_of_long_tasks_stops_taking_attempts_that_it_cannot_be
     await site.submit("long", tasks, backups=False)
     await asyncio.sleep(5)
     site.world.nodes["n0"].execution.slots = 1
-    site.world.nodes["n0"].room.agent.adapt()
+    site.world.nodes["n0"].coordination.agent.adapt()
     await site.submit("next", 1, backups=False)
     await site.ready("next")
     assert site.of("next")[0].task.attempt <= 2

@@ -50,7 +50,7 @@ async def test_lines_are_told_while_tasks_run_and_survive_a_kill(mapping):
     say(mapping, "n1", "three")
     await until_heard(mapping, ("n1", "one"), ("n1", "two"), ("n1", "three"))
     await mapping.nodes["n0"].jobs.kill("job@1")
-    await mapping.until(lambda: "disco:job:job@1" in mapping.tags.urls)
+    await mapping.archived()
     assert [("n1", "one"), ("n1", "two"), ("n1", "three")] == await heard(mapping)
 
 
@@ -62,19 +62,10 @@ async def test_lines_outlive_who_printed_them_and_who_coordinated(mapping):
     await until_heard(mapping, ("n1", "last words"), ("n2", "still here"), node="n2")
 
 
-async def test_a_line_whose_acknowledgement_was_lost_is_told_once(mapping, faults):
-    _, answer_lost = faults
-    lost: list[str] = []
-
-    def lose(method):
-        if method != "job/exchange" or len(lost) == 8:
-            return None
-        lost.append(method)
-        return answer_lost
-
-    mapping.fault = lose
+async def test_a_line_whose_acknowledgement_was_lost_is_told_once(mapping):
+    loss = mapping.lose("job/exchange", answers=True, limit=8)
     say(mapping, "n1", "once")
-    await mapping.until(lambda: len(lost) == 8)
+    await mapping.until(lambda: loss.count == 8)
     say(mapping, "n1", "twice")
     await until_heard(mapping, ("n1", "once"), ("n1", "twice"))
 
@@ -85,7 +76,7 @@ async def test_of_a_flood_the_last_lines_are_told_and_the_rest_is_counted(mappin
     status = await mapping.nodes["n0"].jobs.status("job@1")
     assert status.events_total >= 10_000
     assert "New job initialized!" == status.events[0].message
-    entries = [len(entry) for entry in mapping.groups["job/job@1"].log]
+    entries = [len(entry) for entry in mapping.log()]
     assert max(entries) < 50 * PRINTED_MAX
 
 

@@ -46,7 +46,7 @@ class Site:
         """Start or restart nodes, each with that version of sklearn or none."""
         for name, version in versions.items():
             self.installed[name] = {"sklearn": version} if version else {}
-            await (self.world.restart if name in self.world.nodes else self.world.start)(name)
+            await self.world.start(name)
             self._equip(name, self.world.nodes[name].execution)
 
     def _equip(self, name, execution):
@@ -94,7 +94,8 @@ class Site:
 
 
 @pytest.fixture
-def site(world, pack):
+async def site(world, pack):
+    await world.start_storage()
     world.effort = lambda: 0.3
     world.config = replace(world.config, all_failing_s=1.0, rest_max_s=0.2)
     return Site(world, pack)
@@ -186,7 +187,7 @@ async def test_a_job_that_loses_its_only_node_and_coordinator_waits(site, help_c
         site.installed["n2"]["sklearn"] = "1.5"
     else:
         await site.start(**{"n0" if help_comes_by == "returning" else "n3": "1.5"})
-    assert 10 == site.world.counts(await site.after(20))["all"]
+    assert 10 == (await site.world.counts(await site.after(20)))["all"]
 
 
 async def test_a_job_that_has_begun_fails_if_no_ready_node_can_return(site, monkeypatch):

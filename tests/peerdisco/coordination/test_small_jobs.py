@@ -1,6 +1,7 @@
 """Small jobs: pack and results are in the log, and the first coordinator runs ahead of it."""
 
 import asyncio
+import re
 from dataclasses import replace
 
 import pytest
@@ -8,15 +9,24 @@ import pytest
 from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
 from peerdisco.coordination.scheduling.batching import AHEAD_MAX
 from peerdisco.messages import Finished, Output, SideResults
+from tests.peerdisco.coordination.world import RAFT, STORAGE
 
 NODES = ("n0", "n1", "n2")
+FULL = "cannot be stored yet, retrying: cannot store .* low disk space"
 COUNTS = {"a": 2, "b": 2, "c": 1}
+
+
+async def start_with_full_storage(world):
+    """The nodes have space for their logs, and the one node that stores blobs has none."""
+    world.fill_disk()
+    await world.start_storage()
+    await world.start(*NODES)
 
 
 async def test_a_trivial_job_is_committed_once(world, pack):
     await world.start(*NODES)
     await world.nodes["n0"].jobs.submit(pack())
-    assert world.counts(await world.ended("n0", "job@1")) == COUNTS
+    assert await world.counts(await world.ended("n0", "job@1")) == COUNTS
     assert world.commits == 1
 
 
@@ -26,7 +36,7 @@ async def test_a_job_that_goes_on_is_committed_before_it_is_acknowledged(world, 
     await world.nodes["n0"].jobs.submit(pack())
     await world.crash("n0")
     world.gates["map"].set()
-    assert world.counts(await world.ended("n1", "job@1")) == COUNTS
+    assert await world.counts(await world.ended("n1", "job@1")) == COUNTS
 
 
 async def test_what_ran_ahead_of_a_lost_commit_does_not_pass_for_other_tasks(world, pack):
@@ -41,10 +51,10 @@ async def test_what_ran_ahead_of_a_lost_commit_does_not_pass_for_other_tasks(wor
     assert not world.commits
     for name in NODES[1:]:
         world.nodes[name].pauses.change(None)
-    world.groups["job/job@1"].elect("n1")
+    await world.transfer("n1")
     await submission
     world.gates["map"].set()
-    assert world.counts(await world.ended("n2", "job@1")) == COUNTS
+    assert await world.counts(await world.ended("n2", "job@1")) == COUNTS
     first, *later = [one.attempt for node in world.nodes.values() for one in node.execution.ran]
     assert first == 1
     assert min(later) > AHEAD_MAX
@@ -58,7 +68,7 @@ async def test_nothing_runs_ahead_while_a_node_of_the_first_release_could_take_o
     await world.nodes["n0"].jobs.submit(pack())
     status = await world.ended("n0", "job@1")
     assert min(commits) > 0
-    assert world.blobs.data[status.pack] == pack()
+    assert await world.read(status.pack) == pack()
 
 
 @pytest.mark.parametrize("is_large", [False, True])
@@ -67,7 +77,7 @@ async def test_every_node_finds_the_pack_until_the_job_is_purged(world, pack, is
     world.gates["map"] = asyncio.Event()
     data = pack(is_large=is_large)
     await world.nodes["n0"].jobs.submit(data)
-    assert (data in world.blobs.data.values()) == is_large
+    assert (await world.blobs.admit(data) in world.blob_ids()) == is_large
     assert [await node.jobs.pack("job@1") for node in world.nodes.values()] == [data] * 4
     world.gates["map"].set()
     await world.until(lambda: not any(world.stored.values()))
@@ -75,44 +85,41 @@ async def test_every_node_finds_the_pack_until_the_job_is_purged(world, pack, is
     await world.nodes["n1"].jobs.purge("job@1")
     with pytest.raises(NoSuchJob):
         await world.nodes["n3"].jobs.pack("job@1")
-    assert not world.blobs.data
+    assert not world.blob_ids()
 
 
 async def test_a_job_is_ready_only_when_its_results_are_blobs_and_says_why_not(world, pack):
-    await world.start(*NODES)
-    world.blobs.refusal = "no node has room"
+    await start_with_full_storage(world)
     await world.nodes["n0"].jobs.submit(pack())
     await asyncio.sleep(1.0)
     status = await world.nodes["n1"].jobs.status("job@1")
     assert (status.status, status.results) == (JobPhase.ACTIVE, ())
-    assert "cannot be stored yet, retrying: no node has room" in status.events[-1].message
+    assert re.search(FULL, status.events[-1].message)
     assert not any("READY" in event.message for event in status.events)
 
 
 @pytest.mark.parametrize("has_leader", [False, True])
 async def test_no_list_says_ready_before_the_results_are_blobs(world, pack, has_leader):
-    await world.start(*NODES)
-    world.blobs.refusal = "no node has room"
+    await start_with_full_storage(world)
     await world.nodes["n0"].jobs.submit(pack())
-    await world.crash("n0", elect=has_leader)
+    await world.crash("n0")
     if not has_leader:
-        await world.crash("n1", elect=False)
+        await world.crash("n1")
     await asyncio.sleep(1.0)
     [listed] = (await world.nodes["n2"].jobs.list()).jobs
     assert listed.status is JobPhase.ACTIVE
 
 
 async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
-    await world.start(*NODES)
-    world.blobs.refusal = "no node has room"
+    await start_with_full_storage(world)
     await world.nodes["n0"].jobs.submit(pack())
     await asyncio.sleep(1.0)
     await world.crash("n0")
     waiting = await world.nodes["n2"].jobs.status("job@1")
     assert waiting.status is JobPhase.ACTIVE
-    world.blobs.refusal = ""
+    world.free_disk()
     ready = await world.ended("n1", "job@1")
-    assert world.counts(ready) == COUNTS
+    assert await world.counts(ready) == COUNTS
     assert not any(world.nodes[name].execution.ran for name in NODES[1:])
     assert ready.events[:-1] == waiting.events
     assert ready.events[-1].message.startswith("READY")
@@ -122,11 +129,12 @@ async def test_results_in_the_log_survive_the_node_that_made_them(world, pack):
 @pytest.mark.parametrize("fails_over", [False, True])
 @pytest.mark.parametrize("what", ["blobs", "tag"])
 async def test_a_job_whose_results_cannot_be_stored_can_be_killed(world, pack, what, fails_over):
-    await world.start(*NODES)
     if what == "blobs":
-        world.blobs.refusal = "no node has room"
+        await start_with_full_storage(world)
     else:
-        world.tags.fail = 10**9
+        await world.start_storage()
+        await world.start(*NODES)
+        world.lose_tags()
     await world.nodes["n0"].jobs.submit(pack(save_results=what == "tag"))
     if fails_over:
         await asyncio.sleep(1.0)
@@ -134,88 +142,96 @@ async def test_a_job_whose_results_cannot_be_stored_can_be_killed(world, pack, w
     jobs = world.nodes["n1"].jobs
     await jobs.kill("job@1")
     assert (await jobs.status("job@1")).status is JobPhase.KILLED
-    world.blobs.refusal, world.tags.fail = "", 0
+    world.free_disk()
+    world.losses.clear()
     await world.until(lambda: not world.stored["n1"])
     status = await jobs.status("job@1")
     assert (status.status, status.results) == (JobPhase.KILLED, ())
     assert not any("READY" in event.message for event in status.events)
-    assert list(world.tags.urls) == ["disco:job:job@1"]
+    assert await world.tag_names() == ["disco:job:job@1"]
 
 
 async def test_results_that_were_withheld_get_their_tag(world, pack):
+    await world.start_storage()
     await world.start(*NODES)
-    world.tags.fail = 3
+    world.lose_tags(for_s=1.0)
     await world.nodes["n0"].jobs.submit(pack(save_results=True))
     status = await world.ended("n1", "job@1")
-    assert world.counts(status) == COUNTS
-    assert world.tags.urls["disco:results:job@1"] == status.results
+    assert await world.counts(status) == COUNTS
+    assert "cannot be stored yet" in status.events[-2].message
+    assert await world.tag("disco:results:job@1") == status.results
 
 
-async def test_a_job_is_not_ready_while_a_commit_may_still_withhold_its_results(world, pack):
+async def test_a_job_is_not_ready_while_a_commit_may_still_withhold_its_results(
+    world, pack, caplog
+):
+    caplog.set_level("INFO", "peerdisco.coordination")
+    world.config = replace(world.config, commit_timeout_s=0.05)
+    await world.start_storage()
     await world.start(*NODES)
-    world.tags.fail = 1
+    world.lose_tags(for_s=STORAGE.operation_timeout_s)
     await world.nodes["n0"].jobs.submit(pack(save_results=True))
-    group = world.groups["job/job@1"]
-    group.late = 1
-    ready = await world.ended("n0", "job@1")
-    assert not group.late
-    assert group.committed == len(group.log)
-    assert "cannot be stored yet" in ready.events[-2].message
+    group, waiting = world.members()["n0"], world.spawn(world.ended("n0", "job@1"))
+    with world.slow_disks(*NODES, sync_s=0.06):
+        await asyncio.sleep(STORAGE.operation_timeout_s + 0.02)
+    ready = await waiting
+    assert "event=commit_failed" in caplog.text
+    assert group.known_commit[0] == group.core.log.last
+    assert any("cannot be stored yet" in event.message for event in ready.events[:-1])
 
 
 async def test_a_job_that_may_have_been_seen_ready_is_not_killed(world, pack):
+    await world.start_storage()
     await world.start(*NODES)
-    world.tags.fail = 10**9  # so it is not archived
+    world.lose_tags()  # so it is not archived
     await world.nodes["n0"].jobs.submit(pack())
     await world.ended("n0", "job@1")
-    world.blobs.refusal = "no node has room"
+    outage = world.lose("dht/blob/")
     await world.crash("n0")
-    with pytest.raises(JobUnreachable, match="cannot be stored yet, retrying: no node has room"):
+    with pytest.raises(JobUnreachable, match="cannot be stored yet, retrying: cannot store"):
         await world.nodes["n2"].jobs.kill("job@1")
-    world.blobs.refusal = ""
-    assert world.counts(await world.ended("n1", "job@1")) == COUNTS
+    outage.end()
+    assert await world.counts(await world.ended("n1", "job@1")) == COUNTS
 
 
 async def test_a_finished_partition_is_listed_only_when_it_can_be_read(world, pack):
-    await world.start(*NODES)
+    await start_with_full_storage(world)
     world.gates["reduce:1"] = asyncio.Event()
-    world.blobs.refusal = "no node has room"
     await world.nodes["n0"].jobs.submit(pack())
     await asyncio.sleep(1.0)
     assert (await world.nodes["n1"].jobs.status("job@1")).stages[1].done == 1
-    outputs = world.nodes["n1"].room.outputs.outputs
+    outputs = world.nodes["n1"].outputs.outputs
     assert not (await outputs("job@1", 1)).outputs
-    world.blobs.refusal = ""
+    world.free_disk()
+    await asyncio.sleep(1.0)
     [listed] = (await outputs("job@1", 1)).outputs
-    assert listed.output.url.removeprefix("blob:") in world.blobs.data
+    assert listed.output.url.removeprefix("blob:") in world.blob_ids()
 
 
-async def test_a_job_that_was_ready_is_never_active_again(world, pack, monkeypatch):
+async def test_a_job_that_was_ready_is_never_active_again(world, pack):
+    await world.start_storage()
     await world.start(*NODES)
-    world.tags.fail = 10**9  # so it is not archived
+    world.lose_tags()  # so it is not archived
     await world.nodes["n0"].jobs.submit(pack())
-    ready, put = await world.ended("n0", "job@1"), world.blobs.put_bytes
-
-    async def slow(data, **options):
-        await asyncio.sleep(0.3)
-        return await put(data, **options)
-
-    monkeypatch.setattr(world.blobs, "put_bytes", slow)
+    ready = await world.ended("n0", "job@1")
     await world.crash("n0")
+    world.lose("dht/blob/", for_s=0.3)  # the next coordinator takes that long to store them again
     status = await world.nodes["n2"].jobs.status("job@1")
     assert (status.status, status.results) == (JobPhase.READY, ready.results)
 
 
-async def test_the_next_coordinator_does_not_store_the_results_of_a_purged_job(world, pack, faults):
-    world.fault = lambda method: faults[0] if method == "job/over" else None
+async def test_the_next_coordinator_does_not_store_the_results_of_a_purged_job(world, pack):
+    world.lose("job/over")
     world.config = replace(world.config, sweep_interval_s=9.0)
     await world.start(*NODES)
     await world.nodes["n0"].jobs.submit(pack())
+    no_election = world.lose(RAFT)
     await world.until(lambda: not world.stored["n0"])
     await world.nodes["n0"].jobs.purge("job@1")
-    world.groups["job/job@1"].elect("n1")
-    await world.until(lambda: not world.stored["n1"])
-    assert not world.blobs.data
+    assert len(world.members()) == 2
+    no_election.end()
+    await world.until(lambda: len(world.members()) == 1)
+    assert not world.blob_ids()
 
 
 async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pack):
@@ -239,23 +255,21 @@ async def test_a_side_result_is_committed_before_the_next_stage_begins(world, pa
 async def test_a_kill_is_not_acknowledged_while_the_job_looks_active(world, pack):
     """Voters of an earlier release could not take its end back."""
     world.wires = dict.fromkeys(NODES, 2)
-    await world.start(*NODES)
-    world.blobs.refusal = "no node has room"
+    await start_with_full_storage(world)
     await world.nodes["n0"].jobs.submit(pack())
     kill = world.spawn(world.nodes["n1"].jobs.kill("job@1"))
     await asyncio.sleep(3.0)
     assert not kill.done()
-    world.blobs.refusal = ""
+    world.free_disk()
     await kill
     assert (await world.nodes["n1"].jobs.status("job@1")).status is JobPhase.READY
 
 
 async def test_a_coordinator_without_a_majority_does_not_call_an_ended_job_active(world, pack):
     """Its successor may have stored the results, and said that the job is ready."""
-    await world.start(*NODES)
-    world.blobs.refusal = "no node has room"
+    await start_with_full_storage(world)
     await world.nodes["n0"].jobs.submit(pack())
     for name in NODES[1:]:
-        await world.crash(name, elect=False)
+        await world.crash(name)
     with pytest.raises(JobUnreachable):
         await world.nodes["n0"].jobs.status("job@1")

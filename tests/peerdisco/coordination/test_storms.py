@@ -2,12 +2,14 @@
 
 import asyncio
 import random
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
 from peerdisco.coordination import JobUnreachable
 from peerdisco.messages import Grouping, Stage
+from peerdisco_election import RaftError
 
 STAGES = (
     Stage("map", Grouping.SPLIT),
@@ -22,13 +24,14 @@ TROUBLES = 100
 @pytest.mark.parametrize(
     "seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 7))]
 )
-async def test_a_job_comes_out_exactly_right_of_any_storm(world, pack, faults, seed):
+async def test_a_job_comes_out_exactly_right_of_any_storm(world, pack, seed):
     """And what tasks print is told once, in order."""
     rng = random.Random(seed)
     world.config, world.is_chatty = replace(world.config, listen_s=0.005, gather_s=0.002), True
     names = [f"n{number}" for number in range(6)]
     await world.start(*names)
-    world.fault = lambda _method: rng.choice(faults) if rng.random() < 0.1 else None
+    for answers in (False, True):
+        world.lose("job/", share=0.05, answers=answers)
     world.effort = lambda: rng.uniform(0.0, 0.03)
     job = pack(inputs=[f"raw://{text}" for text in WORDS], stages=STAGES)
     await _submit(world, job)
@@ -36,7 +39,7 @@ async def test_a_job_comes_out_exactly_right_of_any_storm(world, pack, faults, s
     status = await _ended(world)
     storm.cancel()
     expected = {f"w{number}": 1 for number in range(24)} | {"common": 24}
-    assert world.counts(status) == expected
+    assert await world.counts(status) == expected
     told = [event.message for event in status.events if event.message.startswith("MSG")]
     lines = [tuple(map(int, message.rpartition(" ")[2].split("."))) for message in told]
     assert len(lines) > len(WORDS)
@@ -80,13 +83,13 @@ async def _storm(world, rng):
                 victim = rng.choice(list(world.nodes))
                 await world.crash(victim)
                 await asyncio.sleep(rng.uniform(0.0, 0.05))
-                await world.restart(victim)
+                await world.start(victim)
             case "blink":
                 victim = rng.choice(list(world.nodes))
                 await world.crash(victim, notice=False)
-                await world.restart(victim)
+                await world.start(victim)
             case _:
-                for group in list(world.groups.values()):
-                    group.depose()
-                await asyncio.sleep(rng.uniform(0.0, 0.01))
-        world.elect(rng)
+                others = [name for name in world.voters() if name != world.leader()]
+                if others:
+                    with suppress(RaftError):
+                        await world.transfer(rng.choice(others))

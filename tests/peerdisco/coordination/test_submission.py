@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco.coordination.catalog.job_records import JobRecords, decode_record
 from peerdisco.coordination.leader.coordinator import Coordinator
 from peerdisco.coordination.state.messages import Form, JobRecord, RecordState, ResponseCode
 from peerdisco_common.codec import encode
@@ -15,8 +14,8 @@ from peerdisco_common.codec import encode
 VOTERS = ("n0", "n1", "n2")
 
 
-def state_of(world, job):
-    return decode_record(world.registers.values[f"job/{job}"].value).state
+async def state_of(world):
+    return (await world.records.read("job@1")).state
 
 
 async def point_to(world, pack, job="job@1"):
@@ -25,37 +24,30 @@ async def point_to(world, pack, job="job@1"):
     await world.registers.create(f"job/{job}", encode(record))
 
 
-async def test_a_submission_whose_pack_cannot_be_stored_leaves_nothing_for_ever(
-    world, pack, monkeypatch
-):
+async def test_a_submission_whose_pack_cannot_be_stored_leaves_nothing_for_ever(world, pack):
     world.config = replace(world.config, abandoned_s=0.1)
+    world.fill_disk()
+    await world.start_storage()
     await world.start(*VOTERS)
-
-    async def full(_data, **_options):
-        raise OSError("no space left on any node")
-
-    with monkeypatch.context() as now:
-        now.setattr(world.blobs, "put_bytes", full)
-        with pytest.raises(JobUnreachable, match="no space"):
-            await world.nodes["n0"].jobs.submit(pack(is_large=True))
-    await world.until(lambda: state_of(world, "job@1") is RecordState.DONE)
+    with pytest.raises(JobUnreachable, match="low disk space"):
+        await world.nodes["n0"].jobs.submit(pack(is_large=True))
+    world.free_disk()
+    await world.archived()
+    await world.until(lambda: not any(world.stored.values()))
+    assert await state_of(world) is RecordState.DONE
 
 
-async def test_a_submission_that_takes_too_long_says_so(world, pack, monkeypatch):
-    world.config = replace(world.config, submit_timeout_s=0.2)
+async def test_a_submission_that_takes_too_long_says_so(world, pack):
+    world.config = replace(world.config, submit_timeout_s=0.1)
     await world.start("n0")
-
-    async def hang(_data, **_options):
-        await asyncio.Event().wait()
-
-    monkeypatch.setattr(world.blobs, "put_bytes", hang)
-    with pytest.raises(JobUnreachable, match="timed out after"):
+    with world.slow_disks("n0", sync_s=1.0), pytest.raises(JobUnreachable, match="timed out after"):
         await world.nodes["n0"].jobs.submit(pack(is_large=True))
 
 
 async def test_a_job_without_its_majority_is_said_to_stand_still(world, pack):
     """And that in time for a client that waits for the answer."""
     world.config = replace(world.config, status_timeout_s=0.2)
+    await world.start_storage()
     await world.start(*VOTERS)
     world.gates["map"] = asyncio.Event()
     await world.nodes["n0"].jobs.submit(pack())
@@ -69,8 +61,9 @@ async def test_a_job_of_which_nobody_knows_who_keeps_it_is_said_to_be_out_of_rea
     world,
 ):
     world.config = replace(world.config, status_timeout_s=0.2)
+    await world.start_storage()
     await world.start("n0")
-    world.registers.answer.clear()
+    world.lose("dht/register/", silently=True)
     with pytest.raises(JobUnreachable, match="too few nodes with its record are reachable"):
         await world.nodes["n0"].jobs.status("job@1")
 
@@ -80,7 +73,7 @@ async def test_a_job_that_never_got_a_group_can_be_purged(world, pack):
     await world.start(*VOTERS)
     await point_to(world, pack())
     await world.nodes["n1"].jobs.purge("job@1")
-    assert state_of(world, "job@1") is RecordState.PURGED
+    assert await state_of(world) is RecordState.PURGED
 
 
 async def test_nobody_founds_a_group_whose_voters_have_begun_to_change(world, pack):
@@ -88,7 +81,7 @@ async def test_nobody_founds_a_group_whose_voters_have_begun_to_change(world, pa
     world.config = replace(world.config, submit_timeout_s=0.3, ask_timeout_s=0.2)
     await world.start(*VOTERS, "n3", "n4")
     await point_to(world, pack())
-    await JobRecords(world.registers).admit("job@1", ("n3", "n4"))
+    await world.records.admit("job@1", ("n3", "n4"))
     with pytest.raises(JobUnreachable):
         await world.nodes["n0"].jobs.submit(pack())
     assert not any(method == "job/form" for _, _, method in world.calls)
@@ -122,7 +115,8 @@ async def test_a_restarted_voter_does_not_join_the_group_of_an_ended_job_again(w
     await world.nodes["n0"].jobs.submit(pack())
     await world.until(lambda: not any(world.stored.values()))
     await world.crash("n2")
-    await world.restart("n2")
-    reply = await world.nodes["n2"].room.groups.form(Form("job@1", (), campaign=False))
+    await world.start("n2")
+    node = world.nodes["n2"]
+    reply = await node.do(node.coordination.groups.form(Form("job@1", (), campaign=False)))
     assert reply.code is ResponseCode.UNKNOWN
     assert not world.stored["n2"]

@@ -47,15 +47,9 @@ async def upgrade(world, *names):
         await world.crash(name)
         await asyncio.sleep(world.config.unseen_grace_s / 2)
         del world.wires[name]
-        await world.restart(name, slots=1)
+        await world.start(name, slots=1)
         world.nodes[name].execution.segments = segments
-        world.elect()
         await asyncio.sleep(2 * world.config.unseen_grace_s)
-
-
-def state_of(world):
-    group = world.groups["job/job@1"]
-    return group.members[group.leader].machine.state
 
 
 def messages(status):
@@ -67,7 +61,7 @@ async def run_until(world, pack, task, **options):
     world.gates[task] = asyncio.Event()
     await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, **options))
     await asyncio.sleep(1.0)
-    assert state_of(world).stages[-1].done
+    assert world.replica().state.stages[-1].done
     return world.gates[task]
 
 
@@ -80,7 +74,7 @@ async def test_a_job_starts_again_when_its_release_is_gone(world, pack, wire, na
     await upgrade(world, *names)
     gate.set()
     status = await world.ended("n0", "job@1")
-    assert {f"word of {WIRE}": TASKS} == world.counts(status)
+    assert {f"word of {WIRE}": TASKS} == await world.counts(status)
     assert 1 == messages(status).count(RESTARTED)
 
 
@@ -91,23 +85,23 @@ async def test_a_job_ends_on_its_release_while_a_node_of_that_is_left(world, pac
     await upgrade(world, "n0", "n1")
     gate.set()
     status = await world.ended("n0", "job@1")
-    assert {f"word of {wire}": TASKS} == world.counts(status)
+    assert {f"word of {wire}": TASKS} == await world.counts(status)
 
 
 async def test_a_coordinator_of_an_older_release_is_asked_for_no_tasks(world, pack):
     """It would give them to any node."""
     await start(world, 1, ["n0"])
     await world.start("n1")
-    asked, serve = [], world.nodes["n0"].rpc.handlers["job/exchange"]
+    asked, serve = [], world.nodes["n0"].peers.handlers["job/exchange"]
 
     async def noted(peer, body):
         asked.append((peer, cbor2.loads(body)[3]))
         return await serve(peer, body)
 
-    world.nodes["n0"].rpc.handlers["job/exchange"] = noted
+    world.nodes["n0"].peers.handlers["job/exchange"] = noted
     gate = await run_until(world, pack, "map:5")
     as_released = cbor2.dumps(["job@1", "n0", ["n0"], 1.0])
-    await world.nodes["n0"].rpc.call("n1", "job/offer", as_released, timeout=1.0)
+    await world.nodes["n0"].call("n1", "job/offer", as_released)
     await asyncio.sleep(1.0)
     gate.set()
     assert {0} == {slots for peer, slots in asked if peer == "n1"}
@@ -115,6 +109,7 @@ async def test_a_coordinator_of_an_older_release_is_asked_for_no_tasks(world, pa
 
 @pytest.mark.parametrize("reason", ["down", "paused", "another Python"])
 async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason):
+    await world.start_storage()
     await start(world, 2, ["n2"])
     await world.start("n0", "n1")
     if reason == "down":
@@ -125,7 +120,7 @@ async def test_a_new_job_does_not_wait_for_the_last_old_node(world, pack, reason
         world.pythons["n2"] = "3.0"
     await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
     status = await world.ended("n0", "job@1")
-    assert {f"word of {WIRE}": TASKS} == world.counts(status)
+    assert {f"word of {WIRE}": TASKS} == await world.counts(status)
     assert ALL_PAUSED not in messages(status)
 
 
@@ -134,10 +129,10 @@ async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pac
     await start(world, 1)
     gate = await run_until(world, pack, "map:5")
     await upgrade(world, *NODES)
-    group = world.groups["job/job@1"]
-    leader = group.members[group.leader].machine
+    await world.until(world.leader)
+    leader = world.replica()
     by_log, by_snapshot, upgraded = JobReplica(wire=1), JobReplica(wire=1), JobReplica()
-    for index, entry in enumerate(group.log, 1):
+    for index, entry in enumerate(world.log(), 1):
         by_log.apply(index, entry)
     by_snapshot.restore(leader.snapshot())
     upgraded.restore(leader.snapshot())
@@ -148,7 +143,7 @@ async def test_a_voter_of_an_older_release_finds_a_restarted_job_dead(world, pac
         assert "started again on a newer release" in old.state.error.message
     gate.set()
     await world.ended("n0", "job@1")
-    assert {event[0] for entry in group.log for event in cbor2.loads(entry)[0]} <= FIRST_EVENTS
+    assert {event[0] for entry in world.log() for event in cbor2.loads(entry)[0]} <= FIRST_EVENTS
 
 
 async def upgrade_with_temporary_results(world, pack):
@@ -161,7 +156,7 @@ async def upgrade_with_temporary_results(world, pack):
 async def temporary_results(world):
     """What a client reads as soon as the job says that it is ready."""
     assert JobPhase.READY is (await world.ended("n0", "job@1")).status
-    kept = await world.nodes["n0"].room.outputs.outputs("job@1", 1)
+    kept = await world.nodes["n0"].outputs.outputs("job@1", 1)
     assert kept.complete
     return sum((Counter(world.fetch(one.output.url, "job@1")) for one in kept.outputs), Counter())
 
@@ -173,7 +168,7 @@ async def test_temporary_results_outlast_an_upgrade(world, pack):
 
 async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_anew(world, pack):
     await upgrade_with_temporary_results(world, pack)
-    outputs = world.nodes["n0"].room.outputs
+    outputs = world.nodes["n0"].outputs
     lost = (await outputs.outputs("job@1", 1)).outputs[0]
     (earlier,), *_ = (await world.ended("n0", "job@1")).results
     await outputs.outputs("job@1", 1, [lost.task], [lost.output.url])
@@ -185,14 +180,15 @@ async def test_temporary_results_that_lose_a_part_after_an_upgrade_are_all_made_
 async def stop_the_last_old_node(world, pack, *, gives_itself_up):
     """It has temporary results; their URL and its files."""
     world.config = replace(world.config, holder_missing_s=20 * world.config.unseen_grace_s)
+    await world.start_storage()
     await start(world, 2, ["n2"])
     await world.start("n0", "n1")
     await world.nodes["n2"].jobs.submit(pack(inputs=INPUTS, temporary=True))
     (url,), *_ = (await world.ended("n0", "job@1")).results
     segments = world.nodes["n2"].execution.segments
     if gives_itself_up:  # as the last entry of a coordinator of 0.2.0
-        group = world.groups["job/job@1"]
-        await group.members["n2"].propose(command([NodeLost("n2", 0.0)]), timeout=1.0)
+        entry = command([NodeLost("n2", 0.0)])
+        await world.nodes["n2"].do(world.members()["n2"].propose(entry, timeout=1.0))
     world.are_strangers = True  # as for nodes that have started since it stopped
     await world.crash("n2")
     await asyncio.sleep(world.config.holder_missing_s * 0.8)
@@ -201,7 +197,7 @@ async def stop_the_last_old_node(world, pack, *, gives_itself_up):
 
 async def return_upgraded(world, segments):
     del world.wires["n2"]
-    await world.restart("n2", slots=1)
+    await world.start("n2", slots=1)
     world.nodes["n2"].execution.segments = segments
     await asyncio.sleep(world.config.holder_missing_s)
 
@@ -212,14 +208,14 @@ async def test_temporary_results_keep_their_urls_if_their_node_is_back_in_time(
 ):
     url, segments = await stop_the_last_old_node(world, pack, gives_itself_up=gives_itself_up)
     await return_upgraded(world, segments)
-    assert await world.nodes["n0"].room.outputs.locate(url)
+    assert await world.nodes["n0"].outputs.locate(url)
     assert {"word of 2": TASKS} == await temporary_results(world)
 
 
 async def test_temporary_results_are_made_anew_if_their_node_returns_without_them(world, pack):
     url, _ = await stop_the_last_old_node(world, pack, gives_itself_up=True)
     await return_upgraded(world, {})
-    outputs = world.nodes["n0"].room.outputs
+    outputs = world.nodes["n0"].outputs
     await outputs.report(url, await outputs.locate(url), is_gone=True)
     assert {f"word of {WIRE}": TASKS} == await temporary_results(world)
 

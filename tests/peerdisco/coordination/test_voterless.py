@@ -6,7 +6,6 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobPhase, JobUnreachable, NoSuchJob
-from peerdisco.coordination.catalog.job_records import JobRecords
 from peerdisco.coordination.errors import JobLost
 from peerdisco.coordination.state.messages import RecordState
 
@@ -18,9 +17,10 @@ COUNTS = {"a": 2, "b": 2, "c": 1}
 
 @pytest.fixture
 async def jobs(world, pack):
-    """Those of a node that is no voter of a running job."""
+    """The `Jobs` of a node that stores the record of a running job, and is none of its voters."""
     world.config = replace(world.config, voters_lost_s=LOST_S, voter_missing_s=5.0)
     world.zones = {"d": None}
+    world.store_on(["d"])
     await world.start(*VOTERS, "d")
     world.gates["map"] = asyncio.Event()
     await world.nodes["a"].jobs.submit(pack())
@@ -29,18 +29,17 @@ async def jobs(world, pack):
 
 async def crash(world, names=VOTERS):
     for name in names:
-        await world.crash(name, elect=False)
+        await world.crash(name)
 
 
 async def restart(world):
     for name in VOTERS:
-        await world.restart(name)
-    world.elect()
+        await world.start(name)
     world.gates["map"].set()
 
 
 async def test_a_job_without_voters_is_listed_and_reported(world, jobs):
-    voterless = world.nodes["d"].room.groups.voterless
+    voterless = world.nodes["d"].coordination.groups.voterless
     await crash(world, VOTERS[:1])
     assert voterless.groups() == []
     await crash(world, VOTERS[1:])
@@ -58,7 +57,7 @@ async def test_voters_that_restart_lose_no_job_however_old_it_is(world, jobs):
             await request(JOB)
         assert not isinstance(raised.value, JobLost)
     await restart(world)
-    assert world.counts(await world.ended("d", JOB)) == COUNTS
+    assert await world.counts(await world.ended("d", JOB)) == COUNTS
 
 
 async def test_a_lost_job_says_so_and_continues_if_its_voters_return(world, jobs):
@@ -67,7 +66,7 @@ async def test_a_lost_job_says_so_and_continues_if_its_voters_return(world, jobs
     with pytest.raises(JobLost, match=f"3 of the 3 nodes .* started again.* job purge {JOB}"):
         await jobs.status(JOB)
     await restart(world)
-    assert world.counts(await world.ended("d", JOB)) == COUNTS
+    assert await world.counts(await world.ended("d", JOB)) == COUNTS
 
 
 async def test_a_node_that_has_just_started_does_not_call_a_job_lost(world, jobs):
@@ -91,7 +90,7 @@ async def test_a_lost_job_that_was_killed_stays_so_when_its_voters_return(world,
     await crash(world)
     world.removed = [*VOTERS]
     await jobs.kill(JOB)
-    assert world.nodes["d"].room.groups.voterless.groups() == []
+    assert world.nodes["d"].coordination.groups.voterless.groups() == []
     await restart(world)
     await world.until(lambda: not any(world.stored.values()))
     for node in world.nodes.values():
@@ -100,25 +99,26 @@ async def test_a_lost_job_that_was_killed_stays_so_when_its_voters_return(world,
 
 
 async def test_a_lost_job_is_purged_with_its_inputs(world, jobs):
-    world.tags.urls = {f"disco:input:{JOB}": (), f"disco:inputs:{JOB}": ()}
+    for tag in (f"disco:input:{JOB}", f"disco:inputs:{JOB}"):
+        await world.tags.replace(tag, [["raw://a"]])
     await crash(world)
     world.removed = [*VOTERS]
     await jobs.purge(JOB)
     with pytest.raises(NoSuchJob):
         await jobs.status(JOB)
-    assert ((await jobs.list()).jobs, world.tags.urls, world.blobs.data) == ([], {}, {})
+    assert ((await jobs.list()).jobs, await world.tag_names(), world.blob_ids()) == ([], [], set())
 
 
 @pytest.mark.parametrize("ends", [False, True])
-async def test_voters_that_were_cut_off_do_not_revive_a_killed_job(world, jobs, faults, ends):
+async def test_voters_that_were_cut_off_do_not_revive_a_killed_job(world, jobs, ends):
     """They kept running, so they have not read the record since, and missed the notice."""
     for name in VOTERS if ends else ():  # it ends before the next sweep
-        groups = world.nodes[name].room.groups
+        groups = world.nodes[name].coordination.groups
         groups._config = replace(groups._config, sweep_interval_s=9 * LOST_S)
     await asyncio.sleep(LOST_S)
-    world.fault = lambda method: faults[0] if method == "job/over" else None
-    records = JobRecords(world.registers)
-    await world.nodes["d"].room.groups.voterless.kill(JOB, await records.read(JOB))
+    world.lose("job/over")
+    node, records = world.nodes["d"], world.records
+    await node.do(node.coordination.groups.voterless.kill(JOB, await records.read(JOB)))
     if ends:
         world.gates["map"].set()
     assert (await world.ended("a", JOB)).status is JobPhase.KILLED

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import random
-from types import SimpleNamespace
+from dataclasses import replace
 
 import pytest
 
-from peerdisco.coordination.catalog.job_records import JobRecords
-from peerdisco.coordination.scheduling.config import CoordinationConfig
+from peerdisco.coordination.replica import JobReplica, command
+from peerdisco.coordination.state.log_events import CoordinatorElected
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,
     RecordState,
-    Response,
-    ResponseCode,
 )
 from peerdisco.coordination.voters import VoterUpkeep, choose_voters, plan_voters
 from peerdisco_common.codec import decode, encode
+from tests.peerdisco.coordination.world import RAFT
 
 ALL = ["n0", "n1", "n2", "n3", "n4"]
 OWN_ZONES = {node: node for node in ALL}
@@ -83,9 +82,8 @@ async def test_a_job_sent_to_a_node_without_data_lives_on_nodes_with_data(world,
     first = (await world.nodes["x"].jobs.submit(pack())).voters
     assert {*first} < {*"abcd"}
     await world.crash(first[-1])
-    group = world.groups["job/job@1"]
-    await world.until(lambda: group.voters != first)
-    assert {*group.voters} == {*"abcd"} - {first[-1]}
+    await world.until(lambda: first[-1] not in world.voters())
+    assert {*world.voters()} == {*"abcd"} - {first[-1]}
 
 
 def test_a_healthy_group_is_left_alone():
@@ -108,180 +106,192 @@ def test_one_voter_grows_to_three_when_the_cluster_has_three():
     assert sorted(chosen) == ["n0", "n1", "n2"]
 
 
-class Register:
-    """The one register that a record lies in, which notes what it has named."""
-
-    def __init__(self, *voters):
-        self.version = 1
-        self.value = encode(JobRecord(RecordState.ACTIVE, voters, b""))
-        self.named: list[tuple[str, ...]] = []
-        self.reads = 0
-
-    async def read(self, key):
-        del key
-        self.reads += 1
-        return SimpleNamespace(version=self.version, value=self.value)
-
-    async def compare_and_set(self, key, expected_version, value):
-        del key
-        if expected_version == self.version:
-            self.version, self.value = self.version + 1, value
-            self.named.append(decode(value, JobRecord).voters)
-        return expected_version < self.version
+FOUNDERS = ("n0", "n1", "n2")
 
 
-class Changing:
-    """A group that changes its voters when asked, or fails to."""
-
-    def __init__(self, register, *voters):
-        self.recoveries = 0
-        self.known_commit = (7, 2)
-        self.voters = self.electorate = voters
-        self.followers: tuple[str, ...] = ()
-        self.named_at_change: list[tuple[str, ...]] = []
-        self.fails = False
-        self._register = register
-
-    async def change_voters(self, voters, *, timeout):
-        del timeout
-        self.named_at_change.append(decode(self._register.value, JobRecord).voters)
-        if self.fails:
-            raise TimeoutError
-        self.voters = self.electorate = voters
-
-
-class Willing:
-    """Peers that join when asked.
+class Led:
+    """A group that n0 leads without a coordinator, so that the test runs its upkeep.
 
     Attributes:
-        told: Whom each was told to be the voters, at first.
-        damaged: One that has the group's log and cannot read it.
+        asked: The last request to join that n0 sent to each node after the group was formed.
     """
 
-    def __init__(self):
-        self.told: dict[str, tuple[str, ...]] = {}
-        self.damaged = ""
+    def __init__(self, world):
+        self.world, self.asked = world, {}
 
-    async def call(self, peer, method, body, *, timeout):
-        del timeout
-        assert method == "job/form"
-        form = decode(body, Form)
-        assert form.floor == (7, 2), "who forgot the group must not undo anything"
-        self.told.setdefault(peer, form.voters)
-        return encode(Response(ResponseCode.DAMAGED if peer == self.damaged else ResponseCode.OK))
+    async def form(self, *others, joined=("n1", "n2")):
+        """Start the founders and other nodes. Of the followers, only those `joined` have it."""
+        world = self.world
+        await world.start_storage()
+        await world.start(*FOUNDERS, *others)
+        await world.records.create("job@1", JobRecord(RecordState.ACTIVE, FOUNDERS, b""))
+        self.node = node = world.nodes["n0"]
+        for name in joined:
+            await node.call(name, "job/form", encode(Form("job@1", FOUNDERS, campaign=False)))
+        groups = node.remote(node.groups)
+        self.group = await groups.create("job/job@1", FOUNDERS, JobReplica(), campaign=True)
+        await world.until(world.leader)
+        await node.do(self.group.propose(command([CoordinatorElected("n0", 1, 0.0)]), timeout=1.0))
+        await world.until(lambda: len(self.group.followers) == len(joined))
+        for other in world.living():
+            self._note_requests(other.name, other.peers.handlers)
+
+    def _note_requests(self, name, handlers):
+        serve = handlers["job/form"]
+
+        async def noted(peer, body):
+            if peer == "n0":
+                self.asked[name] = decode(body, Form)
+            return await serve(peer, body)
+
+        handlers["job/form"] = noted
+
+    def keep_up(self, *, is_new=False):
+        config = replace(self.world.config, commit_timeout_s=0.05)
+        upkeep = VoterUpkeep("job@1", self.node.ports, self.group, config, is_new=is_new)
+        return self.world.spawn(self.node.do(upkeep.run()))
+
+    async def until_recorded(self, *voters):
+        """Wait until the job record lists these voters and no others; returns the record."""
+
+        async def is_recorded():
+            return sorted(voters) == sorted((await self.world.records.read("job@1")).voters)
+
+        await self.world.until(is_recorded)
+        return await self.world.records.read("job@1")
 
 
-def upkeep(register, group, alive, peers=None, *, is_new=False):
-    ports = SimpleNamespace(
-        me="n0",
-        registers=register,
-        members=SimpleNamespace(
-            alive=lambda: alive, wires=dict, without_ephemeral=list, zones=dict
-        ),
-        rpc=peers or Willing(),
-        rng=random.Random(1),
-    )
-    config = CoordinationConfig(upkeep_interval_s=0.001, voter_missing_s=0.0)
-    return VoterUpkeep("j", ports, group, config, is_new=is_new)
+@pytest.fixture
+def led(world):
+    return Led(world)
 
 
-async def until(keeper, condition):
-    task = asyncio.get_running_loop().create_task(keeper.run())
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - what it waits for are values
-            await asyncio.sleep(0.001)
-    task.cancel()
-
-
-async def test_the_pointer_names_old_voters_until_they_are_out():
+async def test_the_pointer_names_old_voters_until_they_are_out(world, led):
     """Found by seed 81: one that restarted meanwhile left, and the old ones had no majority."""
-    register = Register("n0", "n1", "n2")
-    group = Changing(register, "n0", "n1", "n2")
-    await until(upkeep(register, group, ["n0", "n1", "n3"]), lambda: len(register.named) == 2)
-    assert group.voters == ("n0", "n1", "n3")
-    assert {*group.named_at_change[0]} == {"n0", "n1", "n2", "n3"}
-    assert register.named[-1] == group.voters
+    await led.form("n3")
+    await world.crash("n2")
+    delay = world.lose(RAFT)
+    led.keep_up()
+    await world.until(lambda: led.group.is_changing)
+    assert {*(await world.records.read("job@1")).voters} == {*FOUNDERS, "n3"}
+    delay.end()
+    await led.until_recorded("n0", "n1", "n3")
+    assert sorted(led.group.electorate) == ["n0", "n1", "n3"]
 
 
-async def test_who_joins_late_is_told_of_the_founders_while_nobody_has_changed_them():
+async def test_who_joins_late_is_told_of_the_founders_while_nobody_has_changed_them(world, led):
     """The log holds changes only: one that knew no voters could never stand for election."""
-    register, peers = Register("n0", "n1", "n2"), Willing()
-    keeper = upkeep(register, Changing(register, "n0", "n1", "n2"), ["n0", "n1", "n2"], peers)
-    await until(keeper, lambda: len(peers.told) == 2)
-    assert peers.told == {"n1": ("n0", "n1", "n2"), "n2": ("n0", "n1", "n2")}
-    assert await JobRecords(register).release("j", ["n2"])
-    peers = Willing()
-    keeper = upkeep(register, Changing(register, "n0", "n1", "n3"), ["n0", "n1", "n3"], peers)
-    await until(keeper, lambda: len(peers.told) == 2)
-    assert peers.told == {"n1": (), "n3": ()}
+    await led.form("n3", joined=["n1"])
+    known = led.group.known_commit
+    led.keep_up()
+    await world.until(lambda: "n2" in led.group.followers)
+    assert led.asked["n2"].voters == FOUNDERS
+    assert led.asked["n2"].floor == known, "a node that forgot the group must undo nothing"
+    await world.crash("n2")
+    await led.until_recorded("n0", "n1", "n3")
+    assert led.asked["n3"].voters == ()
+    assert led.asked["n3"].floor >= known > (0, 0)
 
 
-async def test_only_voters_that_have_acknowledged_nothing_are_asked_to_join():
+async def test_a_late_founder_is_not_told_of_the_founders_once_they_have_changed(world, led):
+    await led.form(joined=["n1"])
+    await world.records.admit("job@1", ("n3",))
+    led.keep_up()
+    await world.until(lambda: led.asked)
+    assert led.asked["n2"].voters == ()
+
+
+async def test_only_voters_that_have_acknowledged_nothing_are_asked_to_join(world, led):
     """Hundreds of small jobs at once kept their nodes busy with calls that changed nothing."""
-    register, peers = Register("n0", "n1", "n2"), Willing()
-    group = Changing(register, "n0", "n1", "n2")
-    group.followers = ("n1", "n2")
-    checks = []
-
-    def alive():
-        checks.append(register.reads)
-        return ["n0", "n1", "n2"]
-
-    keeper = upkeep(register, group, [], peers, is_new=True)
-    keeper._ports.members.alive = alive
-    await until(keeper, lambda: len(checks) > 20)
-    assert (peers.told, register.reads) == ({}, 0)
-    group.followers = ("n1",)
-    await until(keeper, lambda: bool(peers.told))
-    assert peers.told == {"n2": ("n0", "n1", "n2")}
+    await led.form(joined=["n1"])
+    upkeep = led.keep_up(is_new=True)
+    await world.until(lambda: "n2" in led.group.followers)
+    assert {name: form.voters for name, form in led.asked.items()} == {"n2": FOUNDERS}
+    upkeep.cancel()
+    world.calls.clear()
+    led.keep_up(is_new=True)
+    await asyncio.sleep(20 * world.config.upkeep_interval_s)
+    assert not world.calls
 
 
-async def test_the_pointer_remembers_who_was_left_out():
+async def test_the_pointer_remembers_who_was_left_out(world):
     """Of all others, whoever has not joined has never voted."""
-    register = Register("n0", "n1", "n2")
-    job_records = JobRecords(register)
-    left_out = []
+    await world.start("n0")
+    job_records, left_out = world.records, []
+    await job_records.create("j", JobRecord(RecordState.ACTIVE, FOUNDERS, b""))
     for admitted, released in ((("n0", "n3"), []), (("n3", "n2"), []), ((), ["n2"])):
         assert await job_records.admit("j", admitted)
         assert await job_records.release("j", released)
-        left_out.append(decode(register.value, JobRecord).left_out)
+        left_out.append((await job_records.read("j")).left_out)
     assert await job_records.finish("j", RecordState.DONE)
     assert left_out == [(), (), ("n2",)]
-    assert decode(register.value, JobRecord).left_out == ("n2",)
+    assert (await job_records.read("j")).left_out == ("n2",)
 
 
-async def test_changes_that_fail_leave_nobody_out():
+async def test_changes_that_fail_leave_nobody_out(world, led):
     """Found by seed 7: the third voter had never been asked, and after two attempts to replace a
     dead one nobody dared to ask it."""
-    register = Register("n0", "n1", "n2")
-    group = Changing(register, "n0", "n1", "n2")
-    group.fails = True
-    await until(upkeep(register, group, ["n0", "n1", "n3"]), lambda: len(register.named) == 1)
-    await until(upkeep(register, group, ["n0", "n1", "n4"]), lambda: len(register.named) == 2)
-    assert {*register.named[-1]} == {"n0", "n1", "n2", "n3", "n4"}
-    assert decode(register.value, JobRecord).left_out == ()
+    await led.form("n3")
+    await world.crash("n2")
+    world.lose(RAFT)
+    led.keep_up()
+    await led.until_recorded(*FOUNDERS, "n3")
+    await world.crash("n3")
+    await world.start("n4")
+    record = await led.until_recorded(*FOUNDERS, "n3", "n4")
+    assert record.left_out == ()
 
 
-async def test_a_voter_that_lives_and_cannot_read_its_log_is_replaced():
-    register, peers = Register("n0", "n1", "n2"), Willing()
-    peers.damaged = "n2"
-    group = Changing(register, "n0", "n1", "n2")
-    alive = ["n0", "n1", "n2", "n3"]
-    await until(upkeep(register, group, alive, peers), lambda: "n2" not in group.voters)
-    assert sorted(group.voters) == ["n0", "n1", "n3"]
+async def test_a_voter_that_lives_and_cannot_read_its_log_is_replaced(world, led):
+    await led.form("n3")
+    await world.crash("n2")
+    world.damage_log("n2")
+    await asyncio.sleep(0.1)
+    await world.start("n2")
+    led.keep_up()
+    await led.until_recorded("n0", "n1", "n3")
+    assert sorted(led.group.electorate) == ["n0", "n1", "n3"]
 
 
-async def test_the_next_leader_finishes_a_change_that_was_left_half_done():
-    register = Register("n0", "n1", "n3", "n2")
-    group = Changing(register, "n0", "n1", "n3")
-    await until(upkeep(register, group, ["n0", "n1", "n2", "n3"]), lambda: bool(register.named))
-    assert register.named[-1] == ("n0", "n1", "n3")
+async def test_the_next_leader_finishes_a_change_that_was_left_half_done(world, led):
+    await led.form("n3")
+    await led.node.call("n3", "job/form", encode(Form("job@1", (), campaign=False)))
+    await world.records.admit("job@1", ("n3",))
+    await led.node.do(led.group.change_voters(("n0", "n1", "n3"), timeout=1.0))
+    led.keep_up()
+    await led.until_recorded("n0", "n1", "n3")
 
 
-async def test_a_change_that_fails_leaves_everybody_named():
-    register = Register("n0", "n1", "n2")
-    group = Changing(register, "n0", "n1", "n2")
-    group.fails = True
-    alive = ["n0", "n1", "n3"]
-    await until(upkeep(register, group, alive), lambda: len(group.named_at_change) > 1)
-    assert {*register.named[-1]} == {"n0", "n1", "n2", "n3"}
+async def test_a_change_that_fails_leaves_everybody_named(world, led):
+    await led.form("n3")
+    await world.crash("n2")
+    world.lose(RAFT)
+    led.keep_up()
+    await asyncio.sleep(0.5)
+    assert world.calls.count(("n0", "n3", "job/form")) > 1, "it has tried more than once"
+    assert {*(await world.records.read("job@1")).voters} == {*FOUNDERS, "n3"}
+
+
+async def test_a_group_of_one_grows_to_three_and_replaces_the_dead_one_after_the_other(world, pack):
+    """Nothing that was committed is lost on the way, and the record follows."""
+    await world.start_storage()
+    await world.start("a")
+    world.gates["map"] = asyncio.Event()
+    await world.nodes["a"].jobs.submit(pack())
+    await world.start("b", "c")
+
+    async def is_settled():
+        alive, groups = world.members().keys(), world.members().values()
+        record = await world.records.read("job@1")
+        lists = [record.voters, *(group.electorate for group in groups)]
+        return len(alive) == 3 and all(alive == {*voters} for voters in lists)
+
+    for newcomer in "def":
+        await world.until(is_settled)
+        await world.crash(world.leader())
+        await world.start(newcomer)
+    await world.until(is_settled)
+    world.gates["map"].set()
+    status = await world.ended("f", "job@1")
+    assert await world.counts(status) == {"a": 2, "b": 2, "c": 1}
+    assert sum("Took over" in event.message for event in status.events) == 3

@@ -7,7 +7,7 @@ import pytest
 
 from peerdisco.coordination import JobUnreachable
 from peerdisco.coordination.catalog.job_records import decode_record, owner_of
-from peerdisco.coordination.state.log_events import EventBatch, JobSubmitted
+from peerdisco.coordination.state.log_events import JobSubmitted
 from peerdisco.coordination.state.messages import (
     Form,
     JobRecord,
@@ -29,9 +29,7 @@ def wires_of(world):
 
 
 def wires_in_logs(world):
-    entries = [entry for group in world.groups.values() for entry in group.log]
-    events = [event for entry in entries for event in decode(entry, EventBatch).events]
-    return {event.wire for event in events if isinstance(event, JobSubmitted)}
+    return {event.wire for event in world.events() if isinstance(event, JobSubmitted)}
 
 
 def test_a_job_gets_what_all_speak_who_have_told():
@@ -46,18 +44,19 @@ def test_a_job_gets_what_all_speak_who_have_told():
 async def test_where_all_are_upgraded_a_job_has_the_newest_wire(world, pack):
     await world.start("n0", "n1", "n2", slots=1)
     await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS))
-    assert ANSWER == world.counts(await world.ended("n1", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n1", "job@1"))
     assert {WIRE} == wires_in_logs(world) == set().union(*wires_of(world).values())
 
 
 async def test_who_is_away_for_a_short_while_counts(world, pack):
     """It is named as a voter, and what it speaks is what the job gets."""
+    await world.start_storage()
     await world.start("n0", "n1", "n2")
     await world.crash("n2")
     for name, wire in (("newer@1", WIRE), ("older@1", 1)):
         handle = await world.nodes["n0"].jobs.submit(pack(name))
         assert {"n0", "n1", "n2"} == {*handle.voters}
-        assert wire == decode_record(world.registers.values[f"job/{name}"].value).wire
+        assert wire == (await world.records.read(name)).wire
         world.wires = {"n2": 1}
 
 
@@ -65,23 +64,24 @@ async def test_who_is_away_for_a_short_while_counts(world, pack):
 async def test_in_the_midst_of_an_upgrade_a_job_runs_on_the_older_release(world, pack, taker):
     """An old node takes the submission and leads, or a new one does; then another one leads."""
     world.wires = {"n0": 1, "n2": 1}
+    await world.start_storage()
     await world.start("n0", "n1", "n2", "n3", slots=1)
     world.gates["reduce"] = asyncio.Event()
     handle = await world.nodes[taker].jobs.submit(pack(inputs=INPUTS))
     await world.until(lambda: len(world.nodes["n2"].execution.ran) > 1)
     await world.crash(handle.coordinator)
     world.gates["reduce"].set()
-    assert ANSWER == world.counts(await world.ended("n3", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n3", "job@1"))
     assert {1} == wires_in_logs(world)
     assert {"n0": {1}, "n1": set(), "n2": {1}, "n3": set()} == wires_of(world)
 
 
 async def test_a_job_that_needs_the_newest_wire_leaves_old_nodes_out(world, pack):
-    world.wires = {"n1": 1}
+    world.wires, world.effort = {"n1": 1}, lambda: 0.05
     await world.start("n0", "n1", "n2", "n3", slots=1)
     handle = await world.nodes["n0"].jobs.submit(pack(inputs=INPUTS, wire=2))
     assert {"n0", "n2", "n3"} == {*handle.voters}
-    assert ANSWER == world.counts(await world.ended("n2", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n2", "job@1"))
     assert {"n0": {WIRE}, "n1": set(), "n2": {WIRE}, "n3": {WIRE}} == wires_of(world)
 
 
@@ -93,7 +93,7 @@ async def test_an_old_node_that_joins_later_has_nothing_to_do_with_a_newer_job(w
     await world.start("n2")
     await asyncio.sleep(5 * world.config.offer_interval_s)
     world.gates["map"].set()
-    assert ANSWER == world.counts(await world.ended("n1", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n1", "job@1"))
     assert set() == wires_of(world)["n2"]
 
 
@@ -106,15 +106,14 @@ async def test_a_node_that_goes_back_to_an_old_release_is_replaced_as_a_voter(wo
     await world.until(lambda: "job/job@1" in world.stored[back])
     await world.crash(back)
     world.wires, world.config = {back: 1}, replace(world.config, status_timeout_s=0.05)
-    await world.restart(back)
+    await world.start(back)
     await world.start("n3")
-    group = world.groups["job/job@1"]
-    await world.until(lambda: {*group.voters} == {*handle.voters, "n3"} - {back})
-    assert back not in group.members
+    await world.until(lambda: {*world.voters()} == {*handle.voters, "n3"} - {back})
+    assert back not in world.members()
     with pytest.raises(JobUnreachable):
         await world.nodes[back].jobs.status("job@1")
     world.gates["map"].set()
-    assert ANSWER == world.counts(await world.ended("n3", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n3", "job@1"))
     assert set() == wires_of(world)[back]
     assert "ready" == (await world.nodes[back].jobs.status("job@1")).status
     await world.until(lambda: not world.stored[back])
@@ -135,24 +134,25 @@ async def test_a_node_does_not_join_a_group_whose_wire_it_does_not_speak(world):
     world.wires = {"n0": 2}
     await world.start("n0")
     form = encode(Form("job@1", ("n0",), campaign=True, wire=3))
-    answer = await world.nodes["n0"].rpc.call("n0", "job/join", form, timeout=1.0)
+    answer = await world.nodes["n0"].call("n0", "job/join", form)
     assert ResponseCode.DAMAGED is decode(answer, Response).code
-    assert not world.groups
+    assert not world.stored["n0"]
 
 
 async def test_the_first_node_after_a_power_cut_waits_for_others_to_say_what_they_speak(
     world, pack
 ):
     """It was upgraded, they were not: a group that they cannot join would never form."""
+    await world.start_storage()
     await world.start("n0", "n1", "n2")
     await world.crash("n1")
     await world.crash("n2")
     world.are_strangers = True
     submission = world.spawn(world.nodes["n0"].jobs.submit(pack(inputs=INPUTS)))
     await asyncio.sleep(0.05)
-    assert not world.registers.values
+    assert await world.records.read("job@1") is None
     world.wires = {"n1": 1, "n2": 1}
-    await world.restart("n1")
+    await world.start("n1")
     assert "n0" == (await submission).voters[0]
-    assert ANSWER == world.counts(await world.ended("n1", "job@1"))
+    assert ANSWER == await world.counts(await world.ended("n1", "job@1"))
     assert {1} == wires_in_logs(world)
