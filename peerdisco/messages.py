@@ -54,7 +54,6 @@ class Resources(Message, frozen=True, array_like=True):
 
     @property
     def slots(self) -> int:
-        """How many slots it takes."""
         return max(1, self.cpus)
 
 

@@ -238,7 +238,6 @@ class Node:
         return self._with_overrides("coordination", defaults)
 
     def _with_overrides(self, component: str, config: C) -> C:
-        """The configuration of a component, with the settings of this machine."""
         return with_overrides(self.settings.look_up, component, config)
 
     def _make_membership(self, datagrams: Datagrams) -> Membership:

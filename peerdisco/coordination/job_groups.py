@@ -252,7 +252,6 @@ class JobGroups:
         return True
 
     def _role(self, record: JobRecord | None) -> _Role:
-        """This node's role in a job, by the job record."""
         if record is None or record.state is not RecordState.ACTIVE:
             return _Role.OVER
         return _Role.VOTER if self._ports.me in record.voters else _Role.NON_VOTER

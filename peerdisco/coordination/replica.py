@@ -100,7 +100,6 @@ class JobReplica:
         self._on_change()
 
     def snapshot(self) -> bytes:
-        """All state so far."""
         state = self.state
         if not self._restarted_on or state.spec is None:
             return state.snapshot()
@@ -110,7 +109,6 @@ class JobReplica:
         return encode(replace(decode(dead.snapshot(), JobSnapshot), newer=state.snapshot()))
 
     def restore(self, data: bytes) -> None:
-        """Replace all state by that of a snapshot."""
         image, self._restarted_on = decode(data, JobSnapshot), 0
         if image.newer and image.wire <= self._wire:
             image, self._restarted_on = decode(image.newer, JobSnapshot), image.wire

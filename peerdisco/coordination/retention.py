@@ -143,7 +143,6 @@ class Retention:
         return linked | await needed.by_jobs([name for name in names if name not in linked])
 
     async def run(self) -> None:
-        """Sweep until cancelled."""
         loop, took_s = asyncio.get_running_loop(), 0.0
         while True:
             pause_s = min(PAUSE_SHARE * took_s, PAUSE_S_MAX)

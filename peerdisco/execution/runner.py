@@ -181,7 +181,6 @@ class Running:
     check: Check | None = None
 
     def report(self, progress: Progress) -> None:
-        """Update the counts from a worker's report."""
         self.records_in = progress.records_in
         self.records_out = progress.records_out
 
@@ -646,7 +645,6 @@ class Runner:
         return here if assignment.stage else list(map(_as_stored, here))
 
     def _with_log(self, running: Running, outcome: Outcome) -> Outcome:
-        """The outcome with the last lines that the user's code printed."""
         if isinstance(outcome, InputsLost):
             return outcome
         return msgspec.structs.replace(outcome, log=running.printed.take(last=True))

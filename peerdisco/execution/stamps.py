@@ -83,7 +83,6 @@ class Notes:
     observed: Observed = field(default_factory=Observed)
 
     def add(self, observed: Observed) -> None:
-        """Take what the worker has seen."""
         self.observed = observed
         for url, version in observed.versions.items():
             self.versions.note(url, version)

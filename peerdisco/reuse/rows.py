@@ -52,7 +52,6 @@ class EncodedEntry:
 
     @classmethod
     def of(cls, stored: StoredTask, at: float) -> EncodedEntry:
-        """The entry of a task's outputs."""
         outcome = stored.outcome
         files: list[Output | SideResults] = [*outcome.outputs]
         files += [outcome.side_results] if outcome.side_results else []

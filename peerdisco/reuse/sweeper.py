@@ -55,7 +55,6 @@ class Sweeper:
         self._due: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Sweep until cancelled."""
         while True:
             await asyncio.sleep(self._config.sweep_interval_s)
             try:

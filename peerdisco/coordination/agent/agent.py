@@ -185,7 +185,6 @@ class Agent:
             await self._leftovers.sweep()
 
     def running(self) -> int:
-        """Attempts that run on this node now."""
         return sum(len(job.running) for job in self._jobs.values())
 
     def needed_by(self) -> list[str]:

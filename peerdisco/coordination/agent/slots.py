@@ -311,7 +311,6 @@ class SlotQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no attempt waits."""
         return not self._waiting
 
     def resize(self, capacity: Capacity) -> None:

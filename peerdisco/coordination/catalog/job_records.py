@@ -59,7 +59,6 @@ class JobRecords:
         return current
 
     async def read(self, job: str) -> JobRecord | None:
-        """The record of a job, or None."""
         register = await self._registers.read(PREFIX + job)
         return None if register is None else self._decoded(register.value)
 

@@ -366,7 +366,6 @@ class _Reader:
             self._asked.set()
 
     def is_wanted(self, name: str) -> bool:
-        """Whether a job is still to be read."""
         return name in self._wanted
 
     async def progress(self, timeout_s: float) -> bool:
@@ -378,7 +377,6 @@ class _Reader:
         return progressed.is_set()
 
     async def run(self) -> None:
-        """Read until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await self._asked.wait()

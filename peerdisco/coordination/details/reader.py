@@ -52,7 +52,6 @@ class DetailReader:
             return (await self._archived(job)).survey
 
     async def tasks(self, request: TasksRequest) -> TaskPage:
-        """A page of the tasks of a stage."""
         try:
             return await self._leader_client.call(calls.TASKS, request, timeout_s=self._timeout_s)
         except JobOver:

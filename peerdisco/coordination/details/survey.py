@@ -160,7 +160,6 @@ class _SeenStage:
             insort(self._failed, number)
 
     def summary(self, state: JobState, now: float) -> StageSurvey:
-        """The survey of the stage."""
         spread = self._spread
         median_s, median_bytes = (spread.took_s[2], spread.bytes_in[2]) if spread else (0.0, 0)
         slow: list[SlowTask] = []

@@ -124,7 +124,6 @@ class NodeReadiness:
     # Fitness.
 
     def is_unable(self, node: str) -> bool:
-        """Whether a node has said that it cannot run the job."""
         return self._state(node) is ReadyState.UNABLE
 
     def is_preparing(self, node: str) -> bool:

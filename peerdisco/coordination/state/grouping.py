@@ -51,7 +51,6 @@ class InputGroup:
     last_label: int | None = None
 
     def task(self) -> JobTask:
-        """A new task that reads this group."""
         return JobTask(self.label, self.node, self.sources, last_label=self.last_label)
 
 

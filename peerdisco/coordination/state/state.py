@@ -223,7 +223,6 @@ class JobState:
 
     @property
     def has_auto_partitions(self) -> bool:
-        """Whether the job's reduces are sized by the data."""
         return self.spec is not None and self.spec.auto_partitions
 
     @property
@@ -356,11 +355,9 @@ class JobState:
         return self.grouping(stage + 1) in READING_ALL and not self.is_concurrent(stage + 1)
 
     def reads_bundles(self, stage: int) -> bool:
-        """Whether the inputs of a stage's tasks are bundled."""
         return 0 < stage < len(self.stages) and self.stages[stage - 1].is_bundled
 
     def bundles(self, stage: int) -> Bundles:
-        """The bundles that a stage reads."""
         if stage not in self._bundles:
             self._bundles[stage] = Bundles(self.stages[stage - 1], self.stages[stage]), {}
         bundles, finished = self._bundles[stage]
@@ -566,7 +563,6 @@ class JobState:
         return self.spec.stages[stage].grouping
 
     def stage_name(self, stage: int) -> str:
-        """The name that the user gave a stage."""
         assert self.spec is not None
         return STAGE_NAMES[stage] if self.is_sampling else self.spec.stages[stage].name
 

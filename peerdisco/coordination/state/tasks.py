@@ -163,7 +163,6 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def bytes_out(self) -> int:
-        """The size of its outputs."""
         return sum(output.size for output in self.outputs)
 
     @property
