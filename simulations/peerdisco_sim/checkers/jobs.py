@@ -138,7 +138,7 @@ class JobChecker:
 
         taps.before(node.groups, "_admit", admitted)
         taps.around_async(node.runner, "run", lambda assignment, *_: self._runs(node, assignment))
-        taps.around_async(node.runner, "more_inputs", self._waits)
+        taps.around_async(node.coordination.agent, "more_inputs", self._waits)
         taps.before(node.runner._pool, "execute", lambda request, *_: self._begins(node, request))
         taps.around_async(directory, "submit", submitted)
         taps.around_async(directory, "wait", waited)
