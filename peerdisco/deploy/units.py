@@ -10,7 +10,6 @@ from collections.abc import Sequence
 
 from peerdisco.errors import ConfigurationError
 
-UNIT_NAME = "peerdisco.service"
 SYSTEM_USER = "peerdisco"
 SYSTEM_DATA = "/var/lib/peerdisco"
 """systemd creates this data directory for the unit's user. Any other must be writable for it."""

@@ -186,9 +186,9 @@ class Functions:
 
 
 class FunctionCache:
-    """The most recently used job packs. `loader` makes a loader for each task."""
+    """The most recently used job packs. `loader` makes one for each task, given the pack's path."""
 
-    def __init__(self, files: Files, loader: Callable[[], Loader] = PlainLoader) -> None:
+    def __init__(self, files: Files, loader: Callable[[str], Loader] | None = None) -> None:
         self._files = files
         self._loader = loader
         self._packs: BoundedDict[tuple[str, str], _Pickled] = BoundedDict(PACKS_MAX)
@@ -214,7 +214,7 @@ class FunctionCache:
                 CLASSES.pop(class_id, None)  # the previous task may have changed it
         pickled = self._packs.use(slot) or _read(self._files, path)
         self._packs[slot] = pickled
-        return pickled.load(self._loader())
+        return pickled.load(self._loader(path) if self._loader else PlainLoader())
 
 
 @dataclass(frozen=True, slots=True)

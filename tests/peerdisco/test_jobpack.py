@@ -297,7 +297,7 @@ def test_own_modules_that_a_function_imports_while_it_runs_travel_whole(tmp_path
         del sys.modules[name]
     parts = payload(data, parse(data))
     try:
-        functions = Definitions().load(parts.functions, parts.modules)
+        functions = Definitions(unpack=pytest.fail).load(parts.functions, parts.modules)
         assert functions["map"](10) == 1024
     finally:
         for name in ("own_late", "own_package", "own_package.deep"):

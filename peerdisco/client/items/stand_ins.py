@@ -82,8 +82,7 @@ class StandIns:
         self, data: Any, outside: Callable[[Any], Any] = repr, buffers: Any = None
     ) -> tuple[Any, Any]:
         """The value of a pickle, and its memo. `outside` loads persistent ids."""
-        unpickler = _Unpickler(io.BytesIO(data), buffers=buffers)
-        unpickler.named, unpickler.outside = self._named, outside
+        unpickler = _Unpickler(data, buffers, self._named, outside)
         outer, self._pairs = self._pairs, []
         try:
             value = unpickler.load()
@@ -132,8 +131,11 @@ class StandIns:
 
 
 class _Unpickler(pickle.Unpickler):
-    named: Callable[[str, str], StandInClass]
-    outside: Callable[[Any], Any]
+    def __init__(
+        self, data: Any, buffers: Any, named: Callable[..., Any], outside: Callable[[Any], Any]
+    ) -> None:
+        super().__init__(io.BytesIO(data), buffers=buffers)
+        self.named, self.outside = named, outside
 
     def find_class(self, module: str, name: str, /) -> Any:
         return self.named(module, name)

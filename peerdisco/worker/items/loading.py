@@ -189,8 +189,8 @@ class ItemLoader:
         """The function, the arguments and the keywords of an item. Raises anything."""
         self._classes = []
         self._variables.now += 1
-        unpickler = _ItemUnpickler(io.BytesIO(data))
-        unpickler.outside = partial(Loaded().object_for, load=self._resolved)
+        outside = partial(Loaded().object_for, load=self._resolved)
+        unpickler = _ItemUnpickler(outside, io.BytesIO(data))
         call: tuple[Function, tuple[Any, ...], dict[str, Any] | None] = unpickler.load()
         for loaded in self._classes:
             bases = set(map(id, loaded.named[VALUE].__mro__))
@@ -301,9 +301,9 @@ class ItemLoader:
         file: Any = content if is_mapped else io.BytesIO(view[: trailer.pickle_bytes])
         if trailer.sources:
             self.sources.put(reference[0], trailer.sources)
-        unpickler: _ItemUnpickler | _ParcelUnpickler
+        outside, buffers = partial(self._outside, loaded), trailer.views(view)
         if (definitions := self._definitions) is None or not trailer.modules:
-            unpickler = _ItemUnpickler(file, buffers=trailer.views(view))
+            unpickler = _ItemUnpickler(outside, file, buffers=buffers)
         else:
             definitions.add_packages(trailer.packages)
             loaded.since = self._variables.last_change(
@@ -312,9 +312,8 @@ class ItemLoader:
                 for name, version in versions.items()
             )
             admits = partial(self._admits, trailer, loaded)
-            buffers = trailer.views(view)
-            unpickler = _ParcelUnpickler(file, definitions, trailer.modules, buffers, admits)
-        unpickler.outside = partial(self._outside, loaded)
+            modules = trailer.modules
+            unpickler = _ParcelUnpickler(outside, file, definitions, modules, buffers, admits)
         try:
             loaded.named = unpickler.load()
         finally:
@@ -362,17 +361,15 @@ def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearr
         raise InputError(f"cannot read {url}: {error}") from error
 
 
-class _Resolving:
-    outside: Callable[[Any], Any]
+class _ItemUnpickler(pickle.Unpickler):
+    def __init__(self, outside: Callable[[Any], Any], *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._outside = outside
 
     def persistent_load(self, given: Any, /) -> Any:
         """The object for a `Reference`, a `Member` or an `Alias`."""
-        return self.outside(given)
+        return self._outside(given)
 
 
-class _ItemUnpickler(_Resolving, pickle.Unpickler):
-    pass
-
-
-class _ParcelUnpickler(_Resolving, ProgramUnpickler):
+class _ParcelUnpickler(_ItemUnpickler, ProgramUnpickler):
     pass

@@ -18,8 +18,7 @@ class ProgramCache(FunctionCache):
     """Loads packs below `root` as programs."""
 
     def __init__(self, root: Path) -> None:
-        super().__init__(LocalFiles(root), Definitions)
-        self._root = root
+        super().__init__(LocalFiles(root), partial(_definitions, root))
 
     def load(self, pack_id: str, path: str) -> Functions:
         """The functions of a pack. Its packages are written beside it, and removed with it."""
@@ -28,7 +27,6 @@ class ProgramCache(FunctionCache):
             # With the node's own libraries, results might be wrong without an error.
             raise MissingHere("this worker was not started in the job's environment")
         assert isinstance(functions.loader, Definitions)
-        functions.loader.unpack = partial(_installed, (self._root / f"{path}-packages").absolute())
         functions.loader.add_packages(functions.payload.packages)
         return functions
 
@@ -36,6 +34,10 @@ class ProgramCache(FunctionCache):
 def is_in_environment() -> bool:
     """Whether this process runs in the environment of a job; see `host/environments/folders.py`."""
     return Path(sys.prefix).match("environments/built/*")
+
+
+def _definitions(root: Path, pack: str) -> Definitions:
+    return Definitions(partial(_installed, (root / f"{pack}-packages").absolute()))
 
 
 def _installed(home: Path, package: Package) -> Path:

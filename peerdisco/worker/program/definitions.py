@@ -33,15 +33,18 @@ PROGRAM = "peerdisco.worker.process.main_shim"
 
 
 class Definitions:
-    """Loads the definitions of a job's program into new modules of this process."""
+    """Loads the definitions of a job's program into new modules of this process.
 
-    def __init__(self) -> None:
+    Args:
+        unpack: Returns the folder of a package on this node.
+    """
+
+    def __init__(self, unpack: Callable[[Package], Path]) -> None:
+        self._unpack = unpack
         self._modules: dict[str, ModuleType] = {}
         self._defined: list[tuple[str, Any]] = []
         self._folders: dict[str, Path] = {}
         self._last: bytes | None = None
-        self.unpack: Callable[[Package], Path] | None = None
-        """Returns the folder of a package on this node."""
         self.functions: list[FunctionType] = []
         """The functions of the last `load` only, since a lasting process loads without end."""
 
@@ -59,8 +62,8 @@ class Definitions:
 
     def add_packages(self, packages: Iterable[Package]) -> None:
         """Let the modules of these packages find their files."""
-        if self.unpack is not None and packages:
-            self._folders |= {one.name: self.unpack(one) for one in packages}
+        if packages:
+            self._folders |= {one.name: self._unpack(one) for one in packages}
             self._locate()
 
     def finish(self) -> None:

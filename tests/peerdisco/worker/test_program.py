@@ -324,7 +324,7 @@ def test_a_hook_that_cannot_reach_its_library_is_named_in_a_warning(program):
     payload, _ = packed(program({"own_job.py": source}).map)
     CLASSES.clear()
     with pytest.warns(UserWarning, match="metaclass of Spam cannot run again.*'label'"):
-        Definitions().load(payload.functions, ["own_job"])
+        Definitions(unpack=pytest.fail).load(payload.functions, ["own_job"])
     cloudpickle.unregister_pickle_by_value(sys.modules["own_job"])
 
 
