@@ -5,7 +5,7 @@ task was cancelled or long, or when it has run `worker_tasks_max` tasks. Once a 
 retired one, the next is started in advance: most small jobs need only one.
 
 A *persistent* process takes any number of tasks of one stage, of any length, and none is started in
-advance. It ends with its stage, or when its place is needed (`lasting.py`). Next: `runner.py`.
+advance. It ends with its stage, or when its place is needed (`persistent.py`). Next: `runner.py`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.lasting import Hold, in_the_way
+from peerdisco.execution.persistent import Hold, in_the_way
 from peerdisco.machine import PrintSink, Process, Processes
 from peerdisco.worker.messages import (
     Completed,
@@ -148,13 +148,13 @@ class WorkerPool:
         """Whether an idle process has loaded this pack."""
         return any(worker.pack == pack for worker in self._idle)
 
-    def has_lasting(self, job: str) -> bool:
+    def has_persistent(self, job: str) -> bool:
         """Whether a persistent process waits for tasks of a job."""
-        return any(worker.hold.job == job for worker in self._idle_lasting())
+        return any(worker.hold.job == job for worker in self._idle_persistent())
 
     def end_stages(self, job: str, stages: Collection[int]) -> None:
         """End the idle persistent processes of complete stages. Idempotent."""
-        for worker in self._idle_lasting():
+        for worker in self._idle_persistent():
             if worker.hold.job == job and worker.hold.stage in stages:
                 self._discard(worker)
 
@@ -215,7 +215,7 @@ class WorkerPool:
             worker.idle_since = asyncio.get_running_loop().time()
             self._idle.append(worker)
             self._freed.set()
-            idle = self._idle_lasting()
+            idle = self._idle_persistent()
             if len(idle) > self._config.lasting_idle_max * self._slots_max:
                 self._discard(idle[0])
         else:
@@ -225,7 +225,7 @@ class WorkerPool:
         if worker.lasts:  # earlier tasks of the stage may not have built anything
             self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
 
-    def _idle_lasting(self) -> list[_Worker]:
+    def _idle_persistent(self) -> list[_Worker]:
         """The idle persistent processes, the one that has waited longest first."""
         return [worker for worker in self._idle if worker.lasts]
 
@@ -253,7 +253,7 @@ class WorkerPool:
 
     async def _make_way(self, hold: Hold) -> None:
         """End the idle persistent processes whose place the last of `_holds` needs."""
-        idle = self._idle_lasting()
+        idle = self._idle_persistent()
         holds = [worker.hold for worker in idle]
         for place in in_the_way(hold, self._holds[:-1], holds, self._memory_bytes):
             self._discard(idle[place])

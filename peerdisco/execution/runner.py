@@ -425,9 +425,9 @@ class Runner:
         """Whether outputs of a job are here that are not released."""
         return any(self._kept.get(job, {}).values())
 
-    def has_lasting(self, job: str) -> bool:
+    def has_persistent(self, job: str) -> bool:
         """Whether persistent processes wait for tasks of a job."""
-        return self._pool.has_lasting(job)
+        return self._pool.has_persistent(job)
 
     def end_stages(self, job: str, stages: Sequence[int]) -> None:
         """End the idle persistent processes of a job's complete stages. Idempotent."""

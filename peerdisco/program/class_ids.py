@@ -103,10 +103,10 @@ def loads(data: bytes) -> Any:
     """`pickle.loads`, with the classes that this process has."""
     if internals.MODULE.encode() not in data:
         return pickle.loads(data)  # noqa: S301 - the caller trusts it
-    return Unpickler(data).load()
+    return RecordUnpickler(data).load()
 
 
-class Unpickler(submodules.Unpickler):
+class RecordUnpickler(submodules.Unpickler):
     """Unpickles records, and gives their classes the definitions of this run."""
 
     def __init__(self, data: bytes) -> None:

@@ -37,8 +37,8 @@ STAGES = "stages"
 EXTRAS = "hinted"
 """The pickled key of the extras."""
 
-UNLESS_LASTING = "unless lasting"
-"""A value of `isolated`: no process may load the functions twice; a lasting one never does."""
+UNLESS_PERSISTENT = "unless lasting"
+"""A value of `isolated`: no process may load the functions twice; a persistent one never does."""
 
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
@@ -85,7 +85,7 @@ def dumped_with_extras(
             break
         extras = wanted
         # A class of a library would keep the subclasses that an earlier task has loaded.
-        options = {"isolated": functions.get("isolated") or UNLESS_LASTING} if sent else {}
+        options = {"isolated": functions.get("isolated") or UNLESS_PERSISTENT} if sent else {}
         imports = dict(contents.imports)
         try:
             # Modules come first, because unpickling `surroundings` needs them.

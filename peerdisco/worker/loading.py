@@ -2,7 +2,7 @@
 
 Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
 a function makes to its globals or classes would affect later tasks in this worker; only a
-lasting process wants that (`lasting.py`). Next: `tasks.py`, which calls the functions.
+persistent process wants that (`persistent.py`). Next: `tasks.py`, which calls the functions.
 """
 
 from __future__ import annotations
@@ -168,7 +168,7 @@ class Functions:
         spec: The pack's spec without its inputs, which may be many.
         extras: Only kept alive: nothing else may refer to a subclass.
         objects: What its `per_process` functions have built.
-        kept: What its tasks leave for the next ones in a lasting process, by its class.
+        kept: What its tasks leave for the next ones in a persistent process, by its class.
     """
 
     options: WorkerOptions

@@ -30,10 +30,10 @@ from peerdisco.spec.sampling import keys_per_task, sampled
 from peerdisco.spec.written_output import is_writing
 from peerdisco.worker.context import TaskContext
 from peerdisco.worker.inputs.entries import Entries
-from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import Functions, WorkerOptions
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import InputKind, LocalInput, RunTask
+from peerdisco.worker.persistent import Persistent
 from peerdisco.worker.process.subprocesses import pipe
 from peerdisco.worker.stages import no_foreign_task, task_for
 from peerdisco_common.urls import FILE, RAW, file_path, is_foreign, raw_text
@@ -77,7 +77,7 @@ class LocalRunner:
         self._sets_up_process = set_up_process
         self._files = LocalFiles(folder)
         self._attempts = 0
-        self._lasting: Lasting | None = None
+        self._persistent: Persistent | None = None
         self._split_copies: dict[str, Path] = {}
         """All splits of a file read one copy."""
         self._sample_keys, self._ranges = 0, ""
@@ -120,9 +120,9 @@ class LocalRunner:
             replace(self._staged(one, self._folder / f"{home}-input-{place}"), name=one.name)
             for place, one in enumerate(inputs)
         )
-        if self._lasting is not None and not self._lasting.serves(spec.name, stage):
-            self._lasting = None
-        work_directory = self._lasting.work_directory if self._lasting else f"{home}/work"
+        if self._persistent is not None and not self._persistent.serves(spec.name, stage):
+            self._persistent = None
+        work_directory = self._persistent.work_directory if self._persistent else f"{home}/work"
         work = self._folder / work_directory
         work.mkdir(parents=True, exist_ok=True)
         request = RunTask(
@@ -144,7 +144,7 @@ class LocalRunner:
         ]
 
     def _run(self, request: RunTask) -> list[Segment]:
-        kept = self._lasting
+        kept = self._persistent
         functions = kept.functions if kept else dataclasses.replace(self._load(), objects=Objects())
         task = task_for(request, functions, self._files, no_foreign_task)
         context = TaskContext(request, functions, self._files, has_files=kept is not None)
@@ -159,7 +159,7 @@ class LocalRunner:
                 raise
             finally:
                 task.entries.close()
-        self._lasting = Lasting.after(request, functions)
+        self._persistent = Persistent.after(request, functions)
         reordered = order_warnings(self._column_orders, task.column_orders)
         for warning in (*task.entries.warnings, *reordered):
             self._warn(warning)

@@ -173,7 +173,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
         again: Whether the process may run another task of the same job.
         opaque: Outputs whose corruption no reader would detect: not record streams, not indexed.
         damaged: The Stream that made it fail, if one did.
-        lasts: Whether the stage's processes are lasting ones (`lasting.py`). With `again`, this
+        lasts: Whether the stage's processes are persistent (`persistent.py`). With `again`, this
             one then takes only tasks of this job and stage.
     """
 

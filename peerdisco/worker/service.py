@@ -22,7 +22,6 @@ from peerdisco.worker.inputs.input_streams import Ask, InputStreams
 from peerdisco.worker.inputs.ranged_file import InputError
 from peerdisco.worker.items.files import Listing
 from peerdisco.worker.items.task import ItemsTask, TaskClock
-from peerdisco.worker.lasting import Lasting
 from peerdisco.worker.loading import FunctionCache, Functions
 from peerdisco.worker.messages import (
     BadMessage,
@@ -37,6 +36,7 @@ from peerdisco.worker.messages import (
     decode_request,
     encode,
 )
+from peerdisco.worker.persistent import Persistent
 from peerdisco.worker.stages import TaskKind, no_foreign_task, task_for
 from peerdisco.worker.tasks import Task
 from peerdisco_common.codec import decode
@@ -66,7 +66,7 @@ class Service:
         listing: Finds the files that items leave.
 
     Attributes:
-        lasting: What it keeps for the next task, if its process is a lasting one.
+        persistent: What it keeps for the next task, if its process is a persistent one.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class Service:
         self._foreign = foreign
         self._ask = ask
         self._listing = listing
-        self.lasting: Lasting | None = None
+        self.persistent: Persistent | None = None
 
     def handle(self, frame: bytes) -> Generator[bytes, bytes | None, None]:
         """Run the task of a request frame; yields the response frames, the last being Completed.
@@ -124,10 +124,10 @@ class Service:
         files = InputStreams(self._files, self._ask)
         request = replace(request, inputs=files.add(request.streams, request.inputs))
         kept = None
-        if self.lasting is not None:
-            assert self.lasting.serves(request.assignment.job, request.assignment.stage)
-            kept = self.lasting.functions
-            request = replace(request, work_directory=self.lasting.work_directory)
+        if self.persistent is not None:
+            assert self.persistent.serves(request.assignment.job, request.assignment.stage)
+            kept = self.persistent.functions
+            request = replace(request, work_directory=self.persistent.work_directory)
         attempt = _Attempt(request, self._functions, files, self._task_for, kept)
         cpu_start = self._cpu_clock()
         steps, reported = 0, self._clock()
@@ -154,7 +154,7 @@ class Service:
         except BaseException as error:  # also SystemExit: a user's function may not end a worker
             damaged = files.damaged[0] if files.damaged else 0
             failed = attempt.failed(error, self._name, self._warnings)
-            yield Completed(failed, damaged=damaged, lasts=attempt.lasting is not None)
+            yield Completed(failed, damaged=damaged, lasts=attempt.persistent is not None)
             return
         finally:
             try:
@@ -164,8 +164,8 @@ class Service:
         cpu_s = self._cpu_clock() - cpu_start
         finished = attempt.finished(outputs, digest, cpu_s, self._warnings)
         opaque = tuple(part.path for part in segments if part.opaque and not digest)
-        self.lasting = attempt.lasting
-        lasts = self.lasting is not None
+        self.persistent = attempt.persistent
+        lasts = self.persistent is not None
         again = lasts or not attempt.is_isolated
         yield Completed(finished, again=again, opaque=opaque, lasts=lasts, observed=observed)
 
@@ -187,7 +187,7 @@ def _check_bundles(request: RunTask, files: InputStreams) -> None:
 class _Attempt:
     """A task with its steps. The first one creates it, since loading runs user code.
 
-    `kept` are the functions of an earlier task, in a lasting process.
+    `kept` are the functions of an earlier task, in a persistent process.
     """
 
     def __init__(
@@ -237,9 +237,9 @@ class _Attempt:
         return self._loaded is None or bool(self._loaded.options.isolated)
 
     @property
-    def lasting(self) -> Lasting | None:
+    def persistent(self) -> Persistent | None:
         """What the process would keep of the attempt for the next task."""
-        return Lasting.after(self._request, self._loaded) if self._loaded else None
+        return Persistent.after(self._request, self._loaded) if self._loaded else None
 
     @property
     def task(self) -> Task:

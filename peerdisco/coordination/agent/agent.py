@@ -405,7 +405,7 @@ class Agent:
         if len(job.reports) > len(job.uncommitted):
             return self._config.gather_s
         # Persistent processes end with their stage, which only a response can report.
-        busy = job.running or job.reports or self._ports.execution.has_lasting(job.name)
+        busy = job.running or job.reports or self._ports.execution.has_persistent(job.name)
         busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
         # Nothing must stay held for a task that another node has got meanwhile.
         busy = busy or any(map(self._shares.is_holding, job.claims.values()))

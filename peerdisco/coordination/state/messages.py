@@ -548,7 +548,7 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
         over: The job has ended, and the node can delete it.
         keep: Reports and lines are not committed yet, and the next heartbeat must repeat them.
         released: Stages, each with the last of its attempts whose outputs the node can delete.
-        complete: Stages that have no more tasks, so that their lasting processes can end.
+        complete: Stages that have no more tasks, so that their persistent processes can end.
         needs: What the node's next tasks could need; None if the job asks for no resources.
         requirements: What the job requires, until the node has said how it meets that.
         has_ended: No further task will run, but the job is not over, since it keeps outputs.

@@ -140,7 +140,7 @@ class _Classes:
         return self._found[key]
 
 
-class _ResultUnpickler(class_ids.Unpickler):
+class _ResultUnpickler(class_ids.RecordUnpickler):
     classes: _Classes
 
     def find_class(self, module: str, name: str, /) -> Any:

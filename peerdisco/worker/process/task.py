@@ -1,8 +1,8 @@
-"""A task process: it runs one task, several short ones of a job, or as a lasting one a stage's.
+"""A task process: it runs one task, several short ones of a job, or as a persistent one a stage's.
 
-It leads its own session, has the ordinary standard streams, and unless it lasts (`lasting.py`) has
-a working directory for each task. The node ends it when it is no longer needed; everything that it
-started ends with it.
+It leads its own session, has the ordinary standard streams, and unless it lasts (`persistent.py`)
+has a working directory for each task. The node ends it when it is no longer needed; everything that
+it started ends with it.
 """
 
 from __future__ import annotations
@@ -195,10 +195,10 @@ class _TaskProcess:
             self._enter_directory(request)
             given_variables.update(request.variables)
             _limit_memory(request.assignment.memory_bytes)
-            settings = process_settings() if self._service.lasting is None else None
+            settings = process_settings() if self._service.persistent is None else None
             responses = self._service.run(request)
-            # A process that has just done a task is known to work; a lasting one may have waited.
-            if not is_fresh and self._service.lasting is None:
+            # A process that has just done a task works; a persistent one may have waited.
+            if not is_fresh and self._service.persistent is None:
                 next(responses)
                 _reseed_random_states()  # the last task may have set a seed
             response = next(responses, None)
@@ -246,8 +246,8 @@ class _TaskProcess:
         return dict(read_records(BytesIO(found.records))).get(key)
 
     def _enter_directory(self, request: RunTask) -> None:
-        """Change to a working directory for this task alone, or to that of a lasting process."""
-        home = f"{self._root}/{(self._service.lasting or request).work_directory}"
+        """Change to a working directory for this task alone, or to that of a persistent process."""
+        home = f"{self._root}/{(self._service.persistent or request).work_directory}"
         if self._home and self._home != home:
             os.rename(self._home, home)
         else:

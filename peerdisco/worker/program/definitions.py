@@ -46,11 +46,11 @@ class Definitions:
         self._folders: dict[str, Path] = {}
         self._last: bytes | None = None
         self.functions: list[FunctionType] = []
-        """The functions of the last `load` only, since a lasting process loads without end."""
+        """The functions of the last `load` only, since a persistent process loads without end."""
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
         """Unpickle; `modules` names the program's own ones beside `__main__`."""
-        if data is self._last:  # `params` for a lasting process, whose variables must stay
+        if data is self._last:  # `params` for a persistent process, whose variables must stay
             return ProgramUnpickler(io.BytesIO(data), self, modules, admits=_is_unset).load()
         self._last = data
         return ProgramUnpickler(io.BytesIO(data), self, modules).load()

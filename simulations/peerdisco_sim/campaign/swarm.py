@@ -172,7 +172,7 @@ def generate(
 
     The size of the cluster is drawn too, unless `nodes` is given.
     """
-    schedule = _lasting(seed, workloads, duration_s, nodes)
+    schedule = _permanent(seed, workloads, duration_s, nodes)
     if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
         return with_ephemeral(schedule)
     return schedule
@@ -181,8 +181,8 @@ def generate(
 def with_ephemeral(schedule: Schedule) -> Schedule:
     """The schedule with further nodes that are ephemeral, and are all reclaimed now and then."""
     draws = stream(schedule.seed, "swarm", "reclaims")
-    lasting = (*schedule.places, *[Place()] * schedule.nodes)[: schedule.nodes]
-    places = (*lasting, *[Place(stores=False, ephemeral=True)] * draws.randint(2, 4))
+    permanent = (*schedule.places, *[Place()] * schedule.nodes)[: schedule.nodes]
+    places = (*permanent, *[Place(stores=False, ephemeral=True)] * draws.randint(2, 4))
     faults, at = list(schedule.faults), QUIET_START_S
     while (at := at + draws.uniform(0.0, 2 * RECLAIMED_EVERY_S)) < schedule.duration_s:
         faults.append(Fault(round(at, 3), "reclaim", params={"back_s": _seconds(draws, 0.5, 10.0)}))
@@ -190,7 +190,7 @@ def with_ephemeral(schedule: Schedule) -> Schedule:
     return replace(schedule, nodes=len(places), places=places, faults=tuple(faults))
 
 
-def _lasting(
+def _permanent(
     seed: int, workloads: Mapping[str, object], duration_s: float, nodes: int | None
 ) -> Schedule:
     """The schedule of a seed without ephemeral nodes."""

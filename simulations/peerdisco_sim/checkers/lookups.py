@@ -75,7 +75,9 @@ class LookupChecker:
         node = arena.node(name)
         if node is None or node.storage.kademlia is None or arena.world.failures:
             return ""
-        nodes = [arena.node(each) for each in arena.core if each != name and each in arena.lasting]
+        nodes = [
+            arena.node(each) for each in arena.core if each != name and each in arena.permanent
+        ]
         live = [key_of_node(each.identity.node_id) for each in nodes if each is not None]
         if not live:
             return ""

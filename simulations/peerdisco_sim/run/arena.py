@@ -99,7 +99,7 @@ class Arena:
         self._supervisors.append(callback)
 
     def _seeds(self, name: str) -> tuple[Address, ...]:
-        others = [other for other in self.lasting if other != name]
+        others = [other for other in self.permanent if other != name]
         return tuple((self.cluster.node(other).ip, PEER_PORT) for other in others[:SEEDS_MAX])
 
     def node(self, name: str) -> Node | None:
@@ -112,7 +112,7 @@ class Arena:
         return [name for name in self.cluster.names if self.node(name) is not None]
 
     @property
-    def lasting(self) -> list[str]:
+    def permanent(self) -> list[str]:
         """Names of the machines that are not ephemeral."""
         return [name for name in self.cluster.names if not self.place(name).ephemeral]
 

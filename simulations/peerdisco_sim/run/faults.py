@@ -301,7 +301,7 @@ def _lose_disk(injector: Injector, names: list[str], params: Params) -> None:
     `last_copy` says so: losing more than replication protects against tests nothing.
     """
     name = names[0]
-    if injector.disks_lost or len(injector.arena.lasting) < 3:
+    if injector.disks_lost or len(injector.arena.permanent) < 3:
         raise NothingToDo
     last = last_copies(injector.arena, name)
     if last and not params["last_copy"]:

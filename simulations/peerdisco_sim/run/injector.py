@@ -225,7 +225,7 @@ class Injector:
         """
         names = [name for name in self.cluster.names if name not in self.gone]
         draws = self.world.stream("core")
-        if len(self.arena.lasting) < 3 or self.disks_lost:
+        if len(self.arena.permanent) < 3 or self.disks_lost:
             return tuple(names)
         broken = [name for name in names if not self.cluster.node(name).is_running]
         broken += [active.names[0] for active in self._active if len(active.names) == 1]

@@ -67,7 +67,7 @@ class Attempts:
     async def jobs(self):
         return list(dict.fromkeys(job for job, _ in self.segments))
 
-    def has_lasting(self, job):
+    def has_persistent(self, job):
         return False
 
     def end_stages(self, job, stages):

@@ -295,7 +295,7 @@ def test_a_constructor_is_tried_again_after_a_transient_failure(cluster, log):
     assert 2 == len(loads(log))
 
 
-def test_a_crash_in_a_lasting_process_counts_as_an_attempt(one, log):
+def test_a_crash_in_a_persistent_process_counts_as_an_attempt(one, log):
     class Crashing(Counting):
         def __call__(self, word, params):
             if self.calls:

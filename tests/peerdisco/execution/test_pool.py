@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.lasting import Hold
+from peerdisco.execution.persistent import Hold
 from peerdisco.execution.pool import STARTS_MAX, NoSlot, WorkerLost, WorkerPool
 from peerdisco.messages import Assignment, Finished, Resources
 from peerdisco.worker.messages import (

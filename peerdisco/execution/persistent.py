@@ -1,6 +1,6 @@
 """Which idle persistent processes have to end before a task can start.
 
-A persistent process (`worker/lasting.py`) holds its memory and its GPUs also between two tasks,
+A persistent process (`worker/persistent.py`) holds its memory and its GPUs also between two tasks,
 while the node reserves these only for running ones. It holds no slot, so jobs that take turns keep
 their processes as long as all fit. Part of `pool.py`.
 """

@@ -1,4 +1,4 @@
-"""Lasting processes in the pool: which tasks they take, and when they make way."""
+"""Persistent processes in the pool: which tasks they take, and when they make way."""
 
 import asyncio
 import io
@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from peerdisco import per_process
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.lasting import Hold
+from peerdisco.execution.persistent import Hold
 from peerdisco.execution.pool import WorkerPool
 from peerdisco.messages import GPU, Failed, Resources
 from tests.peerdisco.execution.test_pool import no_answer, request_of, started
@@ -64,7 +64,7 @@ async def test_it_survives_pauses_up_to_a_time_of_its_own(node, run, until):
     services = [asyncio.ensure_future(one.supervise()) for one in (pool, brief)]
     await run(pool, "one")
     await run(brief, "other")
-    await until(lambda: not brief.has_lasting("other"))
+    await until(lambda: not brief.has_persistent("other"))
     assert [True, False] == started(node)
     for service in services:
         service.cancel()
