@@ -488,13 +488,11 @@ class Node:
 
     @property
     def web_address(self) -> str:
-        """The URL of this node for browsers."""
         scheme = "http" if is_loopback(self.config.http_host) else "https"
         return f"{scheme}://{format_address(self.http_address)}/"
 
     @property
     def http_address(self) -> Address:
-        """The address of this node for clients."""
         host = self.config.http_host
         if host in ("0.0.0.0", "::"):  # noqa: S104 - a comparison
             host = self._address[0]
@@ -502,7 +500,6 @@ class Node:
 
     @property
     def _address(self) -> Address:
-        """The current address of this node for other nodes."""
         return self._address_of(self.identity.node_id) or self.config.advertise
 
     def join_command(self, grant: str = "") -> str:

@@ -99,7 +99,6 @@ class Health:
         return self._site.me not in old and not await self._counter.has_replicas()
 
     def condition(self) -> Condition:
-        """The condition of this node."""
         return Condition(self._repair.progress(), self._scrub.state, self._disk_space.space)
 
     @property
@@ -128,7 +127,6 @@ class Health:
         return {node: each for node, each in responses.items() if isinstance(each, Condition)}
 
     async def is_low(self) -> bool:
-        """Whether some node is low on space."""
         conditions = await self.conditions()
         return any(each.space.state is not SpaceState.OK for each in conditions.values())
 

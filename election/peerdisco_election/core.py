@@ -234,7 +234,6 @@ class Core:
         return self.finish(now)
 
     def status(self) -> CoreStatus:
-        """The status of this member, for operators."""
         return CoreStatus(
             me=self.me,
             role=self.role.name,
@@ -293,7 +292,6 @@ class Core:
         return self.config.election_timeout * (1 + self.rng.random())
 
     def emit(self, effect: Effect) -> None:
-        """Add an effect."""
         self._effects.append(effect)
 
     def send(self, to: str, message: GroupMessage) -> None:

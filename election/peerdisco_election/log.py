@@ -76,7 +76,6 @@ class Log:
 
     @property
     def last_term(self) -> int:
-        """Term of the newest entry."""
         return self._entries[-1].term if self._entries else self._start_term
 
     def term(self, index: int) -> int | None:

@@ -44,12 +44,10 @@ class Side:
     digest: int = 0
 
     def add(self, group: str, hashed: int) -> None:
-        """Add a group."""
         self.groups[group] = hashed
         self.digest ^= hashed
 
     def remove(self, group: str) -> None:
-        """Remove a group."""
         self.digest ^= self.groups.pop(group)
 
 

@@ -87,7 +87,6 @@ class Rumours:
         )
 
     def clear(self) -> None:
-        """Drop all rumours."""
         self._buckets.clear()
         self.transmissions.clear()
         self._bytes = 0
@@ -100,7 +99,6 @@ class Rumours:
 
     @property
     def size_bytes(self) -> int:
-        """The size of all rumours together."""
         return self._bytes
 
     def take(self, free_bytes: int, transmissions_max: int) -> tuple[list[bytes], int]:
@@ -166,12 +164,10 @@ class BroadcastQueue:
         return self._membership.dropped + self._metadata.dropped
 
     def clear(self) -> None:
-        """Drop all rumours."""
         self._membership.clear()
         self._metadata.clear()
 
     def put(self, update: Update) -> None:
-        """Start to spread an update."""
         self._class_of(update).put(Rumour(_key(update), encode(update), update))
 
     def heard(self, update: Update, by: str) -> None:

@@ -45,7 +45,6 @@ class Datagrams:
 
     @property
     def local_address(self) -> Address:
-        """The address to which the socket is bound."""
         assert self._port is not None
         return self._port.local_address
 

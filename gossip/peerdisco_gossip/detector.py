@@ -118,7 +118,6 @@ class Detector:
             self._order.notice(member.id)
 
     def stop(self) -> None:
-        """Stop probing."""
         self._next_round = math.inf
         self._probes.clear()
         self._relays.clear()

@@ -205,7 +205,6 @@ class Members:
         return self._records.get(node_id)
 
     def add(self, record: Record) -> None:
-        """Add a new member."""
         assert record.id not in self._records
         self._records[record.id] = record
         self._list.append(record)
@@ -227,7 +226,6 @@ class Members:
         return says is not None and any(says(key, value) for key, value in metadata)
 
     def forget(self, node_id: str) -> None:
-        """Remove a record."""
         record = self._records.pop(node_id)
         self._list.remove(record)
         self._sums[node_id[0]] ^= record.fingerprint
@@ -270,12 +268,10 @@ class Members:
         return [self._records[node_id] for node_id in self._absent]
 
     def first_absent(self, besides: Record) -> Record | None:
-        """The member that has been absent longest."""
         others = (node_id for node_id in self._absent if node_id != besides.id)
         return self._records.get(next(others, ""))
 
     def suspects(self) -> list[Record]:
-        """All members under suspicion."""
         return [self._records[node_id] for node_id in self._suspects]
 
     def sums(self) -> bytes:

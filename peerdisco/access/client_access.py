@@ -68,7 +68,6 @@ class ClientAccess:
         return is_loopback(config.http_host) and config.local_users is not LocalUsers.OWN
 
     def policy(self) -> Policy:
-        """The access policy of the client port."""
         if not is_loopback(self._config.http_host):
             return Policy(self._verify, lambda _: False, self.confirmed, self._name_of)
         trusts = any_client if self.is_open else OwnUser(self._machine.from_own_user)

@@ -151,7 +151,6 @@ class Api:
         self._add_disco(disco_jobs, machine, storage, access)
 
     def routes(self) -> tuple[Route, ...]:
-        """The routes of all subjects."""
         return tuple(self._routes)
 
     def _add(self, subject: S) -> S:

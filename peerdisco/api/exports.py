@@ -346,7 +346,6 @@ def _listed(entries: Sequence[Sequence[str]], attributes: Mapping[str, str]) -> 
 
 
 def _are_parts(files: Sequence[StoredFile]) -> bool:
-    """Whether the files are the parts that one job has written."""
     names = [file.content_name for file in files]
     return all(map(is_part, names)) and len({name.rpartition("-")[2] for name in names}) == 1
 

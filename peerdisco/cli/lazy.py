@@ -34,7 +34,6 @@ class CommandError(click.ClickException):
         return cls(error if isinstance(error, PeerdiscoError) else PeerdiscoError(_describe(error)))
 
     def show(self, file: Any = None) -> None:
-        """The message, on standard error."""
         click.echo(f"peerdisco: {self.format_message()}", file=file, err=file is None)
 
 
@@ -87,7 +86,6 @@ class LazyGroup(Group):
         return [*self._lazy, *sorted(set(self._plugins()) - set(self._lazy))]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import a command."""
         if cmd_name in self._aliases:
             group, name = self._aliases[cmd_name].split()
             return self._group(ctx, group).get(name)

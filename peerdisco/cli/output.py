@@ -38,7 +38,6 @@ class Printer:
         self.fancy = not json and sys.stdout.isatty() and "NO_COLOR" not in os.environ
 
     def value(self, value: object, text: str | None = None) -> None:
-        """One value: as JSON, or its text."""
         if self.json:
             click.echo(msgspec.json.encode(value))
         elif text is not None:

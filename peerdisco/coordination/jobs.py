@@ -350,7 +350,6 @@ class Jobs:
         return [job.name for job in live if job.status is JobPhase.ACTIVE]
 
     async def archived(self, name: str) -> ArchivedJob:
-        """The archive entry of a job that has ended."""
         try:
             return await self._archive.read(name)
         except LookupError:

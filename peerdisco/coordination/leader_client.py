@@ -119,7 +119,6 @@ class LeaderClient:
             await asyncio.sleep(backoff.next())
 
     def is_lost(self, voters: Sequence[str]) -> bool:
-        """Whether most of these voters are lost."""
         return 2 * len(self._lost(voters)) > len(voters)
 
     def _lost(self, voters: Sequence[str]) -> list[str]:

@@ -105,7 +105,6 @@ class _SortBuffer:
         self._values += batch.values
 
     def sorted(self) -> Batch:
-        """All records, sorted by key."""
         columns = [self._keys, self._values] + ([] if self._counts is None else [self._counts])
         # The compiled sort takes only keys with a total order, but any single one.
         done = native.loops.sort(*columns) if native.loops and len(self._keys) > 1 else None

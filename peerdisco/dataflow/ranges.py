@@ -112,7 +112,6 @@ class KeySample:
                 self.extend(self.kind.picked(keys, positions), repeat(weight / share, count))
 
     def extend(self, keys: Any, weights: Iterable[float]) -> None:
-        """Take all of these keys."""
         self._pieces.append(keys)
         self._weights += weights
 

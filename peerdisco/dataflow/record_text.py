@@ -64,7 +64,6 @@ class RecordTextIndex:
 
 
 def _texts(batches: Iterable[Iterator[Any]]) -> Iterator[bytes]:
-    """The text of each batch."""
     is_terminated = True
     try:
         for records in batches:

@@ -44,13 +44,11 @@ class DaemonProcess:
 
     @property
     def pid(self) -> int:
-        """The process id."""
         assert self.process is not None
         return self.process.pid
 
     @property
     def log(self) -> Path:
-        """What the daemon wrote."""
         return self.root.with_suffix(".log")
 
     def start(self, join: str | None = None) -> None:

@@ -85,14 +85,12 @@ class Build:
         return is_listed and python == PYTHON and system.split() == own_platform().split()[:2]
 
     def own_archive(self) -> Path:
-        """The files of peerdisco."""
         record = next(name for name in self._own if name.endswith(".dist-info/METADATA"))
         record = record.replace("METADATA", "RECORD")
         listed = "".join(f"{name.removeprefix('site/')},,\n" for name in (*self._own, record))
         return self._archive("own", self._own, {record: listed.encode()})
 
     def library_archive(self) -> Path:
-        """The files of its libraries."""
         files = dict(pair for one in self._libraries.values() for pair in _files(one))
         return self._archive("libraries", files, {})
 

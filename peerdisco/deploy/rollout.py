@@ -111,7 +111,6 @@ class Rollout:
         return str(Token(CLIENT_PREFIX, target.fingerprint, target.token, self._addresses()))
 
     def close(self) -> None:
-        """End all connections."""
         self._pool.shutdown(wait=False, cancel_futures=True)
         for target in self._targets:
             target.close()

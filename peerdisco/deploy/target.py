@@ -289,7 +289,6 @@ class TargetHost:
             self.done("remove", f"the node is removed; its data stays in {self.setup.data}")
 
     def close(self) -> None:
-        """End the connection."""
         if self._connection is not None:
             self._connection.close()
 

@@ -145,7 +145,6 @@ class WorkerPool:
             self._slots.release()
 
     def has_idle(self, pack: str) -> bool:
-        """Whether an idle process has loaded this pack."""
         return any(worker.pack == pack for worker in self._idle)
 
     def has_persistent(self, job: str) -> bool:

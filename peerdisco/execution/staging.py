@@ -73,7 +73,6 @@ class Unreadable:
     bundle: str = ""
 
     def __str__(self) -> str:
-        """One line for the user."""
         return f"cannot read {' or '.join(self.input.urls)}: {'; '.join(self.reasons)}"
 
 
@@ -105,7 +104,6 @@ class Staging:
         self.blames[stream.number] = blame
 
     def take_streams(self) -> tuple[Stream, ...]:
-        """The new streams, for the worker."""
         streams, self.streams = tuple(self.streams), []
         return streams
 

@@ -62,7 +62,6 @@ class FrameReader:
         return bool(self._data) or self._head is not None
 
     def feed(self, data: bytes) -> None:
-        """Buffer received bytes."""
         self._data += data
 
     def next(self) -> WorkerFrame | None:

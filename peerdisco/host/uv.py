@@ -100,7 +100,6 @@ class Settings:
         return site
 
     def leave_indexes_to(self, options: list[str]) -> None:
-        """Use none of the indexes in the variables."""
         self.options, self._indexes, self._links = options, [], []
         for name in (*_OWN_INDEX_VARIABLES, "UV_CONFIG_FILE"):
             self.variables.pop(name, None)

@@ -194,7 +194,6 @@ class BlockContent(NamedTuple):
         return cls(table, groups, Plan(*plan) if plan else None)
 
     def encoded(self) -> bytes:
-        """A block's bytes."""
         compressor = zstandard.ZstdCompressor(1, write_checksum=True)
         return compressor.compress(pickle.dumps((self.table, self.groups, *(self.plan or ())), 5))
 

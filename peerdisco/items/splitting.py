@@ -103,7 +103,6 @@ class Dumped:
         self.memo: dict[int, tuple[int, object]] = {}
 
     def parcels(self) -> list[Parcel]:
-        """The parcels that this pickle refers to."""
         return [one.parcel for _, one in self.used.values()]
 
     def all_objects(self) -> dict[int, object]:

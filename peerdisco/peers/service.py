@@ -77,15 +77,12 @@ class Peers:
         self._own_calls = OwnCalls(me, self._handlers, failures)
 
     def serve(self, method: str, handler: CallHandler) -> None:
-        """Serve calls of a method."""
         self._handlers.serve(method, handler)
 
     def serve_fetch(self, method: str, handler: FetchHandler) -> None:
-        """Serve fetches of a method."""
         self._handlers.serve_fetch(method, handler)
 
     def serve_push(self, method: str, handler: PushHandler) -> None:
-        """Serve pushes of a method."""
         self._handlers.serve_push(method, handler)
 
     @contextlib.asynccontextmanager
@@ -222,7 +219,6 @@ class Peers:
     async def _socket(
         self, peer: str, path: str, heartbeat_s: float | None
     ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-        """A WebSocket to a peer."""
         assert self._session is not None, "used outside `listening`"
         if self._session.closed:
             raise ConnectionError("this node is stopping")

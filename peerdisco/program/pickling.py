@@ -141,7 +141,6 @@ class CallOnLoad:
     arguments: tuple[Any, ...]
 
     def __reduce__(self) -> tuple[Callable[..., Any], tuple[Any, ...]]:
-        """The call."""
         return self.function, self.arguments
 
 

@@ -90,7 +90,6 @@ class Heading:
 
     @classmethod
     def of(cls, tag: Tag) -> Heading:
-        """The heading in a tag's attributes."""
         jobs = {name[len(JOB) :]: text for name, text in tag.attrs.items() if name.startswith(JOB)}
         keep_s = max(map(_seconds, jobs.values()), default=IDLE_S)
         return cls(tag.name, tag.owner, tag.attrs.get(STAGE, ""), tuple(jobs), keep_s)

@@ -62,7 +62,6 @@ class EncodedEntry:
 
     @property
     def row(self) -> Row:
-        """The entry as a row of its tag."""
         return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
 
     def stored(self) -> StoredTask | None:

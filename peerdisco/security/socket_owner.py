@@ -52,7 +52,6 @@ class SocketOwners:
                 self._kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG)
 
     def close(self) -> None:
-        """Close the netlink socket."""
         if self._kernel is not None:
             self._kernel.close()
 

@@ -102,7 +102,6 @@ class Option(NamedTuple):
 
     @property
     def is_function(self) -> bool:
-        """Whether its value is a single function."""
         return self.check is checks.one_function
 
 

@@ -119,7 +119,6 @@ class IndexPart(NamedTuple):
 
     @classmethod
     def of(cls, index: bytes, positions: range) -> IndexPart:
-        """The entries at some positions."""
         return cls(
             positions.start, index[positions.start * ENTRY.size : positions.stop * ENTRY.size]
         )

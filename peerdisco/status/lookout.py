@@ -92,11 +92,9 @@ class Lookout:
             self._spawn = None
 
     async def activity(self, node: str, wait_s: float) -> NodeActivity | str:
-        """What a node does now."""
         return await self._report(node, reports.ACTIVITY, NodeActivity, wait_s)
 
     async def log(self, node: str, wait_s: float) -> NodeLog | str:
-        """The latest lines of a node."""
         return await self._report(node, reports.LOG, NodeLog, wait_s)
 
     async def history(self, node: str, wait_s: float) -> History:

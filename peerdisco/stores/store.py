@@ -21,11 +21,9 @@ class NewFile:
         self._remove = remove
 
     def write(self, data: ReadableBuffer, /) -> None:
-        """Append bytes."""
         self._file.write(data)
 
     def close(self) -> None:
-        """Complete the file."""
         with self._file, suppress(io.UnsupportedOperation, AttributeError):  # if it is not local
             descriptor = self._file.fileno()
             self._file.flush()
@@ -85,7 +83,6 @@ class Store:
         return bucket if bucket and not self._system.exists(bucket) else ""
 
     def create(self, path: str) -> NewFile:
-        """A file for writing."""
         file = self._system.open(self._with_folder(path), "wb")
         return NewFile(file, lambda: self.remove([path]))
 

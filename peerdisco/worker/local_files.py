@@ -20,7 +20,6 @@ class LocalFiles:
         self._root = root
 
     def open_read(self, path: str) -> BinaryIO:
-        """Open a file for reading."""
         return (self._root / path).open("rb")
 
     def open_write(self, path: str) -> BinaryIO:
@@ -33,7 +32,6 @@ class LocalFiles:
             return io.BufferedWriter(_Bulk(target, "wb"))
 
     def remove(self, path: str) -> None:
-        """Delete a file if it is there."""
         (self._root / path).unlink(missing_ok=True)
 
 

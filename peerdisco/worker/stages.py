@@ -250,7 +250,6 @@ class Interface:
         self._outputs: dict[int, LabelOutput] = {}
 
     def output(self, label: int) -> LabelOutput:
-        """The output with that label, an integer."""
         try:
             label = index(label)
         except TypeError:

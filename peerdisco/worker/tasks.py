@@ -459,7 +459,6 @@ class Out:
             self.flush()
 
     def add(self, key: Any, value: Any) -> None:
-        """Write one record."""
         self._pairs.append(snapshot((key, value), self._task.copier.value))
         if len(self._pairs) >= self._task.chunk_records:
             self.flush()

@@ -52,7 +52,6 @@ class Assets:
         return hashlib.sha256("".join(_texts("static").values()).encode()).hexdigest()[:12]
 
     def render(self, template: str, **context: object) -> str:
-        """The HTML of a page."""
         return self._environment.get_template(template).render(revision=self.revision, **context)
 
     @cached_property

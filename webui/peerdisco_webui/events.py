@@ -53,7 +53,6 @@ class EventFilter:
         return cls(query.get("text", ""), query.get("node", ""), level)
 
     def selects(self, event: EventView) -> bool:
-        """Whether an event meets all conditions."""
         return (
             self.node in ("", event.node)
             and (not self.level or level_of(event) in LEVELS[self.level])

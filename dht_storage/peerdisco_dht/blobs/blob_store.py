@@ -140,7 +140,6 @@ class BlobStore:
             return BlobRow(0, Where.NOWHERE, Role.CACHE, Pins())
 
     def holds(self, blob: str) -> bool:
-        """Whether a copy is here."""
         row = self.row(blob)
         return row is not None and row.where is not Where.NOWHERE
 
@@ -467,7 +466,6 @@ class BlobStore:
         await self._drop_files(blob, row)
 
     async def _forget(self, blob: str) -> None:
-        """Remove all rows of a blob."""
         await self._write_row(blob, self.row(blob), None, _without_content(blob))
 
     async def _write_row(
@@ -533,7 +531,6 @@ class KeyedLocks:
 
     @asynccontextmanager
     async def hold(self, key: str) -> AsyncIterator[None]:
-        """Hold the lock of a key."""
         lock, users = self._locks.get(key, (None, 0))
         lock = lock or asyncio.Lock()
         self._locks[key] = (lock, users + 1)

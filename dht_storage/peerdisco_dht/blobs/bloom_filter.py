@@ -29,7 +29,6 @@ class BloomFilter:
         self._bits = bytearray(self._modulus // 8 + 1)
 
     def add(self, digest: bytes) -> None:
-        """Add an id."""
         for word in PROBES.unpack(digest[:HASH_BYTES]):
             bit = word % self._modulus
             self._bits[bit >> 3] |= 1 << (bit & 7)

@@ -59,12 +59,10 @@ class ChunkList:
 
     @property
     def count(self) -> int:
-        """Number of chunks."""
         return len(self.hashes) // HASH_BYTES
 
     @property
     def id(self) -> str:
-        """The id of the blob that has this list."""
         return "b3-" + blake3(self.hashes + self.size.to_bytes(8, "big")).hexdigest()
 
     def matches(self, blob: str) -> bool:

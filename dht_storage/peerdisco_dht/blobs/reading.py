@@ -111,7 +111,6 @@ class BlobReader:
                 yield chunk if high - low == len(chunk) else chunk[low:high]
 
     def close(self) -> None:
-        """Stop all pumps."""
         for pump in self._running:
             pump.stop()
 

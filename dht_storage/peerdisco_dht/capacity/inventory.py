@@ -119,7 +119,6 @@ class InventoryCounter:
         return Inventory(holdings, tuple(node for node in layout if node not in holdings))
 
     async def count(self) -> NodeInventory:
-        """Count this node's copies."""
         tally = _Tally()
         after, since = "", self._site.layouts.layout.since
         while rows := self._blob_store.scan(after, PAGE_ROWS):

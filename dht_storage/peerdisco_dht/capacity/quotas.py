@@ -97,7 +97,6 @@ class _Count:
     blobs_since: dict[str, None] = field(default_factory=dict)
 
     def has(self, blob: str) -> bool:
-        """Whether the bytes of a blob are counted already."""
         return blob in self.blobs_since or digest_of(blob) in self.used.ids
 
 
@@ -125,7 +124,6 @@ class Quotas:
         self._uncountable_until = 0.0
 
     async def all(self) -> Sequence[Quota]:
-        """All current quotas."""
         return (await self._read())[1].items
 
     async def set(self, quota: Quota) -> None:

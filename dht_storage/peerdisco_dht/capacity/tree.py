@@ -230,7 +230,6 @@ class _Builder:
             raise Limit("too many tags or blobs to count: use a narrower prefix")
 
     async def finish(self) -> Mapping[str, Level]:
-        """All levels, by prefix."""
         while self._open:
             await self._close()
         return self._levels

@@ -47,7 +47,6 @@ class UsageQuery:
     owner: str | None = None
 
     def covers(self, name: str, owner: str) -> bool:
-        """Whether the query selects a tag."""
         return name.startswith(self.prefix) and self.owner in (None, owner)
 
 
@@ -193,6 +192,5 @@ async def _tally(
 
 
 def _common_prefix(texts: Sequence[str]) -> str:
-    """The longest common prefix."""
     letters = zip(*texts, strict=False)
     return "".join(each[0] for each in takewhile(lambda each: min(each) == max(each), letters))

@@ -85,7 +85,6 @@ class Crawl:
 
     @property
     def done(self) -> bool:
-        """Whether the result is final."""
         return all(candidate.state is CandidateState.RESPONDED for candidate in self._front())
 
     @property

@@ -61,7 +61,6 @@ class EpochRpc:
 
     @property
     def epoch(self) -> int:
-        """The epoch of this node's layout."""
         return self._layouts.epoch
 
     async def call(

@@ -288,7 +288,6 @@ class LayoutMachine:
         return result
 
     def snapshot(self) -> bytes:
-        """The whole state."""
         return encode(self.layout)
 
     def restore(self, data: bytes) -> None:

@@ -60,12 +60,10 @@ class Movement:
 
     @property
     def bytes_moved(self) -> int:
-        """All bytes that nodes have to receive."""
         return sum(share.bytes_in for share in self.shares)
 
     @property
     def blobs_moved(self) -> int:
-        """All blobs that nodes have to receive."""
         return sum(share.blobs_in for share in self.shares)
 
 

@@ -32,11 +32,9 @@ class PlainKind:
     """The `Kind` of plain registers."""
 
     def load(self, data: bytes) -> object:
-        """The content is its bytes."""
         return data
 
     def dump(self, content: object) -> bytes:
-        """The bytes are the content."""
         assert isinstance(content, bytes)
         return content
 

@@ -111,7 +111,6 @@ class Repair:
         site.serve(CHECK, self._serve_check)
 
     def check_soon(self, blob: str) -> None:
-        """Schedule a check of a blob on this node."""
         self._try_again(blob)
         self._news.set()
 
@@ -120,7 +119,6 @@ class Repair:
         self._scan_due.set()
 
     def progress(self) -> RepairProgress:
-        """The progress of this node's repair."""
         now = asyncio.get_running_loop().time()
         backlog, lost = self._backlog.progress(now), self.missing.fewest()
         return self._coverage.complete(backlog, now, self._matters, lost)
@@ -130,7 +128,6 @@ class Repair:
         return row is not None and row.where is not Where.NOWHERE and row.trashed is None
 
     async def run(self) -> None:
-        """Repair until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._scan_periodically())
             group.create_task(self._check_reported())

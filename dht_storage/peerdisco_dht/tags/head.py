@@ -273,11 +273,9 @@ class TagKind:
     """The `Kind` of the registers of tags."""
 
     def load(self, data: bytes) -> object:
-        """Decode a head."""
         return decode(data, TagHead)
 
     def dump(self, content: object) -> bytes:
-        """Encode a head."""
         return encode(content)
 
     def is_hidden(self, content: object) -> bool:

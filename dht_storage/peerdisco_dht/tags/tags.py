@@ -405,7 +405,6 @@ class Tags:
         return TagHistory(name, head.owner, head.history)
 
     async def exists(self, name: str) -> bool:
-        """Whether there is such a tag."""
         _, head = await self._head(check_name(name), stale_ok=False)
         return head is not None
 

@@ -117,7 +117,6 @@ class Group:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads."""
         return self.core.leader == self.core.me
 
     @property
@@ -225,7 +224,6 @@ class Group:
         self._callbacks.append(callback)
 
     def status(self) -> GroupStatus:
-        """The status of this member, for operators."""
         core = self.core.status()
         members = {*electorate(core.configuration)}
         return GroupStatus(
@@ -246,7 +244,6 @@ class Group:
         self._perform(self.core.start(self._hub.now()))
 
     def campaign(self, cause: Cause) -> None:
-        """Stand for election."""
         self._perform(self.core.campaign(self._hub.now(), cause))
 
     def tick(self, now: float) -> None:

@@ -188,7 +188,6 @@ class Groups:
         return sorted({**self._stored, **self._groups})
 
     def get(self, name: str) -> Group | None:
-        """A group that is open."""
         return self._groups.get(name)
 
     async def dissolve(self, name: str) -> None:
@@ -252,7 +251,6 @@ class Groups:
     # What a group calls (its Hub).
 
     def now(self) -> float:
-        """The loop's clock."""
         return asyncio.get_running_loop().time()
 
     def wake(self, group: Group) -> None:
@@ -561,7 +559,6 @@ class Outbox:
         self._parts: dict[str, list[Part]] = {}
 
     def add(self, peer: str, part: Part) -> None:
-        """Queue a message for the peer."""
         self._parts.setdefault(peer, []).append(part)
 
     def flush(self) -> int:

@@ -89,7 +89,6 @@ class NodesApi:
         return node
 
     def find(self, name: str) -> MemberView:
-        """A node by its name or id."""
         found = [node for node in self._cluster.members() if name in (node.id, node.name)]
         living = [node for node in found if node.state is not MemberState.DEAD]
         if not found:

@@ -132,7 +132,6 @@ class TokensApi:
         return response
 
     async def tokens(self) -> TokenPage:
-        """The valid tokens in the list."""
         entries = await self._list.entries()
         views = tuple(_view(one) for one in entries if not one.revoked)
         return TokenPage(tokens=views, notices=self._older())

@@ -392,7 +392,6 @@ async def _is_cleaned(storage: Storage, job: str) -> bool:
 
 
 async def _cleaned_jobs(storage: Storage) -> set[str]:
-    """The names of all hidden jobs."""
     found: set[str] = set()
     after: str | None = ""
     with suppress(ApiError), translated():

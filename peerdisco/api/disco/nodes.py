@@ -90,7 +90,6 @@ class DiscoNodes:
         return json_response(DISCO_VERSION)
 
     async def nodes(self, request: web.Request) -> web.StreamResponse:
-        """Each node by its name."""
         del request
         await self._cluster.refresh()
         tasks = await self._tasks()

@@ -140,7 +140,6 @@ class DiscoOutputs:
         return segment
 
     async def find(self, name: str) -> JobStatus | None:
-        """A job, if there is one of that name."""
         if jobpack.NAME.fullmatch(name) is None:
             return None
         try:

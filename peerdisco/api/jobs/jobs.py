@@ -263,7 +263,6 @@ class JobsApi:
         )
 
     async def active(self) -> Sequence[str]:
-        """The names of all active jobs."""
         return await self._directory.active()
 
     async def all_jobs(self) -> Sequence[JobLine]:
@@ -282,7 +281,6 @@ class JobsApi:
                 return jobs
 
     async def status(self, name: str, mask: Mask = masked) -> JobView:
-        """The current status of the job."""
         with translated_jobs():
             return self._view(await self._directory.status(name), mask)
 
@@ -298,7 +296,6 @@ class JobsApi:
             return await self._directory.resumable_stages(name)
 
     async def pack(self, name: str) -> bytes:
-        """The job pack of a job."""
         with translated_jobs(), translated(f"the functions of {name}"):
             pack = await self._directory.pack(name)
         if not pack:

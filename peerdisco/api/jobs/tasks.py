@@ -91,7 +91,6 @@ class TasksApi:
         )
 
     async def timeline(self, name: str, mask: Mask = masked) -> JobTimeline:
-        """An overview of all attempts of a job."""
         with translated_jobs():
             survey = await self._details.survey(name)
         return JobTimeline(

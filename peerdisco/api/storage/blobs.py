@@ -230,7 +230,6 @@ class BlobsApi:
         )
 
     async def stat(self, blob: str) -> BlobView:
-        """Size and copies of a blob."""
         if _BLOB.fullmatch(blob) is None:
             raise NotFound(f"invalid blob id {blob!r}: expected b3- and 64 hexadecimal digits")
         with translated(f"the blob {blob}"):

@@ -176,7 +176,6 @@ class TagsApi:
         return web.Response(status=204)
 
     async def _undelete(self, request: web.Request) -> web.Response:
-        """Restore a deleted tag."""
         tag = await self.undelete(tag_name(request), caller=caller_of(request))
         return _tag_response(tag)
 
@@ -286,7 +285,6 @@ class TagsApi:
             return _view(tag, stale=stale)
 
     async def history(self, name: str, *, caller: Caller = ANONYMOUS) -> TagHistory:
-        """The last changes of the tag."""
         with translated(f"tag {name!r}"):
             history = await self._storage.tags.history(name, caller=_caller(caller))
         events = tuple(

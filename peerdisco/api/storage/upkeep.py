@@ -270,7 +270,6 @@ class StorageApi:
         return is_gone or self._layout_group.has_left(node)
 
     async def change(self, change: LayoutRequest) -> LayoutView:
-        """Change the layout."""
         command = self._command(change)
         if change.action is LayoutAction.REMOVE and not change.force:
             node = self._node(change.node)

@@ -99,7 +99,6 @@ class StandIns:
         return self.load(data)[0]
 
     def new(self, *parts: Any) -> StandInClass:
-        """A stand-in that consists of these parts."""
         return StandInClass("", (), {"parts": list(parts), "called": self._call, "__new__": _new})
 
     def _named(self, module: str, name: str) -> StandInClass:

@@ -322,7 +322,6 @@ def _splits(arguments: Mapping[str, Any]) -> tuple[bool, Dialect | None]:
 
 
 def _with_commands(arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The arguments with functions in place of commands."""
     from peerdisco.functions.commands import command_functions  # it loads zstandard
 
     functions = command_functions(arguments)

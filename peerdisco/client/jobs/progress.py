@@ -346,7 +346,6 @@ def _counts(stage: StageView) -> str:
 
 
 def _row(bar: _Bar) -> str:
-    """A bar as a row of an HTML table."""
     from html import escape
 
     counts = ", ".join([f"{bar.done}/{bar.total}", *map(escape, bar.notes)])
@@ -357,7 +356,6 @@ def _row(bar: _Bar) -> str:
 
 
 def _in_notebook() -> bool:
-    """Whether this process is the kernel of a notebook."""
     shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
     return hasattr(shell, "kernel")
 

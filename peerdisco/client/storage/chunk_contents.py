@@ -366,7 +366,6 @@ class TextWarnings:
             yield block
 
     def messages(self) -> list[str]:
-        """All warnings."""
         not_utf8 = [
             f"{name}: line {_lines_before(path, start) + line} is not valid UTF-8. Its "
             "bytes are stored unchanged, and jobs read invalid ones as \\xNN. If the "

@@ -43,7 +43,6 @@ class SpooledInput(io.BufferedRandom):
         return cls(raw)
 
     def close(self) -> None:
-        """Close and delete the file."""
         if not self.closed:
             Path(self.name).unlink(missing_ok=True)
             super().close()

@@ -37,7 +37,6 @@ class Update:
 
     @property
     def blobs(self) -> Container[str]:
-        """URLs of the blobs in the tag."""
         return self._known.blobs if self._known is not None else ()
 
     def missing(self, sources: Iterable[UploadSource]) -> Iterator[UploadSource]:

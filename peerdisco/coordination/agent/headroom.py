@@ -28,7 +28,6 @@ class Headroom:
 
     @classmethod
     def of(cls, capacity: Capacity) -> Headroom:
-        """The headroom of an idle node."""
         return cls(capacity.slots, capacity.memory_bytes, [GPU] * capacity.gpus)
 
     def copy(self) -> Headroom:

@@ -190,7 +190,6 @@ class Shares:
         return -(-free // waiting) if first is claim else free // waiting
 
     def has_others(self, job: str) -> bool:
-        """Whether other jobs wait for a slot."""
         return any(len(line.claims) > (job in line.claims) for line in self._lines.values())
 
     def is_holding(self, claim: SlotClaim) -> bool:

@@ -31,7 +31,6 @@ class RecentChanges:
         self._changes: deque[tuple[float, JobChange]] = deque(maxlen=RECENT_MAX)
 
     def add(self, job: str, now: float, *, is_purged: bool = False) -> None:
-        """Note a change that is complete."""
         self._changes.append((now, JobChange(job, is_purged)))
 
     def report(self, now: float) -> tuple[JobChange, ...] | None:

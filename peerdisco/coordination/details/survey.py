@@ -207,7 +207,6 @@ def _running(state: JobState, stages: int) -> Iterator[Span]:
 
 
 def _slow_now(state: JobState, stage: int, now: float, limit: float) -> list[SlowTask]:
-    """Long-running tasks of a stage."""
     slow: dict[int, SlowTask] = {}
     for attempt in state.attempts.values():  # oldest first
         if attempt.stage != stage:

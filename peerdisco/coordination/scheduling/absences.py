@@ -26,7 +26,6 @@ class Absences:
         self._since: dict[str, float] = {}
 
     def note(self, present: Collection[str], now: float) -> None:
-        """Note which nodes are alive."""
         draft = self._draft
         holders = (*draft.holders(), *(task.holder for task in self._left_behind().values()))
         absent = (node for node in holders if node not in present and draft.keeps_results)

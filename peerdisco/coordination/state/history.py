@@ -65,7 +65,6 @@ class JobHistory:
         )
 
     def merged(self) -> tuple[Event, ...]:
-        """The events of all kinds, by number."""
         return tuple(merge(self.events, self.printed, self.warnings, key=attrgetter("number")))
 
     def add_event(self, at: float, node: str, message: str, *values: object) -> None:
@@ -79,7 +78,6 @@ class JobHistory:
             self._keep(self.printed, at, node, f"MSG: [{task}] {line}", PRINTED_MAX)
 
     def add_errors(self, at: float, node: str, stage: str, groups: Iterable[ErrorGroup]) -> None:
-        """Count the errors of an attempt."""
         for group in () if self.is_muted else groups:
             self.errors = with_group(self.errors, placed(group, stage, node, at))
 

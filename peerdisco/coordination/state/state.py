@@ -288,11 +288,9 @@ class JobState:
         return found
 
     def has_all_inputs(self, stage: int) -> bool:
-        """Whether all inputs of a stage's tasks are available."""
         return stage == 0 or self.stages[stage - 1].complete
 
     def ready(self, key: TaskKey) -> bool:
-        """Whether all inputs of a task are available."""
         stage, number = key
         if self.has_all_inputs(stage):
             return True
@@ -437,7 +435,6 @@ class JobState:
         return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
 
     def final_results(self) -> tuple[tuple[str, ...], ...]:
-        """The results of a complete job."""
         assert self.complete
         if not self.stages:
             return tuple(item.urls for item in self.inputs or ())
@@ -554,7 +551,6 @@ class JobState:
         return stage > 0 and self.spec.stages[stage].concurrent and self.reuse is None
 
     def has_task(self, stage: int, task: int) -> bool:
-        """Whether a stage is open and has a task with this number."""
         return 0 <= stage < len(self.stages) and 0 <= task < len(self.stages[stage].tasks)
 
     def grouping(self, stage: int) -> Grouping:

@@ -80,7 +80,6 @@ class ColumnOrder:
         self._first: dict[tuple[Any, ...], list[str]] = {}
 
     def table(self, table: Any, keys: Sequence[str], name: str) -> Any:
-        """The table with its columns in that order."""
         if self._check:
             self._check(table, keys, name)
         names = table.column_names

@@ -51,7 +51,6 @@ class RowTarget:
     bounds: Any = field(default=None, compare=False)
 
     def labels(self) -> Sequence[int]:
-        """All labels there are."""
         return range(self.partitions) if self.partitions > 1 else (self.label,)
 
 

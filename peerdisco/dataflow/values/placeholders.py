@@ -47,5 +47,4 @@ class Placeholder:
 
     @property
     def name(self) -> str:
-        """The name of its class or function."""
         return str(getattr(self.factory, "__name__", self.factory))

@@ -59,7 +59,6 @@ class _Members:
         self._is_flag = issubclass(kind, Flag) and "_missing_" not in vars(kind)
 
     def find(self, value: Any) -> Any:
-        """The member with a value."""
         for member in self._kind.__members__.values():
             if type(member._value_) is type(value) and member._value_ == value:
                 return member
@@ -94,7 +93,6 @@ class _Fields:
         return object.__new__(self._kind)
 
     def new_tuple(self, *values: Any) -> Any:
-        """A named tuple of these values."""
         self._by_order(self._kind._fields, values)  # type: ignore[attr-defined]  # checked before
         return tuple.__new__(self._kind, values)
 

@@ -25,7 +25,6 @@ class Formulas:
         self._first = ""
 
     def checked(self, cells: Sequence[str]) -> Sequence[str]:
-        """The cells to write."""
         return list(map(self._checked, cells)) if any(map(_FORMULA.match, cells)) else cells
 
     def _checked(self, cell: str) -> str:

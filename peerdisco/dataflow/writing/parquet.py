@@ -95,7 +95,6 @@ class ParquetWriter:
             self.flush()
 
     def flush(self) -> None:
-        """Write what is buffered."""
         if not self._tables:
             return
         tables, self._tables, self.buffered_bytes = self._tables, [], 0

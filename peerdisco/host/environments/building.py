@@ -112,7 +112,6 @@ class EnvironmentBuild:
         return None
 
     async def run(self) -> EnvironmentFacts:
-        """Build the environment from scratch."""
         pins = self._pins()
         if uv.find_uv() is None:
             raise NoEnvironment(uv.MISSING)

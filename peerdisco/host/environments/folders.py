@@ -76,7 +76,6 @@ class Folders:
         self._is_set_up = False
 
     def of(self, name: str) -> Path:
-        """The folder of an environment."""
         return self._built / name
 
     def scratch(self, name: str) -> Path:

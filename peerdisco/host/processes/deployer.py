@@ -52,7 +52,6 @@ class HostDeployer:
         return run
 
     def close(self) -> None:
-        """End all deployments."""
         for run in self._runs:
             run.close()
 

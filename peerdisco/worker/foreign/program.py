@@ -91,7 +91,6 @@ class ForeignWorker:
             yield
 
     def end(self) -> None:
-        """Kill the worker."""
         if self._own_group:
             with suppress(ProcessLookupError, PermissionError):  # the group is empty
                 os.killpg(self._process.pid, signal.SIGKILL)

@@ -210,6 +210,5 @@ def _has_only_own_constructor(kind: type[BaseException]) -> bool:
 
 
 def _content(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """The arguments and the attributes of an exception."""
     _, arguments, *rest = builtin_base(type(error)).__reduce__(error)
     return arguments, next(iter(rest), None) or {}

@@ -34,7 +34,6 @@ class Descriptors(NamedTuple):
     status: int
 
     def close(self) -> None:
-        """Close the descriptors in this process."""
         for descriptor in self:
             os.close(descriptor)
 

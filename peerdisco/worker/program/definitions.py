@@ -82,7 +82,6 @@ class Definitions:
                 _locate(module, folders[top].joinpath(*inner))
 
     def get(self, label: str) -> ModuleType | None:
-        """The module with that label, if there is one."""
         return self._modules.get(label)
 
     def labelled(self, name: str, label: str | None) -> ModuleType:
@@ -162,7 +161,6 @@ class ProgramUnpickler(submodules.Unpickler):
         self._hooks = ClassHooks(self._own)
 
     def load(self) -> Any:
-        """The value in the pickle."""
         self._definitions.functions = []
         loaded = super().load()
         self._hooks.finish()

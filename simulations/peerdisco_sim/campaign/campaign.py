@@ -56,7 +56,6 @@ class Campaign:
 
     @property
     def failed(self) -> bool:
-        """Whether a run or the campaign as a whole failed."""
         return bool(self.problems) or any(result.violations for result in self.results)
 
     def uncovered(self) -> list[str]:

@@ -32,7 +32,6 @@ class Violation(msgspec.Struct, frozen=True):
     node: str = ""
 
     def line(self) -> str:
-        """The violation in one line."""
         where = f" on {self.node}" if self.node else ""
         last = self.detail.strip().splitlines()[-1:] or [""]
         return f"t={self.at:.3f}: {self.name}{where}: {last[0]}"

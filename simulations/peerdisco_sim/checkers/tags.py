@@ -28,7 +28,6 @@ class TagChecker:
         self.histories = self.undecided = 0
 
     def at_rest(self) -> None:
-        """Judge all histories."""
         for name, history in self._arena.histories.items():
             if isinstance(history, AppendHistory):
                 self._judge_appends(name, history)

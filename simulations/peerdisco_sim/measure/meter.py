@@ -60,7 +60,6 @@ class Meter:
     slowest: list[Callback] = field(default_factory=list)
 
     def start(self, world: World) -> None:
-        """Charge all callbacks from now on."""
         world.run_handle = self._replay if self.recorded else self._measure
 
     @property

@@ -65,7 +65,6 @@ class ShuffleModel:
         self.dead: list[str] = []
 
     def install(self, sim: SimNode, node: Node) -> None:
-        """Replace the shuffle of a node."""
 
         async def ask_sum(holder: str, members: Sequence[Member]) -> bytes:
             request = encode(SumRequest(tuple(members)))

@@ -42,7 +42,6 @@ class Ports:
         return ip, port
 
     def free_port(self) -> int:
-        """The next free ephemeral port."""
         taken = {port for _, port in self._bound}
         for _ in range(_EPHEMERAL_LAST - _EPHEMERAL_FIRST):
             self._next += 1
@@ -60,7 +59,6 @@ class Ports:
         return found
 
     def release(self, address: Address, sock: SimSocket) -> None:
-        """Release a port."""
         if self._bound.get(address) is sock:
             del self._bound[address]
 
@@ -111,7 +109,6 @@ class SimSocket:
         return node.udp_ports if self.type == socket.SOCK_DGRAM else node.tcp_ports
 
     def bind(self, address: Any) -> None:
-        """Reserve a local address."""
         ip = resolve(self.node.world, address[0])
         if ip not in (ANY, self.node.ip) and not is_loopback(ip):
             raise OSError(errno.EADDRNOTAVAIL, f"Cannot assign requested address: {ip}")
@@ -144,11 +141,9 @@ class SimSocket:
             self.end.close()
 
     def getsockname(self) -> Address:
-        """The local address."""
         return self.local or (ANY, 0)
 
     def getpeername(self) -> Address:
-        """The peer's address."""
         if self.peer is None:
             raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
         return self.peer

@@ -172,7 +172,6 @@ class Connection:
             end.peer_address = self.other(end).address
 
     def other(self, end: End) -> End:
-        """The end opposite to this one."""
         return self.ends[1 - end.side]
 
     def acknowledge(self, listener: Listener) -> None:

@@ -78,7 +78,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self._is_buffered = isinstance(protocol, asyncio.BufferedProtocol)
 
     def get_protocol(self) -> asyncio.BaseProtocol:
-        """The protocol that receives."""
         protocol: asyncio.BaseProtocol = self._protocol
         return protocol
 
@@ -192,7 +191,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._maybe_pause_protocol()  # type: ignore[attr-defined]  # of the mixin
 
     def writelines(self, list_of_data: Iterable[Any]) -> None:
-        """Write the pieces as one."""
         self.write(b"".join(list_of_data))
 
     def writable(self) -> None:

@@ -154,11 +154,9 @@ class UdpTransport(asyncio.DatagramTransport):
         return self._closing
 
     def get_protocol(self) -> asyncio.BaseProtocol:
-        """The protocol that receives."""
         return self._protocol
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
-        """Replace the protocol that receives."""
         assert isinstance(protocol, asyncio.DatagramProtocol)
         self._protocol = protocol
 

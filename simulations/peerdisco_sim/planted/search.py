@@ -34,7 +34,6 @@ class SearchResult:
     cpu_s: float
 
     def text(self) -> str:
-        """A one-line summary."""
         if not self.rule:
             return f"{self.bug}: NOT FOUND in {self.seeds} seeds, {self.cpu_s:.0f} CPU s"
         return f"{self.bug}: found by {self.rule!r}, seed {self.seeds}, {self.cpu_s:.0f} CPU s"

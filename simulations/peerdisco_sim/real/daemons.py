@@ -220,7 +220,6 @@ class Daemon:
             connection.close()
 
     def descendants(self) -> list[Descendant]:
-        """The daemon's workers and their descendants."""
         return (
             descendants(self._process.pid) if self._process is not None and self.is_running else []
         )

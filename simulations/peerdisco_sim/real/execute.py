@@ -67,7 +67,6 @@ class RealReport:
     depths: collections.Counter[int] = field(default_factory=collections.Counter)
 
     def text(self) -> str:
-        """A human-readable report."""
         head = (
             f"seed {self.seed}: {self.nodes} real nodes, {self.lasted_s:.0f} s, "
             f"{sum(self.faults.values())} faults, {self.operations} operations "

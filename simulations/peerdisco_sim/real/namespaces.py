@@ -101,7 +101,6 @@ class Host:
         call("ip", "-n", self._switch, "link", "set", self._port, "up")
 
     def processes(self) -> list[int]:
-        """The processes on this host."""
         return [int(line) for line in call("ip", "netns", "pids", self.namespace).split()]
 
     def kill_all(self) -> None:
@@ -161,7 +160,6 @@ class Switch:
             raise
 
     def add(self) -> Host:
-        """Add a host."""
         number = len(self._hosts) + 1
         assert number <= HOSTS_MAX
         host = Host(self._namespace, self.run, number)

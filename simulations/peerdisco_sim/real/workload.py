@@ -198,7 +198,6 @@ class Clients:
         return True
 
     def start(self) -> None:
-        """Start all clients."""
         for thread in self._threads:
             thread.start()
 

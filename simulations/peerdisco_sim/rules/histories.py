@@ -40,7 +40,6 @@ class CallHistory:
         return len(self.operations) - 1
 
     def ended(self, number: int, end: float, result: Hashable) -> None:
-        """Record its outcome."""
         known = self.operations[number]
         self.operations[number] = Operation(known.call, end, known.action, result, known.process)
 

@@ -45,7 +45,6 @@ class Operation:
 
     @property
     def is_known(self) -> bool:
-        """Whether the outcome is known."""
         return self.end != NEVER
 
 

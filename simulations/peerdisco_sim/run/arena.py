@@ -171,7 +171,6 @@ class Arena:
         self.recorder.note("violation", what, failure.node, invariant=failure.name)
 
     def enter(self, phase: Phase) -> None:
-        """Begin a phase."""
         self.phase = phase
         self.recorder.note("phase", phase.value)
 

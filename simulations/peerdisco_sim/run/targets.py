@@ -71,7 +71,6 @@ class TargetResolver:
         return self._sample(self._arena.cluster.running, int(argument or "1"))
 
     def all(self, _: str) -> list[str]:
-        """All nodes."""
         return self._arena.cluster.names
 
     def half(self, _: str) -> list[str]:

@@ -73,7 +73,6 @@ class LedgerMachine:
         return encode(self.entries)
 
     def restore(self, data: bytes) -> None:
-        """Replace all commands."""
         self.entries = decode(data, list[str])
 
 

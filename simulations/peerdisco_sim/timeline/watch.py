@@ -59,7 +59,6 @@ class Sampler:
         self._arena: Arena | None = None
 
     def begin(self, arena: Arena) -> None:
-        """Start sampling."""
         self._arena = arena
         arena.observe(self._tap)
         self._sample()

@@ -214,7 +214,6 @@ class _JobClient:
         return count_records(records)
 
     async def purge(self, job: str) -> None:
-        """Purge a job, with its results."""
         path = f"/api/v1/jobs/{quote(job, safe='')}"
         while True:
             try:

@@ -36,7 +36,6 @@ class BatchWork(Work):
                 return
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
-        """Run one job."""
         await JobRunner(self, client).run(job, PROGRAMS[self.name](draws))
 
 

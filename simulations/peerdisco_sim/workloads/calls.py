@@ -37,7 +37,6 @@ class Item(NamedTuple):
 
     @property
     def has_blob(self) -> bool:
-        """Whether its data is a blob of its own."""
         return len(self.data) >= BLOB_BYTES_MIN
 
     def explains(self, result: Any) -> bool:

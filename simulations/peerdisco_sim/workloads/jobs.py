@@ -181,7 +181,6 @@ class JobRunner:
         return view
 
     def history(self, name: str) -> JobHistory:
-        """The history of a job."""
         histories = self._work.arena.histories
         found = histories.setdefault(f"job {name}", JobHistory())
         assert isinstance(found, JobHistory)

@@ -88,7 +88,6 @@ class _Project:
         self._version = self._draws.choice((self._version, self._version, 0, 1))
 
     def program(self, *, is_broken: bool = False, is_cached: bool = False) -> SampleProgram:
-        """A run of it."""
         draws, version = self._draws, self._version
         stages = [
             Stage(f"s{n}", init=settings, process=spread) for n in range(len(self._groupings))

@@ -46,11 +46,9 @@ class Work:
         return self._arena
 
     def number(self, key: str) -> int:
-        """An integer parameter."""
         return int(self.params[key])
 
     def seconds(self, key: str) -> float:
-        """A parameter that is a duration."""
         return float(self.params[key])
 
     async def run(self, arena: Arena) -> None:
@@ -59,7 +57,6 @@ class Work:
         self.done = True
 
     async def work(self) -> None:
-        """The work itself."""
         raise NotImplementedError
 
     def verify(self) -> None:
@@ -81,12 +78,10 @@ class Work:
 
     @property
     def now(self) -> float:
-        """Virtual time."""
         return self.arena.world.now
 
     @property
     def stopping(self) -> bool:
-        """Whether it is time to stop."""
         return self.arena.stopping
 
     async def pause(self, draws: Stream, mean_s: float) -> None:

@@ -50,7 +50,6 @@ class Cluster:
         return node
 
     def node(self, name: str) -> SimNode:
-        """The node of that name."""
         return self.world.nodes[name]
 
     @property

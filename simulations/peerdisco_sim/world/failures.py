@@ -25,7 +25,6 @@ class Failure:
     node: str = ""
 
     def line(self) -> str:
-        """The failure in one line."""
         where = f" on {self.node}" if self.node else ""
         return f"t={self.at:.6f}: {self.name}{where}: {self.gist}"
 

@@ -58,13 +58,11 @@ class SimFiles:
             self.system.remove(check_path(path))
 
     def rename(self, source: str, target: str) -> None:
-        """Move a file."""
         self.check("rename", source)
         if not self.is_revoked:
             self.system.rename(check_path(source), check_path(target))
 
     def exists(self, path: str) -> bool:
-        """Whether there is such a file."""
         return self.system.file(check_path(path)) is not None
 
     def revoke(self) -> None:
@@ -73,7 +71,6 @@ class SimFiles:
 
     @property
     def system(self) -> FileSystem:
-        """The node's file system."""
         return self._disk.files
 
     def check(self, operation: str, path: str) -> None:

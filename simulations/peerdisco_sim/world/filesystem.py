@@ -124,11 +124,9 @@ class Tree:
         self.unlink(source)
 
     def inodes(self) -> list[Inode]:
-        """All files."""
         return _inodes(self._root)
 
     def copy(self) -> Tree:
-        """A copy of the tree that shares its files."""
         copy = Tree()
         copy._root = _copy(self._root)
         return copy
@@ -163,7 +161,6 @@ class FileSystem:
         return max(0, self.capacity_bytes - used)
 
     def file(self, path: str) -> Inode | None:
-        """The file of that name."""
         found = self._tree.find(path)
         return None if isinstance(found, dict) else found
 
@@ -177,7 +174,6 @@ class FileSystem:
         return found
 
     def create(self, path: str) -> Inode:
-        """A new, empty file."""
         before = self.file(path)
         inode = Inode()
         self._change(lambda tree: tree.link(path, inode))
@@ -199,7 +195,6 @@ class FileSystem:
             _fail(errno.ENOSPC, "")
 
     def rename(self, source: str, target: str) -> None:
-        """Move a file or a directory."""
         if source == target:
             self._require(source)
             return

@@ -133,7 +133,6 @@ class NodeLoop(base_events.BaseEventLoop):
         return task
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future with a serial number."""
         return SimFuture(loop=self)
 
     def run_in_executor(  # type: ignore[override]  # typeshed's variadic signature
@@ -211,7 +210,6 @@ class NodeLoop(base_events.BaseEventLoop):
         self.signal_handlers[sig] = (callback, args)
 
     def remove_signal_handler(self, sig: int) -> bool:
-        """Forget the handler."""
         return self.signal_handlers.pop(sig, None) is not None
 
     def __del__(self) -> None:

@@ -84,7 +84,6 @@ class SimNode:
     # -- clocks and randomness ---------------------------------------------------------------
 
     def monotonic(self) -> float:
-        """This machine's monotonic clock."""
         return self.world.now * self.clock_rate + self.clock_offset
 
     def wall_time(self) -> float:

@@ -238,7 +238,6 @@ class SimProcess:
         self._hanging = True
 
     def crash(self, status: int = -signal.SIGSEGV) -> None:
-        """Exit abnormally."""
         self._printed.write(f"worker {self._pid} ended with status {status}\n")
         self._end(status)
 

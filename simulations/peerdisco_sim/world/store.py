@@ -34,7 +34,6 @@ class WriteBatch:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of keys and values."""
         return sum(len(key) + len(value or b"") for key, value in self.writes)
 
 
@@ -59,7 +58,6 @@ class StoreFile:
         return self._opened
 
     def get(self, key: bytes) -> bytes | None:
-        """The committed value."""
         return self._values.get(key)
 
     def scan(

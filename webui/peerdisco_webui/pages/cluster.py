@@ -65,12 +65,10 @@ class ClusterPages:
         )
 
     async def events(self, request: web.Request) -> Page:
-        """The whole feed."""
         del request
         return Page("cluster_events.html", events=self._views.activity.events())
 
     async def node(self, request: web.Request) -> Page:
-        """One node, by its id or name."""
         activity, name = self._views.activity, request.match_info["name"]
         member = activity.find(name)
 

@@ -103,7 +103,6 @@ class Frame:
         )
 
     def route(self, path: str, handler: PageHandler, access: Access = Access.READ) -> Route:
-        """The route of a page."""
         return Route("GET", path, partial(self._respond, handler), access)
 
     async def problem(self, request: web.Request, error: ApiError) -> web.Response:

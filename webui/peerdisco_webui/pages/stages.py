@@ -69,7 +69,6 @@ class StageReports:
         self._readings = readings
 
     async def of(self, job: JobView) -> Report:
-        """The report on a job."""
         reading = await self._readings.get(
             ("report", job.name, job.submitted_at, job.finished_at),  # names may be used again
             partial(self._make, job),
@@ -126,7 +125,6 @@ class StagePages:
         )
 
     async def task(self, request: web.Request) -> Page:
-        """One task with its attempts."""
         job, number = await self._stage(request)
         text = request.match_info["task"]
         found = await self._tasks(job, number, "all", int(text), 1) if _is_number(text) else None
