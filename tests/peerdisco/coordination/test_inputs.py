@@ -35,18 +35,6 @@ class Tags:
             raise ValueError("no blanks")
         return SimpleNamespace(urls=self.urls[name])
 
-    async def replace(self, name, urls):
-        raise NotImplementedError
-
-    async def record(self, name, urls, *, owner):
-        raise NotImplementedError
-
-    async def delete(self, name, *, now=False):
-        raise NotImplementedError
-
-    async def list(self, prefix, *, after="", limit=1000):
-        raise NotImplementedError
-
 
 async def expand(tags, *urls):
     found = list(await resolve([Input((url,)) for url in urls], tags.get))

@@ -746,7 +746,7 @@ async def test_a_leader_that_nobody_follows_any_more_does_not_say_that_a_job_sti
     call = world.nodes[leader].call
     running = decode(await call(leader, "job/status", request, timeout=5.0), Response)
     assert running.code is ResponseCode.OK
-    for node in {"n0", "n1", "n2"} - {leader}:
+    for node in sorted({"n0", "n1", "n2"} - {leader}):
         await world.crash(node, notice=False)
     reply = decode(await call(leader, "job/status", request, timeout=5.0), Response)
     assert reply.code is ResponseCode.NOT_LEADER

@@ -18,7 +18,7 @@ STAGES = (
 )
 WORDS = [f"w{number} common" for number in range(24)]
 TROUBLES = 100
-"""Then the storm is over: on a busy machine tasks take longer than its pauses, and never end."""
+"""Then the storm is over, so that a job that it keeps from progressing ends all the same."""
 
 
 @pytest.mark.parametrize(
@@ -32,12 +32,12 @@ async def test_a_job_comes_out_exactly_right_of_any_storm(world, pack, seed):
     await world.start(*names)
     for answers in (False, True):
         world.lose("job/", share=0.05, answers=answers)
-    world.effort = lambda: rng.uniform(0.0, 0.03)
+    world.effort = lambda: rng.uniform(0.0, 0.05)
     job = pack(inputs=[f"raw://{text}" for text in WORDS], stages=STAGES)
     await _submit(world, job)
     storm = world.spawn(_storm(world, rng))
     status = await _ended(world)
-    storm.cancel()
+    assert storm.cancel() or storm.exception() is None
     expected = {f"w{number}": 1 for number in range(24)} | {"common": 24}
     assert await world.counts(status) == expected
     told = [event.message for event in status.events if event.message.startswith("MSG")]

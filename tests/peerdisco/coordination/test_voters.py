@@ -82,7 +82,7 @@ async def test_a_job_sent_to_a_node_without_data_lives_on_nodes_with_data(world,
     first = (await world.nodes["x"].jobs.submit(pack())).voters
     assert {*first} < {*"abcd"}
     await world.crash(first[-1])
-    await world.until(lambda: first[-1] not in world.voters())
+    await world.until(lambda: world.voters() and first[-1] not in world.voters())
     assert {*world.voters()} == {*"abcd"} - {first[-1]}
 
 
@@ -284,7 +284,8 @@ async def test_a_group_of_one_grows_to_three_and_replaces_the_dead_one_after_the
         alive, groups = world.members().keys(), world.members().values()
         record = await world.records.read("job@1")
         lists = [record.voters, *(group.electorate for group in groups)]
-        return len(alive) == 3 and all(alive == {*voters} for voters in lists)
+        is_joint = any(group.core.configuration.outgoing for group in groups)
+        return not is_joint and len(alive) == 3 and all(alive == {*voters} for voters in lists)
 
     for newcomer in "def":
         await world.until(is_settled)
