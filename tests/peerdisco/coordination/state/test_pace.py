@@ -3,7 +3,7 @@
 import pytest
 
 from peerdisco.coordination.state.pace import estimate
-from tests.peerdisco.coordination.test_details import Job
+from tests.peerdisco.coordination.details.test_details import Job
 
 
 def waves(job, tasks, slots, took_s, start=0.0):
