@@ -12,6 +12,7 @@ import ipaddress
 import urllib.request
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from copy import copy
 from http.client import HTTPResponse, HTTPSConnection
 from ssl import SSLContext
 from typing import cast
@@ -26,7 +27,8 @@ def open_web(
 ) -> HTTPResponse:
     """Send a request; `tls` makes the context for a URL. Raises what `urlopen` raises."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), _Route(proxies, tls))
-    return cast("HTTPResponse", opener.open(request, timeout=timeout_s))
+    # A proxy changes the request: sent again, it would go without TLS.
+    return cast("HTTPResponse", opener.open(copy(request), timeout=timeout_s))
 
 
 def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
