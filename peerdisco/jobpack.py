@@ -91,7 +91,7 @@ class PythonMismatch(BadPack):
     """The pack was made by another Python minor than the one that should run it."""
 
 
-class Header(Message, frozen=True, array_like=True):
+class PackHeader(Message, frozen=True, array_like=True):
     """The part of a pack that can be read without unpickling.
 
     Attributes:
@@ -213,7 +213,7 @@ def build(
     }
     needed = [feature.since for feature, is_used in used.items() if is_used]
     spec = msgspec.structs.replace(spec, wire=max([spec.wire, *needed]))
-    header = encode(Header(spec, cloudpickle.__version__))
+    header = encode(PackHeader(spec, cloudpickle.__version__))
     return _HEAD.pack(MAGIC[:-1] + bytes([spec.wire]), len(header)) + header + encode(payload)
 
 
@@ -346,7 +346,7 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
 
 def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
     """A pack with the same functions and parameters, and another spec."""
-    header = encode(Header(spec, pack.cloudpickle))
+    header = encode(PackHeader(spec, pack.cloudpickle))
     magic = MAGIC[:-1] + bytes([max(spec.wire, data[len(MAGIC) - 1])])
     return _HEAD.pack(magic, len(header)) + header + data[pack.payload_offset :]
 
@@ -373,11 +373,11 @@ async def read_spec(pack: bytes, pythons: Callable[[], Iterable[str]] = tuple) -
     return spec
 
 
-def _header(data: bytes) -> Header:
+def _header(data: bytes) -> PackHeader:
     source = _CountingReader(data)
     try:
         return decode(
-            data if len(data) <= PLAIN_HEADER_BYTES else cast("IO[bytes]", source), Header
+            data if len(data) <= PLAIN_HEADER_BYTES else cast("IO[bytes]", source), PackHeader
         )
     except BadMessage as error:
         if source.left < 0:

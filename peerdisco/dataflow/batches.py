@@ -13,7 +13,7 @@ from peerdisco.dataflow.collect import CHUNK_RECORDS
 from peerdisco.dataflow.collect import columns as keys_and_values
 from peerdisco.dataflow.columns import ColumnOrder, arrow_needed, is_table
 from peerdisco.dataflow.errors import BadRecord, shown
-from peerdisco.dataflow.reader_kinds import ColumnHeader
+from peerdisco.dataflow.reader_kinds import Header
 from peerdisco.dataflow.record_stream import TABLE, Batch, batch_decoder, read_frames
 from peerdisco.dataflow.snapshot_records import snapshot, take_chunk
 
@@ -64,7 +64,7 @@ def read_tables(file: BinaryIO, *, trusted: bool) -> Iterator[Columns]:
 def tables_of(entries: Iterator[Any]) -> Iterator[Columns]:
     """What a reader yields, as tables: its tables, its rows that are dictionaries, or its pairs.
 
-    A reader without entries may return a `ColumnHeader` or an empty table. Raises BadRecord.
+    A reader without entries may return a `Header` or an empty table. Raises BadRecord.
     """
     with arrow_needed():
         from peerdisco.dataflow.columns.arrays import pa
@@ -72,7 +72,7 @@ def tables_of(entries: Iterator[Any]) -> Iterator[Columns]:
     try:
         entries = chain([next(entries)], entries)
     except StopIteration as end:
-        if isinstance(end.value, ColumnHeader):
+        if isinstance(end.value, Header):
             yield Columns(pa.table({name: pa.array([], pa.string()) for name in end.value.names}))
         elif is_table(end.value):
             yield Columns(end.value)

@@ -57,7 +57,7 @@ class Dialect:
 
 
 @dataclass(frozen=True, slots=True)
-class ColumnHeader:
+class Header:
     """What a reader of rows returns at its end, so that a table without rows has columns."""
 
     names: tuple[str, ...]

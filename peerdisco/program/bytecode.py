@@ -107,12 +107,15 @@ def global_uses(code: CodeType, *, only_reads: bool = False) -> list[tuple[str, 
     return list(uses)
 
 
-def may_use_argument(function: object, place: int) -> bool:
-    """Whether a callable may use the positional argument at this place; true if that is unknown."""
+def may_use_argument(function: object, place: int, *, any_mention: bool = False) -> bool:
+    """Whether a callable may use the positional argument at this place; true if that is unknown.
+
+    With `any_mention`, a `del` of the argument and a string with its name count too.
+    """
     if not isinstance(function, FunctionType) or function.__code__.co_argcount <= place:
         return True
-    code = function.__code__
-    uses = (step for step in _steps(code) if step.opname not in ("DELETE_FAST", "LOAD_CONST"))
+    code, ignored = function.__code__, () if any_mention else ("DELETE_FAST", "LOAD_CONST")
+    uses = (step for step in _steps(code) if step.opname not in ignored)
     return any(code.co_varnames[place] in _operands(step) for step in uses)
 
 

@@ -21,7 +21,7 @@ PUBLIC = ("client", "dataflow", "disco", "functions", "joblib", "util")
 def drop_internal(slots: dict[str, Any]) -> None:
     """Remove our internal modules from the submodules in the state of a function."""
     modules = slots[internals.SUBMODULES]
-    modules[:] = [one for one in modules if not _is_internal(one.__name__)]
+    modules[:] = [one for one in modules if not _is_internal(getattr(one, "__name__", ""))]
 
 
 class Unpickler(pickle.Unpickler):
@@ -35,8 +35,7 @@ class Unpickler(pickle.Unpickler):
 
 
 def _is_internal(name: str) -> bool:
-    package, *path = name.split(".")
-    return package == "peerdisco" and path[0] not in PUBLIC
+    return name.startswith("peerdisco.") and name.split(".")[1] not in PUBLIC
 
 
 def _imported(name: str) -> ModuleType:

@@ -89,7 +89,7 @@ class WorkerOptions:
         stages: The stages of a pipeline by name; None for a classic job.
         by_input: For each named input, the options with its map and its reader.
         warnings: From the client, to be reported with each task.
-        items: The `Setup` of a job over items.
+        items: The `ItemSetup` of a job over items.
     """
 
     map: Function | None = None

@@ -70,6 +70,11 @@ def test_a_pickled_function_names_no_internal_module_for_an_attribute_of_that_na
     assert b"peerdisco.util" in dumps(function)
 
 
+def test_a_blocked_import_among_the_submodules_is_no_obstacle(monkeypatch):
+    monkeypatch.setitem(sys.modules, "json.blocked", None)
+    assert dumps(eval("lambda text: json.loads(text).blocked", {"json": json}))
+
+
 @pytest.mark.parametrize("load", [class_ids.loads, lambda data: PlainLoader().load(data, ())])
 def test_a_function_loads_whose_pickle_names_a_module_that_has_moved(load, monkeypatch):
     function = eval("lambda params: (peerdisco, params.sizes)", {"peerdisco": peerdisco})

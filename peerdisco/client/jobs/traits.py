@@ -137,7 +137,8 @@ def _with_attributes(method: MethodType) -> dict[str, object]:
 def _reads_params(partition: Any) -> bool:
     """Whether a partition function may use its last argument."""
     function = getattr(partition, "__func__", partition)
-    return may_use_argument(function, 2 if function is partition else 3)
+    # The jobs of earlier releases have stored this, and resuming them compares it.
+    return may_use_argument(function, 2 if function is partition else 3, any_mention=True)
 
 
 def _names_columns(mapper: Any) -> bool:

@@ -17,7 +17,7 @@ from typing import Any, BinaryIO
 
 from peerdisco.dataflow.errors import BadRow
 from peerdisco.dataflow.formats import ReadOptions, unpacked
-from peerdisco.dataflow.reader_kinds import ColumnHeader, ReaderKind, has_quoting, reads
+from peerdisco.dataflow.reader_kinds import Header, ReaderKind, has_quoting, reads
 from peerdisco.dataflow.texts import streams
 from peerdisco.dataflow.texts.decoding import lines, origin_of
 from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
@@ -59,7 +59,7 @@ def csv_reader(
     skip: int = 0,
     encoding: str | None = None,
     quoting: bool | None = None,
-) -> Generator[Any, None, ColumnHeader | None]:
+) -> Generator[Any, None, Header | None]:
     """A `map_reader` for tables: each row is a dictionary, by the names in the first row.
 
     Values are text. Rows whose fields are all blank are left out, except in a job's `output`.
@@ -113,7 +113,7 @@ def csv_reader(
         yield from table.rows()
         return None
     yield from table.records(list(columns))
-    return ColumnHeader(tuple(columns)) if any(columns) else None
+    return Header(tuple(columns)) if any(columns) else None
 
 
 def _without_header(name: str, *, is_table: bool) -> str:

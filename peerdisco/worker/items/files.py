@@ -1,6 +1,6 @@
 """Warnings and errors about files, since items run in a temporary directory on a node.
 
-Next: `items.py`, which asks for these texts.
+Next: `task.py`, which asks for these texts.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Functions and classes are loaded once, and `variables.py` decides what becomes of the program's
 variables in them. Each call gets its own copy of all else; arrays are mapped from their files,
-copy-on-write. Next: `items.py`, the task.
+copy-on-write. Next: `task.py`, the task.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads the values that the items of a resumed map take over, without unpickling any.
 
-`peerdisco/client/items/resumption.py` has decided which. Next: `items.py`, which copies them.
+`peerdisco/client/items/resumption.py` has decided which. Next: `task.py`, which copies them.
 """
 
 from __future__ import annotations

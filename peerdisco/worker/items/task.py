@@ -2,7 +2,7 @@
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
 fails only if the node does, the initializer, or loading or building (`per_process`) the function of
-a map. Next: `item_loading.py`, `item_results.py`.
+a map. Next: `loading.py`, `results.py`.
 """
 
 from __future__ import annotations

@@ -227,6 +227,15 @@ def unchanged(stream, label, url, params):
     return stream
 
 
+def test_params_count_for_a_partition_function_that_deletes_them_as_in_earlier_releases(run):
+    def by_nothing(key, partitions, params):
+        del params
+        return 0
+
+    with pytest.raises(BadJob, match="params for its partition function"):
+        run(resume=run.failed(partition=by_nothing, params=1), partition=by_nothing, params=2)
+
+
 def test_what_would_not_fit_is_refused_before_any_upload(run, puts, tmp_path, monkeypatch):
     plain, own = run.failed(), run.failed(partition=by_params, params=1)
     (file := tmp_path / "text").write_text("a\n")
