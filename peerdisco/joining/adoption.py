@@ -42,8 +42,8 @@ async def adopt(machine: Machine, secret: ClusterSecret, seeds: tuple[Address, .
     if await load_secret(machine.disk) is not None and await holds_data(machine):
         raise JoinRefused(
             "this node holds data of another cluster, and joining would abandon it. Start it "
-            "with a new --data directory, or move its data first: `peerdisco ddfs cat` here, "
-            "`peerdisco ddfs chunk` there."
+            "with a new --data directory, or move its data first: `peerdisco backup` here, "
+            "`peerdisco restore` there."
         )
     await machine.disk.write(INTENT_PATH, encode(Intent(secret.raw, seeds)))
     await finish_adoption(machine)
