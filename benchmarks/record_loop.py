@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, Output, Stage
+from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, Output, StageSpec
 from peerdisco.spec.output_index import DATA, INDEX, IndexEntry, count_of, entry_at
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
@@ -102,7 +102,7 @@ def reduce_task(label: int, outputs: list[tuple[int, IndexEntry]], partitions: i
 
 
 def measure(root: Path, text: bytes, maps: int, partitions: int) -> dict[str, float]:
-    stages = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+    stages = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
     spec = JobSpec("bench", "bench", stages, (), partitions, jobpack.PYTHON)
     (root / "pack").write_bytes(jobpack.build(spec, {"map": map, "reduce": reduce}))
     inputs = []

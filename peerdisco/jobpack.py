@@ -31,7 +31,7 @@ from peerdisco.messages import (
     Grouping,
     JobSpec,
     RunOptions,
-    Stage,
+    StageSpec,
 )
 from peerdisco.program.extras import STAGES, pickled_with_extras
 from peerdisco.program.files import Package, needed_packages, source_lines
@@ -130,18 +130,18 @@ class Pack(NamedTuple):
     payload_offset: int
 
 
-def classic_stages(*, maps: bool, reduces: bool, partitions: int | str) -> tuple[Stage, ...]:
+def classic_stages(*, maps: bool, reduces: bool, partitions: int | str) -> tuple[StageSpec, ...]:
     """The stages of a job with a map, a reduce, or both."""
-    stages = [Stage("map", Grouping.SPLIT)] if maps else []
+    stages = [StageSpec("map", Grouping.SPLIT)] if maps else []
     if reduces:
         many = maps and partitions not in (0, 1)
-        stages.append(Stage("reduce", Grouping.GROUP_LABEL if many else Grouping.GROUP_ALL))
+        stages.append(StageSpec("reduce", Grouping.GROUP_LABEL if many else Grouping.GROUP_ALL))
     return tuple(stages)
 
 
 def new_spec(
     name: str,
-    stages: tuple[Stage, ...],
+    stages: tuple[StageSpec, ...],
     values: Mapping[str, Any],
     *,
     is_nested: bool = False,

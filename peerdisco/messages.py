@@ -81,7 +81,7 @@ class Grouping(enum.StrEnum):
     GROUP_ALL = "group_all"
 
 
-class Stage(Message, frozen=True, array_like=True):
+class StageSpec(Message, frozen=True, array_like=True):
     """One step of a job's pipeline.
 
     The last four fields are those of `Resources`; None stands for the job's value.
@@ -376,7 +376,7 @@ class JobSpec(Message, frozen=True, array_like=True):
 
     name: str
     owner: str
-    stages: tuple[Stage, ...]
+    stages: tuple[StageSpec, ...]
     inputs: tuple[tuple[str, ...], ...]
     partitions: int
     python: str

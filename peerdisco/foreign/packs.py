@@ -17,7 +17,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 import msgspec
 
-from peerdisco.messages import INPUTS_MAX, Grouping, Stage
+from peerdisco.messages import INPUTS_MAX, Grouping, StageSpec
 from peerdisco.spec.limits import STAGES_MAX, ZIP_ENTRIES_MAX
 
 MAGIC = 0xD5C0
@@ -56,7 +56,7 @@ class DiscoPack(NamedTuple):
     prefix: str
     owner: str
     worker: str
-    stages: tuple[Stage, ...]
+    stages: tuple[StageSpec, ...]
     inputs: tuple[PackInput, ...]
     save_results: bool
     environment: dict[str, str]
@@ -180,7 +180,7 @@ def _json(data: bytes, what: str, kind: Any) -> Any:
         raise BadDiscoPack(f"invalid payload: {what}: {error}") from None
 
 
-_StagesAndInputs = tuple[tuple[Stage, ...], tuple[PackInput, ...]]
+_StagesAndInputs = tuple[tuple[StageSpec, ...], tuple[PackInput, ...]]
 
 
 def _first_version(job: _JobDict) -> _StagesAndInputs:
@@ -192,17 +192,17 @@ def _first_version(job: _JobDict) -> _StagesAndInputs:
     maps, reduce = (job.get(key, default=False) for key in ("map?", "reduce?"))
     stages = []
     if maps:
-        stages += [Stage("map", Grouping.SPLIT), Stage("map_shuffle", Grouping.GROUP_NODE)]
+        stages += [StageSpec("map", Grouping.SPLIT), StageSpec("map_shuffle", Grouping.GROUP_NODE)]
     if reduce:
         grouping = Grouping.GROUP_ALL if reduces == 1 else Grouping.GROUP_LABEL
-        stages.append(Stage("reduce", grouping))
+        stages.append(StageSpec("reduce", grouping))
         if reduces != 1 and job.get("reduce_shuffle?", default=False):
-            stages.append(Stage("reduce_shuffle", Grouping.GROUP_NODE))
+            stages.append(StageSpec("reduce_shuffle", Grouping.GROUP_NODE))
     return tuple(stages), tuple(PackInput(0, _urls(one)) for one in _list(job, "input"))
 
 
 def _second_version(job: _JobDict) -> _StagesAndInputs:
-    stages: dict[str, Stage] = {}
+    stages: dict[str, StageSpec] = {}
     pipeline = job.get("pipeline")
     entries = pipeline if isinstance(pipeline, list) else [pipeline]
     if len(entries) > STAGES_MAX:
@@ -217,7 +217,7 @@ def _second_version(job: _JobDict) -> _StagesAndInputs:
                 if grouping not in tuple(Grouping):
                     raise BadDiscoPack(f"invalid grouping '{grouping:.100}'")
                 is_concurrent = bool(stages) and any(concurrent)
-                stages[name] = Stage(name, Grouping(grouping), is_concurrent)
+                stages[name] = StageSpec(name, Grouping(grouping), is_concurrent)
             case _:
                 raise BadDiscoPack(f"Invalid job pipeline: {entry!r:.100}")
     inputs = []

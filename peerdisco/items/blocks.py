@@ -24,14 +24,14 @@ from peerdisco import jobpack
 from peerdisco.items.parcels import BLOB_BYTES_MIN, Parcel, Part, Reference, Table, with_needs
 from peerdisco.items.sharing import Sharer
 from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN, PlainPickler, Taken
-from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, Stage
+from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, Need, StageSpec
 from peerdisco.program.libraries import Imports, merged
 from peerdisco.program.pickling import Unpicklable, culprit_in
 from peerdisco.spec.job_options import Destination, sent_to
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.wire_versions import Feature
 
-STAGES = (Stage("map", Grouping.SPLIT),)
+STAGES = (StageSpec("map", Grouping.SPLIT),)
 
 
 GROUP_ITEMS_MAX = 2048

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from peerdisco.messages import GPU, Capacity, JobSpec, Resources, Stage
+from peerdisco.messages import GPU, Capacity, JobSpec, Resources, StageSpec
 from peerdisco.spec.wire_versions import Feature
 
 GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
@@ -107,7 +107,7 @@ def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
     return (*threads, (GPU_VARIABLE, ",".join(devices))) if asked.gpus else tuple(threads)
 
 
-def wire_of_stages(stages: Iterable[Stage]) -> int:
+def wire_of_stages(stages: Iterable[StageSpec]) -> int:
     """The lowest wire version whose nodes give these stages their own resources."""
     own = (value for one in stages for value in (one.cpus, one.memory_bytes, one.gpus, one.labels))
     return Feature.RESOURCES.since if any(value is not None for value in own) else 1

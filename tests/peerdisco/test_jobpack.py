@@ -23,14 +23,14 @@ from peerdisco.jobpack import (
     payload,
     read_spec,
 )
-from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, Stage
+from peerdisco.messages import INPUTS_MAX, Grouping, JobSpec, StageSpec
 from peerdisco.worker.program.definitions import Definitions
 from peerdisco_common.codec import encode
 from peerdisco_sim.workloads.programs import add_up, count_words
 
 
 def spec(python=PYTHON):
-    stages = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+    stages = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
     return JobSpec("count@1", "ada@home", stages, (("raw://a",),), 2, python)
 
 

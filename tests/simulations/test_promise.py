@@ -5,7 +5,7 @@ import pytest
 from peerdisco.api.jobs.jobs import JobsApi
 from peerdisco.coordination.state.messages import Form
 from peerdisco.jobpack import PYTHON, build
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 from peerdisco_common.rest import errors
 from peerdisco_sim.run.daemon import PEER_PORT
 from peerdisco_sim.run.schedule import Place
@@ -81,7 +81,7 @@ def test_a_job_that_lost_all_its_voters_is_shown_until_it_is_purged():
         world.run_for(AGREED_S)
         voters = {spread.node(name).identity.node_id: name for name in "xyz"}
         spread.node("x")._members.zones = lambda: voters
-        spec = JobSpec("j", "ann", (Stage("map", Grouping.SPLIT),), (("raw://a",),), 1, PYTHON)
+        spec = JobSpec("j", "ann", (StageSpec("map", Grouping.SPLIT),), (("raw://a",),), 1, PYTHON)
         for name in (*stores, *"xyz"):
             node = spread.node(name)
             node._members.paused = node._members.alive  # so the job waits

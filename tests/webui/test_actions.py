@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco import jobpack
 from peerdisco.client.names import unique_job_name
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_extra("chromium")]
 
@@ -19,7 +19,7 @@ def hang(line, params):
 
 def test_people_stop_a_job_run_it_again_and_delete_it(whole_node, browser):
     name = unique_job_name("mine")
-    stages = (Stage("map", Grouping.SPLIT),)
+    stages = (StageSpec("map", Grouping.SPLIT),)
     spec = JobSpec(name, "ann@here", stages, (("raw://a",),), 1, jobpack.PYTHON)
     whole_node.do(whole_node.node.coordination.jobs.submit, jobpack.build(spec, {"map": hang}))
     page = f"http://{whole_node.address}/jobs/{name}"

@@ -28,7 +28,7 @@ from peerdisco.coordination import JobRefused, JobStatus, JobUnreachable, NoSuch
 from peerdisco.coordination.jobs import Jobs
 from peerdisco.coordination.outputs import OutputReader
 from peerdisco.foreign.packs import BadDiscoPack, DiscoPack, parse_disco
-from peerdisco.messages import Grouping, JobSpec, RunOptions, Stage
+from peerdisco.messages import Grouping, JobSpec, RunOptions, StageSpec
 from peerdisco.spec.job_names import PREFIX_CHARACTERS_MAX
 from peerdisco.spec.job_options import DISCO_PACK
 from peerdisco_common.bounded import BoundedDict
@@ -412,7 +412,7 @@ def _runnable(body: bytes) -> DiscoPack:
     )
     if pack.stages:
         return pack
-    return pack._replace(stages=(Stage(INPUT_STAGE, Grouping.SPLIT),), inputs=())
+    return pack._replace(stages=(StageSpec(INPUT_STAGE, Grouping.SPLIT),), inputs=())
 
 
 def _as_url(name: str) -> str:

@@ -10,7 +10,7 @@ from peerdisco.api.jobs.jobs import LIST_MAX, JobsApi, translated_jobs
 from peerdisco.api.masking import masked
 from peerdisco.coordination.details.messages import DescriptionRequest
 from peerdisco.coordination.details.reader import DetailReader
-from peerdisco.messages import GPU, JobSpec, RunOptions, Stage
+from peerdisco.messages import GPU, JobSpec, RunOptions, StageSpec
 from peerdisco.spec.error_groups import OTHERS, ErrorGroup
 from peerdisco_common.rest.job_details import (
     ErrorExample,
@@ -153,14 +153,14 @@ def _options(spec: JobSpec) -> Iterator[tuple[str, str]]:
     yield "imports", ", ".join(libraries)
 
 
-def _traits(stage: Stage) -> Iterator[str]:
+def _traits(stage: StageSpec) -> Iterator[str]:
     yield stage.grouping.value
     if stage.concurrent:
         yield "concurrent"
     yield from (f"{name} {value}" for name, value in _resources(stage) if value)
 
 
-def _resources(asked: RunOptions | Stage) -> Iterator[tuple[str, str]]:
+def _resources(asked: RunOptions | StageSpec) -> Iterator[tuple[str, str]]:
     yield "cpus", str(asked.cpus or "")
     yield "memory", size(asked.memory_bytes) if asked.memory_bytes else ""
     yield "gpus", f"{asked.gpus / GPU:g}" if asked.gpus else ""

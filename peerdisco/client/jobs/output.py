@@ -21,7 +21,7 @@ from peerdisco.client.storage.entries import entry_of
 from peerdisco.client.storage.upload import upload
 from peerdisco.client.tagging.tagnames import WRITE_TOKEN_VARIABLE, default_token
 from peerdisco.client.warnings import warn
-from peerdisco.messages import Grouping, Input, JobSpec, Stage
+from peerdisco.messages import Grouping, Input, JobSpec, StageSpec
 from peerdisco.spec.written_output import (
     COMMIT,
     EXTENSIONS,
@@ -44,7 +44,7 @@ L = TypeVar("L", bound=Path | tuple[str, ...])
 _STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
 
 
-def with_output(stages: tuple[Stage, ...], values: dict[str, Any]) -> tuple[Stage, ...]:
+def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[StageSpec, ...]:
     """The stages of a job with these checked values, which get their format. Raises BadJob."""
     if (output := values.get("output")) is None:
         for name in values.keys() & {"output_format", "output_columns"}:
@@ -57,7 +57,7 @@ def with_output(stages: tuple[Stage, ...], values: dict[str, Any]) -> tuple[Stag
     extension = re.split(r"[.@]", shown(output).rstrip("/").rpartition("/")[2].lower())[1:][-1:]
     if not values.setdefault("output_format", EXTENSIONS.get("".join(extension), "")):
         raise BadJob(f"the output {shown(output)} needs an output_format: {', '.join(FORMATS)}")
-    commit = Stage(COMMIT, Grouping.GROUP_ALL, cpus=0, gpus=0)  # it only moves files
+    commit = StageSpec(COMMIT, Grouping.GROUP_ALL, cpus=0, gpus=0)  # it only moves files
     return (*stages, commit)
 
 

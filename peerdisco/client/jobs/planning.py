@@ -19,7 +19,7 @@ from peerdisco.client.jobs.output import with_output
 from peerdisco.client.submitting.named_inputs import arguments_by_input
 from peerdisco.client.submitting.stages import accepts, described_stages, has_stages
 from peerdisco.client.warnings import did_you_mean, warn
-from peerdisco.messages import Grouping, RunOptions, Stage
+from peerdisco.messages import Grouping, RunOptions, StageSpec
 from peerdisco.program.per_process import PerProcess
 from peerdisco.spec.job_options import (
     CLASSIC_OPTIONS,
@@ -55,7 +55,7 @@ class JobPlan(NamedTuple):
         by_input: For each named input the plan of a job that reads only that.
     """
 
-    stages: tuple[Stage, ...]
+    stages: tuple[StageSpec, ...]
     values: dict[str, Any]
     functions: dict[str, Any]
     splits: bool

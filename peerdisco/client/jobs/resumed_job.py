@@ -20,7 +20,7 @@ from peerdisco.client.jobs.plain_names import ask_for_full_name, instead_of_shor
 from peerdisco.client.jobs.traits import OF_COLUMNS
 from peerdisco.client.storage.folders import TEXT
 from peerdisco.client.warnings import warn
-from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, Stage
+from peerdisco.messages import EARLIER_MAX, WIRE, ErrorKind, JobSpec, Reuse, StageSpec
 from peerdisco.spec.auto_labels import label_count
 from peerdisco.spec.wire_versions import Feature
 from peerdisco_common.display import moment
@@ -183,7 +183,7 @@ def _partitions(spec: JobSpec) -> str:
     return "'auto'" if spec.auto_partitions else str(spec.partitions or None)
 
 
-def _stages(stages: Sequence[Stage], count: int | None) -> str:
+def _stages(stages: Sequence[StageSpec], count: int | None) -> str:
     """The first stages, and whether others follow."""
     first = [f"{stage.name} ({stage.grouping})" for stage in stages[:count]]
     return ", ".join(first) + (" and later ones" if len(stages) > len(first) else "")

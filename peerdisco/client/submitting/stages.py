@@ -107,14 +107,14 @@ StageFunctions = dict[str, dict[str, Any]]
 
 def described_stages(
     pipeline: Pipeline,
-) -> tuple[tuple[messages.Stage, ...], dict[str, dict[str, Any]]]:
+) -> tuple[tuple[messages.StageSpec, ...], dict[str, dict[str, Any]]]:
     """The stages as the coordinator knows them, and their functions by name.
 
     Raises BadJob and BadOption.
     """
     if isinstance(pipeline, str) or not isinstance(pipeline, Iterable):
         raise BadJob(f"pipeline must be a list of (grouping, Stage) pairs; got {pipeline!r:.100}")
-    stages: list[messages.Stage] = []
+    stages: list[messages.StageSpec] = []
     functions: StageFunctions = {}
     for number, entry in enumerate(pipeline, 1):
         is_entry = isinstance(entry, Sequence) and len(entry) in (2, 3)
@@ -129,7 +129,7 @@ def described_stages(
             raise BadJob(f"invalid name of stage {number}: {name!r:.100}")
         if name in functions:
             raise BadJob(f"two stages are named {name!r}: give each stage a name of its own")
-        described = messages.Stage(
+        described = messages.StageSpec(
             name, _grouping(name, grouping), any(concurrent), **_resources(name, stage)
         )
         if described.concurrent and not stages:
@@ -157,7 +157,7 @@ def _grouping(stage: str, name: Any) -> Grouping:
 
 
 def _resources(name: str, stage: Stage) -> dict[str, Any]:
-    """What a stage asks for, by the fields of `messages.Stage`. Raises BadOption."""
+    """What a stage asks for, by the fields of `messages.StageSpec`. Raises BadOption."""
     asked = stage._resources or {}  # noqa: SLF001 - of this module's class
     for key in ("cpus", "gpus"):
         if key not in asked and isinstance(getattr_static(stage, key, None), int | float):

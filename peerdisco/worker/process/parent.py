@@ -24,7 +24,7 @@ from peerdisco.messages import (
     Input,
     JobSpec,
     Output,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco.worker.messages import (
@@ -118,7 +118,7 @@ def _warm_up() -> None:
     decode_request(encode(RunTask(assignment, "", (text,), "", 0)))
     for outcome in (Finished((Output(0, "", 0, 0),)), Failed(TaskError(ErrorKind.USER, ""))):
         encode(Completed(outcome))
-    job = JobSpec("rehearsal", "", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+    job = JobSpec("rehearsal", "", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
     pack = jobpack.build(job, {})
     jobpack.payload(pack, jobpack.parse(pack))
     gc.collect()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from peerdisco.coordination.state.log_events import JobPhase
 from peerdisco.jobpack import PYTHON, build
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import RAW
 from peerdisco_sim.measure.big_job import JOB_S_MAX, Plan, follow, started
@@ -64,7 +64,7 @@ def small_pack(name: str) -> bytes:
     spec = JobSpec(
         name=name,
         owner="measured",
-        stages=(Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL)),
+        stages=(StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL)),
         inputs=((f"{RAW}one two",), (f"{RAW}two",)),
         partitions=0,
         python=PYTHON,

@@ -18,7 +18,7 @@ from urllib.parse import quote
 
 from peerdisco.dataflow import read_records
 from peerdisco.jobpack import PYTHON, build
-from peerdisco.messages import WIRE, Grouping, JobSpec, Stage
+from peerdisco.messages import WIRE, Grouping, JobSpec, StageSpec
 from peerdisco_common.rest.jobs import JobState, JobView, OutputView, Submitted
 from peerdisco_common.urls import JOB, blob_id, raw_url
 from peerdisco_sim.rules.histories import JobHistory
@@ -331,9 +331,9 @@ class JobRunner:
 
 
 def _pack(name: str, program: SampleProgram, inputs: tuple[tuple[str, ...], ...]) -> bytes:
-    stages = [*(program.stages or (Stage("map", Grouping.SPLIT),))]
+    stages = [*(program.stages or (StageSpec("map", Grouping.SPLIT),))]
     if program.has_reduce and not program.stages:
-        stages.append(Stage("reduce", Grouping.GROUP_LABEL))
+        stages.append(StageSpec("reduce", Grouping.GROUP_LABEL))
     is_new = (
         program.unable or program.stages or program.is_total or program.options.backups is not None
     )

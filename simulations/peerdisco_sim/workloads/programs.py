@@ -59,7 +59,7 @@ class SampleProgram:
     truth: Counter[Any] = field(default_factory=Counter)
     ordered: bool = False
     fails: str = ""
-    stages: tuple[messages.Stage, ...] = ()
+    stages: tuple[messages.StageSpec, ...] = ()
     options: messages.RunOptions = field(default_factory=messages.RunOptions)
     side_results: Mapping[str, bytes] = field(default_factory=dict)
     temporary: bool = False

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from peerdisco.messages import GPU, Grouping, Stage
+from peerdisco.messages import GPU, Grouping, StageSpec
 from peerdisco_sim.run.schedule import Place, Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.jobs import JobRunner
@@ -20,7 +20,7 @@ from peerdisco_sim.workloads.work import Work
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
 GIGABYTE = 1 << 30
-MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 TIMEOUT_S = 15.0
 """Without backups, or without room for one, nothing else ends a task that hangs."""
 
@@ -65,7 +65,7 @@ class ResourcesWork(Work):
         options = replace(program.options, timeout_s=TIMEOUT_S, backups=backups)
         return dataclasses.replace(program, stages=stages, options=options, temporary=False)
 
-    def _asking(self, stage: Stage, draws: Stream) -> Stage:
+    def _asking(self, stage: StageSpec, draws: Stream) -> StageSpec:
         """The stage with needs that some machine meets, except perhaps for memory."""
         place = draws.choice(self.arena.schedule.places or (Place(),))
         gpus = (0, 300, 500, GPU, place.gpus * GPU) if place.gpus else (0,)

@@ -22,16 +22,16 @@ from peerdisco.foreign.protocol import (
     ForeignOutput,
     WorkerInputs,
 )
-from peerdisco.messages import Grouping, Stage
+from peerdisco.messages import Grouping, StageSpec
 from peerdisco.worker.inputs.entries import open_input
 from peerdisco.worker.loading import Functions
 from peerdisco.worker.messages import LocalInput, RunTask
 from peerdisco.worker.tasks import Task
 
 STAGES = (
-    Stage("map", Grouping.SPLIT),
-    Stage("map_shuffle", Grouping.GROUP_NODE),
-    Stage("reduce", Grouping.GROUP_LABEL, concurrent=True),
+    StageSpec("map", Grouping.SPLIT),
+    StageSpec("map_shuffle", Grouping.GROUP_NODE),
+    StageSpec("reduce", Grouping.GROUP_LABEL, concurrent=True),
 )
 LABELS = 3
 

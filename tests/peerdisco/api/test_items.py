@@ -15,7 +15,7 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.coordination import JobPhase, JobStatus
 from peerdisco.coordination.catalog.archive import Archive
 from peerdisco.coordination.state.messages import ArchivedJob, DoneRequest
-from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, JobSpec, Stage
+from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block, Grouping, JobSpec, StageSpec
 from peerdisco_common.urls import blob_id
 
 BLOB = "blob:b3-" + "0" * 64
@@ -86,7 +86,7 @@ async def test_bad_requests_are_refused_and_leave_the_job_as_it_was(web, cluster
 
 def test_a_job_without_items_says_so_and_an_unknown_one_is_not_found(cluster, whole_node):
     name = unique_job_name("plain")
-    spec = JobSpec(name, "ann@here", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+    spec = JobSpec(name, "ann@here", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
     assert isinstance(refusal(cluster.done_batches, name), NotFound)
     assert isinstance(refusal(cluster.add_items, name, 0, ()), NotFound)
     cluster.submit(jobpack.build(spec, {"map": divmod}))

@@ -12,7 +12,7 @@ from peerdisco.client.names import unique_job_name
 from peerdisco.coordination import JobPhase, JobStatus, JobSummary
 from peerdisco.coordination.catalog.listing import JobList
 from peerdisco.coordination.state.messages import Event
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 
 
 def count(line, params):
@@ -29,7 +29,7 @@ def hang(line, params):
 async def submit(web, prefix, function):
     """The path of a new job."""
     name = unique_job_name(prefix)
-    stages = (Stage("map", Grouping.SPLIT),)
+    stages = (StageSpec("map", Grouping.SPLIT),)
     spec = JobSpec(name, "ann@here", stages, (("raw://a",),), 1, jobpack.PYTHON)
     pack = jobpack.build(spec, {"map": function})
     for _ in range(2):
@@ -64,7 +64,7 @@ async def test_a_long_poll_returns_at_a_change_at_the_end_or_after_its_timeout(w
 @pytest.mark.parametrize("ballast", [0, 100_000])
 async def test_the_pack_of_a_job_can_be_read_whole_and_from_the_middle(web, ballast):
     name = unique_job_name("pack")
-    spec = JobSpec(name, "ann@here", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+    spec = JobSpec(name, "ann@here", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
     pack = jobpack.build(spec, {"map": count, "params": os.urandom(ballast)})
     async with web.post("/api/v1/jobs", data=pack) as response:
         assert response.status == 201

@@ -9,7 +9,7 @@ import pytest
 from peerdisco.api.jobs.submissions import FILES_MAX, URLS_MAX, Submissions
 from peerdisco.dataflow import read_records
 from peerdisco.foreign.packs import DiscoPack, PackInput
-from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, Stage
+from peerdisco.messages import INPUTS_MAX, Grouping, RunOptions, StageSpec
 from peerdisco_common.rest.errors import BadRequest, TooLarge
 from peerdisco_webui.http.wire import ITEMS_MAX, JSON_BYTES_MAX, Caller
 
@@ -83,6 +83,8 @@ async def test_too_many_items_are_refused_before_a_pack_is_made(job, reason):
 
 def test_so_are_too_many_inputs_in_a_pack_of_disco():
     inputs = (PackInput(0, ("raw://a",)),) * (INPUTS_MAX + 1)
-    pack = DiscoPack("a", "ada", "worker", (Stage("map", Grouping.SPLIT),), inputs, False, {}, b"")
+    pack = DiscoPack(
+        "a", "ada", "worker", (StageSpec("map", Grouping.SPLIT),), inputs, False, {}, b""
+    )
     with pytest.raises(BadRequest, match="too many inputs"):
         Submissions(float, bytes, None).disco_job(pack, inputs, RunOptions())

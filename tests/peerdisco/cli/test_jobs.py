@@ -4,7 +4,7 @@ import json
 
 from peerdisco import jobpack
 from peerdisco.client.names import unique_job_name
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 
 
 def count(line, params):
@@ -15,7 +15,7 @@ def count(line, params):
 def test_the_tasks_of_a_job_are_listed_and_it_runs_again(whole_node, run_there):
     name = unique_job_name("listed")
     inputs = (("raw://a",), ("raw://bc",))
-    spec = JobSpec(name, "me", (Stage("map", Grouping.SPLIT),), inputs, 1, jobpack.PYTHON)
+    spec = JobSpec(name, "me", (StageSpec("map", Grouping.SPLIT),), inputs, 1, jobpack.PYTHON)
     whole_node.do(whole_node.node.coordination.jobs.submit, jobpack.build(spec, {"map": count}))
     assert 0 == run_there("job", "wait", name).exit_code
     shown = run_there("job", "tasks", name, "map", "--limit", "1")

@@ -8,14 +8,14 @@ from peerdisco.messages import (
     Failed,
     Grouping,
     JobSpec,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import encode
 from tests.peerdisco.coordination.world import ClientLoop, World
 from tests.simulated import bury, frozen_heap  # noqa: F401 - a fixture
 
-MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
 def pytest_asyncio_loop_factories():

@@ -18,14 +18,14 @@ from peerdisco.coordination.state.messages import (
     ResponseCode,
     StatusRequest,
 )
-from peerdisco.messages import ErrorKind, Grouping, RunOptions, Stage
+from peerdisco.messages import ErrorKind, Grouping, RunOptions, StageSpec
 from peerdisco_common.codec import decode, encode
 from peerdisco_dht import Blobs, Registers
 from peerdisco_election.messages import Envelope, Frame, Heartbeat
 from tests.peerdisco.coordination.world import RAFT, STORAGE_NODE
 
 ANSWER = {"a": 2, "b": 2, "c": 1}
-MAP = Stage("map", Grouping.SPLIT)
+MAP = StageSpec("map", Grouping.SPLIT)
 
 
 async def submit(world, node, pack):
@@ -67,7 +67,7 @@ async def test_results_get_discos_tag_when_the_job_asks(world, pack):
 
 async def test_a_trivial_job_on_one_node_needs_few_commits_in_series(world, pack):
     await world.start("n0")
-    await submit(world, "n0", pack(stages=(MAP, Stage("reduce", Grouping.GROUP_ALL))))
+    await submit(world, "n0", pack(stages=(MAP, StageSpec("reduce", Grouping.GROUP_ALL))))
     await world.ended("n0", "job@1")
     assert world.commits <= 5
 

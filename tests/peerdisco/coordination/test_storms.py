@@ -8,13 +8,13 @@ from dataclasses import replace
 import pytest
 
 from peerdisco.coordination import JobUnreachable
-from peerdisco.messages import Grouping, Stage
+from peerdisco.messages import Grouping, StageSpec
 from peerdisco_election import RaftError
 
 STAGES = (
-    Stage("map", Grouping.SPLIT),
-    Stage("shuffle", Grouping.GROUP_NODE_LABEL),
-    Stage("reduce", Grouping.GROUP_LABEL),
+    StageSpec("map", Grouping.SPLIT),
+    StageSpec("shuffle", Grouping.GROUP_NODE_LABEL),
+    StageSpec("reduce", Grouping.GROUP_LABEL),
 )
 WORDS = [f"w{number} common" for number in range(24)]
 TROUBLES = 100

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from peerdisco import Job, JobError, NotFound, Refused, jobpack
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 
 WAIT_S = 60
 
@@ -117,7 +117,7 @@ def test_a_job_of_another_python_version_is_refused_before_unpickling(cluster):
     spec = JobSpec(
         name="foreign@1:2:3",
         owner="somebody",
-        stages=(Stage("map", Grouping.SPLIT),),
+        stages=(StageSpec("map", Grouping.SPLIT),),
         inputs=(("raw://x",),),
         partitions=1,
         python="3.9",

@@ -14,7 +14,7 @@ import pytest
 from peerdisco import DDFS, Job, NotFound, jobpack, result_iterator
 from peerdisco.client import Cluster
 from peerdisco.demo.nodes import DaemonProcess
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 
 Connect = Callable[[DaemonProcess], Cluster]
 TEXT = "the cat and the dog\nand the bird\n" * 50
@@ -202,7 +202,7 @@ def test_a_submission_repeated_at_another_node_is_one_job(three, connect_to):
     spec = JobSpec(
         name="twice@1:2:3",
         owner="somebody",
-        stages=(Stage("map", Grouping.SPLIT),),
+        stages=(StageSpec("map", Grouping.SPLIT),),
         inputs=(("raw://x",),),
         partitions=1,
         python=jobpack.PYTHON,

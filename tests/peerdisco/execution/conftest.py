@@ -18,12 +18,12 @@ from peerdisco.dataflow import read_records
 from peerdisco.execution import ExecutionConfig, JobServices, Runner
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.machine import NoEnvironments, SameInstallation
-from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
+from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, StageSpec
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import waits_for_node
 from peerdisco.worker.service import Service
 
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
 @dataclass(frozen=True)

@@ -21,7 +21,7 @@ from peerdisco.host.environments.interpreters import find_python
 from peerdisco.host.environments.programs import run_program, shown
 from peerdisco.jobpack import PYTHON
 from peerdisco.machine import NoEnvironment
-from peerdisco.messages import Environment, Grouping, JobSpec, Stage, Wheel
+from peerdisco.messages import Environment, Grouping, JobSpec, StageSpec, Wheel
 from tests.peerdisco.worker.processes import Tasks, is_gone, until
 
 HASH = f"--hash=sha256:{'0' * 64}"
@@ -169,7 +169,7 @@ async def test_another_python_has_the_compiled_module_too(node, wheels):
 
 
 async def test_a_worker_outside_the_environment_refuses_the_job(tasks, tiny):
-    spec = JobSpec("job", "", (Stage("map", Grouping.SPLIT),), (), 1, PYTHON, environment=tiny)
+    spec = JobSpec("job", "", (StageSpec("map", Grouping.SPLIT),), (), 1, PYTHON, environment=tiny)
     (tasks.root / "pack").write_bytes(jobpack.build(spec, {"map": parent_of_workers}))
     completed = await tasks.complete("pack")
     assert "not started in the job's environment" in completed.outcome.error.message

@@ -16,7 +16,7 @@ from peerdisco.messages import (
     Recipe,
     Reuse,
     SideResults,
-    Stage,
+    StageSpec,
     StoredTask,
 )
 from peerdisco.reuse import entries as module
@@ -33,7 +33,7 @@ MISSING = "blob:b3-" + "0" * 64
 
 def spec_of(name="count@1", *, owner="ada@here", days=7, **parts):
     recipe = Recipe(repr(parts), tuple(parts.items()))
-    stages = (Stage("map", Grouping.SPLIT),)
+    stages = (StageSpec("map", Grouping.SPLIT),)
     reuse = Reuse((recipe,), days * DAY)
     return JobSpec(name, owner, stages, (), 0, "3.11", reuse=reuse, resumable_s=DAY)
 

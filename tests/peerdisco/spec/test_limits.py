@@ -14,8 +14,7 @@ from peerdisco.dataflow.segments import SegmentWriter
 from peerdisco.foreign.frames import WorkerFrame
 from peerdisco.foreign.packs import BadDiscoPack, parse_disco
 from peerdisco.foreign.protocol import Conversation, WorkerFatal, WorkerInputs
-from peerdisco.messages import Grouping
-from peerdisco.messages import Stage as Described
+from peerdisco.messages import Grouping, StageSpec
 from peerdisco.spec import limits
 from peerdisco.spec.limits import OUTPUTS_MAX, STAGES_MAX, OverLimit
 from tests.peerdisco.foreign.packs import MAPREDUCE, PIPELINE, disco_pack
@@ -71,7 +70,7 @@ def test_a_program_is_refused_before_it_submits(cluster, arguments, reason):
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"stages": (Described("s" * 256, Grouping.SPLIT),)}, "use at most 255"),
+        ({"stages": (StageSpec("s" * 256, Grouping.SPLIT),)}, "use at most 255"),
         ({"partitions": 1 << 64}, "partitions must be from 0 to"),
         ({"labels": (-LABEL_MAX - 1,)}, "at most 40 digits"),
         ({"worker": "w" * limits.SPEC_BYTES_MAX}, "more than 31 MiB"),

@@ -6,7 +6,7 @@ import pytest
 
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
-from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, Stage
+from peerdisco.messages import Assignment, Failed, Finished, Grouping, JobSpec, StageSpec
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import (
     Completed,
@@ -20,7 +20,7 @@ from peerdisco.worker.messages import (
 )
 from peerdisco.worker.service import Service
 
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
 class Bench:

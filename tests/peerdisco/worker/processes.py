@@ -9,7 +9,7 @@ from pathlib import Path
 from peerdisco import jobpack
 from peerdisco.dataflow import read_records
 from peerdisco.host.processes.task_processes import HostProcess, HostProcesses
-from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, Stage
+from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, StageSpec
 from peerdisco.worker.messages import (
     Completed,
     InputKind,
@@ -32,7 +32,7 @@ class Tasks:
 
     def pack(self, function, **functions):
         self._packs += 1
-        spec = JobSpec("job", "ada", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+        spec = JobSpec("job", "ada", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
         name = f"pack-{self._packs}"
         (self.root / name).write_bytes(jobpack.build(spec, {"map": function, **functions}))
         return name

@@ -13,13 +13,13 @@ import cloudpickle
 import pytest
 
 from peerdisco import Job, jobpack
-from peerdisco.messages import Grouping, JobSpec, Stage
+from peerdisco.messages import Grouping, JobSpec, StageSpec
 from peerdisco.program import files as program_files
 from peerdisco.worker.loading import CLASSES
 from peerdisco.worker.program.definitions import Definitions
 
 WITH_TASKS = pytest.mark.asyncio(loop_scope="module")
-SPEC = JobSpec("job", "ada", (Stage("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
+SPEC = JobSpec("job", "ada", (StageSpec("map", Grouping.SPLIT),), (), 1, jobpack.PYTHON)
 
 REGISTERING = """
 import collections, copy, copyreg, itertools, sys, types

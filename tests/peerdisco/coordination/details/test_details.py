@@ -42,12 +42,12 @@ from peerdisco.messages import (
     Input,
     JobSpec,
     Output,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import decode
 
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
 class Job:

@@ -26,7 +26,7 @@ from peerdisco.messages import (
     JobSpec,
     Output,
     RunOptions,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
@@ -52,7 +52,7 @@ class Cluster:
         self.widest = 0
         self.elect()
         spec = JobSpec(
-            *("j", "me", (Stage("map", Grouping.SPLIT),), (), 1, "3.11"),
+            *("j", "me", (StageSpec("map", Grouping.SPLIT),), (), 1, "3.11"),
             blocks=tuple(map(Block, sizes)),
             is_open=is_open,
             options=RunOptions(**options),

@@ -36,13 +36,13 @@ from peerdisco.messages import (
     JobSpec,
     Output,
     RunOptions,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
 
 CONFIG = CoordinationConfig()
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
 SPEC = JobSpec("j", "me", STAGES, (("raw://a",), ("raw://b",)), 1, "3.11")
 ALIVE = ["n0", "n1", "n2"]
 
@@ -206,7 +206,7 @@ def test_the_offer_of_a_backup_is_repeated_when_it_is_lost():
 @pytest.mark.parametrize("leads_anew", [False, True])
 def test_an_attempt_that_waited_for_inputs_is_slow_only_long_after_it_has_them(leads_anew):
     lead = Lead(started=False)
-    stages = (STAGES[0], Stage("reduce", Grouping.GROUP_ALL, concurrent=True))
+    stages = (STAGES[0], StageSpec("reduce", Grouping.GROUP_ALL, concurrent=True))
     lead.core.start(replace(SPEC, stages=stages), "b3-pack", 100.0)
     lead.core.resolved([Input(urls) for urls in SPEC.inputs], ["", ""], 100.0)
     lead.ask("n0", 2)

@@ -7,14 +7,14 @@ import asyncio
 import pytest
 
 from peerdisco.coordination.state.log_events import JobPhase
-from peerdisco.messages import Grouping, RunOptions, Stage
+from peerdisco.messages import Grouping, RunOptions, StageSpec
 
 INPUTS = [f"raw://w{number} w" for number in range(6)]
 ANSWER = {"w": 6} | {f"w{number}": 1 for number in range(6)}
 
 
 def stages(grouping=Grouping.GROUP_LABEL):
-    return (Stage("first", Grouping.SPLIT), Stage("along", grouping, concurrent=True))
+    return (StageSpec("first", Grouping.SPLIT), StageSpec("along", grouping, concurrent=True))
 
 
 def ran(world, stage):
@@ -32,7 +32,7 @@ async def submit(world, pack, **options):
 @pytest.mark.parametrize("nodes", [1, 3])
 async def test_a_job_ends_however_few_slots_its_stages_share(world, pack, grouping, options, nodes):
     await world.start(*(f"n{number}" for number in range(nodes)), slots=1)
-    last = Stage("last", Grouping.GROUP_ALL, concurrent=True)
+    last = StageSpec("last", Grouping.GROUP_ALL, concurrent=True)
     await submit(world, pack, stages=(*stages(grouping), last), options=options)
     assert ANSWER == await world.counts(await world.ended("n0", "job@1"))
 

@@ -19,7 +19,7 @@ from peerdisco.messages import (
     Failed,
     Grouping,
     RunOptions,
-    Stage,
+    StageSpec,
     TaskError,
 )
 
@@ -65,7 +65,7 @@ class Site:
         execution.run = run
 
     async def submit(self, name, tasks, stages=None, **options):
-        stages = stages or [Stage("map", Grouping.SPLIT)]
+        stages = stages or [StageSpec("map", Grouping.SPLIT)]
         inputs = [f"raw://w{number} all" for number in range(tasks)]
         pack = self.pack(name, inputs, stages, wire=3, options=RunOptions(**options))
         await self.world.nodes["n0"].jobs.submit(pack)
@@ -126,7 +126,7 @@ async def test_drawn_jobs_all_finish_and_no_node_runs_more_than_it_has(site, see
         await site.start(name, slots, memory_bytes=memory * GB, gpus=gpus, labels=labels)
 
     def stage(name, grouping):
-        return Stage(
+        return StageSpec(
             name,
             grouping,
             concurrent=rng.random() < 0.6,
@@ -169,8 +169,8 @@ async def test_each_stage_runs_on_the_nodes_that_fit_it(site):
     await site.start("n1", gpus=1)
     await site.start("n2")
     stages = [
-        Stage("map", Grouping.SPLIT, labels=("disk",)),
-        Stage("reduce", Grouping.GROUP_LABEL, gpus=GPU),
+        StageSpec("map", Grouping.SPLIT, labels=("disk",)),
+        StageSpec("reduce", Grouping.GROUP_LABEL, gpus=GPU),
     ]
     await site.submit("a", 6, stages)
     assert 6 == (await site.world.counts(await site.ready("a")))["all"]
@@ -248,7 +248,7 @@ async def test_a_task_that_waits_for_a_gpu_leaves_the_slots_to_others(site):
 async def test_a_stage_that_waits_for_a_gpu_leaves_the_slots_to_the_stage_before(site):
     await site.start("n0", 4, gpus=1)
     site.seconds["a"] = lambda task: 100 if task.stage else 0.3
-    stages = [Stage("read", Grouping.SPLIT), Stage("embed", Grouping.SPLIT, True, gpus=GPU)]
+    stages = [StageSpec("read", Grouping.SPLIT), StageSpec("embed", Grouping.SPLIT, True, gpus=GPU)]
     await site.submit("a", 20, stages)
     await asyncio.sleep(5)
     assert (20, 1) == (len(site.of("a", 0)), len(site.of("a", 1)))
@@ -260,7 +260,10 @@ async def test_a_stage_that_waits_for_a_gpu_leaves_the_slots_to_the_stage_before
 async def test_a_job_that_no_node_fits_is_refused_with_what_it_lacks(site):
     await site.start("n0", 2)
     await site.start("n1", 4, gpus=1, labels=("ssd",))
-    stages = [Stage("read", Grouping.SPLIT), Stage("embed", Grouping.SPLIT, cpus=4, gpus=2 * GPU)]
+    stages = [
+        StageSpec("read", Grouping.SPLIT),
+        StageSpec("embed", Grouping.SPLIT, cpus=4, gpus=2 * GPU),
+    ]
     with pytest.raises(NoNodeFits) as raised:
         await site.submit("a", 2, stages)
     assert str(raised.value).startswith(
@@ -311,7 +314,7 @@ async def test_a_failing_task_does_not_wait_for_nodes_that_do_not_fit(site, worl
         await site.start(name)
     error = msgspec.structs.replace(error, node="n0")
     world.misbehave = lambda _node, _task: Failed(error)
-    stages = [Stage("map", Grouping.SPLIT, gpus=GPU), Stage("reduce", Grouping.GROUP_LABEL)]
+    stages = [StageSpec("map", Grouping.SPLIT, gpus=GPU), StageSpec("reduce", Grouping.GROUP_LABEL)]
     await site.submit("a", 4, stages)
     assert text in (await world.ended("n0", "a")).error.message
 

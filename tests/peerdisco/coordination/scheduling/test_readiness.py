@@ -17,7 +17,7 @@ from peerdisco.messages import (
     Grouping,
     Library,
     Need,
-    Stage,
+    StageSpec,
     TaskError,
 )
 
@@ -29,7 +29,7 @@ INSTALLERS = {
 """The other nodes name none, like those of earlier releases."""
 SKLEARN = Library("sklearn", "scikit-learn", "1.5", Need.LOAD)
 ENVIRONMENT = Environment("3.11", "scikit-learn==1.5 --hash=sha256:0\n")
-WITH_GPU = [Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL, gpus=GPU)]
+WITH_GPU = [StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL, gpus=GPU)]
 
 
 class Site:

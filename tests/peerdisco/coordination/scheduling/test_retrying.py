@@ -27,7 +27,7 @@ from peerdisco.messages import (
     JobSpec,
     Output,
     RunOptions,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import encode
@@ -46,7 +46,7 @@ def list_inputs(state, count, *, is_first=True, is_last=True):
 
 
 def job(inputs=1, first=Grouping.SPLIT, **options):
-    stages = (Stage("map", first), Stage("reduce", Grouping.GROUP_ALL))
+    stages = (StageSpec("map", first), StageSpec("reduce", Grouping.GROUP_ALL))
     spec = JobSpec("j", "me", stages, (), 1, "3.11", wire=2, options=RunOptions(**options))
     state = JobState()
     apply(state, JobSubmitted(spec, "pack", 0.0, 2))
@@ -176,7 +176,7 @@ def turns(error):
     """What a coordinator says of nodes when a task fails on one and succeeds on another."""
     defaults = JobDefaults(timeout_s=9.0)
     core = CoordinatorCore("j", JobState(), lambda _: (), CoordinationConfig(job=defaults), 0.0)
-    spec = JobSpec("j", "me", (Stage("map", Grouping.SPLIT),), (), 1, "3.11", wire=2)
+    spec = JobSpec("j", "me", (StageSpec("map", Grouping.SPLIT),), (), 1, "3.11", wire=2)
     core.start(spec, "pack", 0.0, wire=2)
     core.listed([Input(("raw://x",))], (), 0.0, is_last=True)
     found, reports = [], ()

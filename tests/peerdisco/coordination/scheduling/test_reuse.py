@@ -26,12 +26,12 @@ from peerdisco.messages import (
     RunOptions,
     SideResults,
     Split,
-    Stage,
+    StageSpec,
     StoredTask,
     TaskError,
 )
 
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 CACHED = Reuse((Recipe("a1"), Recipe("b2")), 60.0)
 RESUMED = Reuse(resumes="old", resumed_stages=2)
 A, B, C = (Input((f"raw://{text}",)) for text in "abc")

@@ -28,7 +28,7 @@ from peerdisco.messages import (
     Input,
     JobSpec,
     Output,
-    Stage,
+    StageSpec,
     TaskError,
 )
 
@@ -39,7 +39,7 @@ ALIVE = ["a", "b", "c"]
 def job(homes):
     """A running map stage with one task for each list of home nodes."""
     inputs = tuple(Input((f"blob:{','.join(nodes)}",), size=10) for nodes in homes)
-    spec = JobSpec("j", "me", (Stage("map", Grouping.SPLIT),), (), 0, "3.11")
+    spec = JobSpec("j", "me", (StageSpec("map", Grouping.SPLIT),), (), 0, "3.11")
     state = JobState()
     apply(state, JobSubmitted(spec, "pack", 0.0))
     apply(state, InputsResolved(inputs, tuple("" for _ in inputs), 0.0))
@@ -229,7 +229,10 @@ def test_an_attempt_of_a_stage_of_unknown_pace_gets_a_backup_when_it_is_very_old
 
 def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
     """Each of them took the free slot in turn, and left it for the backup again."""
-    stages = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL, concurrent=True))
+    stages = (
+        StageSpec("map", Grouping.SPLIT),
+        StageSpec("reduce", Grouping.GROUP_LABEL, concurrent=True),
+    )
     state, scheduler = JobState(), Scheduler(CONFIG, _ask_nobody)
     apply(state, JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
     apply(state, InputsResolved((Input(("raw://",)), Input(("raw://",))), ("", ""), 0.0))
@@ -243,7 +246,7 @@ def test_a_slow_task_gets_a_backup_before_tasks_that_would_wait_for_it():
 
 def reduces(grouping, made):
     """A second stage, of what each node's map has made: bytes by label."""
-    stages = (Stage("map", Grouping.SPLIT), Stage("reduce", grouping))
+    stages = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", grouping))
     inputs = tuple(Input(("raw://",)) for _ in made)
     state, scheduler = JobState(), Scheduler(CONFIG, _ask_nobody)
     apply(state, JobSubmitted(JobSpec("j", "me", stages, (), 9, "3.11"), "pack", 0.0))
@@ -326,7 +329,7 @@ def test_a_task_whose_inputs_are_lost_gets_no_backup_until_they_are_back():
     spec = JobSpec(
         "j",
         "me",
-        (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL)),
+        (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL)),
         (),
         0,
         "3.11",

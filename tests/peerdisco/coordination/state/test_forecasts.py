@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from peerdisco.coordination.state.history import forecasts_in
-from peerdisco.messages import Finished, Grouping, Output, Stage
+from peerdisco.messages import Finished, Grouping, Output, StageSpec
 from tests.peerdisco.coordination.world import STORAGE
 
-SINGLE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL))
-MANY = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+SINGLE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
+MANY = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 MAPS, FIRST = 100, 4
 NODES = ("n0", "n1", "n2")
 

@@ -8,10 +8,10 @@ from peerdisco.coordination.scheduling.core import CoordinatorCore
 from peerdisco.coordination.state.input_list import InputList
 from peerdisco.coordination.state.messages import Heartbeat, TaskReport
 from peerdisco.coordination.state.view import job_status
-from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, Stage
+from peerdisco.messages import Finished, Grouping, Input, JobSpec, SideResults, StageSpec
 from peerdisco_common.codec import encode
 
-STAGES = (Stage("map", Grouping.SPLIT),)
+STAGES = (StageSpec("map", Grouping.SPLIT),)
 INPUTS = [Input((f"raw://{number}",)) for number in range(7)]
 
 

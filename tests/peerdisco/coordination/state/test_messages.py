@@ -19,12 +19,12 @@ from peerdisco.messages import (
     InputsLost,
     JobSpec,
     Output,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import BadMessage, decode, encode
 
-SPEC = JobSpec("j@1", "me@here", (Stage("map", Grouping.SPLIT),), (("tag://t",),), 2, "3.11")
+SPEC = JobSpec("j@1", "me@here", (StageSpec("map", Grouping.SPLIT),), (("tag://t",),), 2, "3.11")
 ERROR = TaskError(ErrorKind.USER, "boom", "trace", "raw://x", 7, "n0")
 DONE = Finished((Output(0, "segment://n0/x", 10, 2),), 3, 2, 0.5)
 READ = Input(("blob:b3-1",), 0, 10, -1, 2)

@@ -38,7 +38,7 @@ from peerdisco.messages import (
     Output,
     RunOptions,
     SideResults,
-    Stage,
+    StageSpec,
     Sums,
     TaskError,
 )
@@ -48,11 +48,11 @@ from peerdisco_common.codec import decode
 NODES = ("n0", "n1", "n2")
 INPUTS, EACH, LABELS = 3, 2, 4
 RECORDS = range(INPUTS * EACH)
-MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 LATER = list(product(Grouping, (False, True)))
 
 pipelines = st.lists(st.sampled_from(LATER), min_size=1, max_size=3).map(
-    lambda later: (MAP_REDUCE[0], *(Stage(f"s{n}", *one) for n, one in enumerate(later)))
+    lambda later: (MAP_REDUCE[0], *(StageSpec(f"s{n}", *one) for n, one in enumerate(later)))
 )
 
 
@@ -309,7 +309,7 @@ def test_a_task_that_writes_something_else_makes_its_readers_run_again_and_an_ev
 
 
 def test_tasks_that_have_not_read_a_changed_output_stay_done():
-    stages = (MAP_REDUCE[0], Stage("each", Grouping.SPLIT))
+    stages = (MAP_REDUCE[0], StageSpec("each", Grouping.SPLIT))
     job = half_reduced(lambda attempt, record: record // INPUTS ^ (attempt > INPUTS), stages)
     job.tell(NodeLost("n2", 5.0))
     assert [(0, 2), (1, 4), (1, 5)] == sorted(job.run_out())
@@ -327,7 +327,7 @@ def test_results_stay_in_the_order_of_their_labels_when_labels_are_new_or_gone()
 
 @pytest.mark.parametrize("is_same", [True, False])
 def test_side_results_are_those_of_the_attempt_whose_outputs_were_read(is_same):
-    stages = (MAP_REDUCE[0], Stage("each", Grouping.SPLIT))
+    stages = (MAP_REDUCE[0], StageSpec("each", Grouping.SPLIT))
     job = Job(stages, lambda attempt, record: 0 if is_same else attempt)
     job.put = lambda attempt: SideResults(f"blob:side-{attempt}", 1, ("key",))
     for key in (0, 0), (0, 1), (0, 2), (1, 1):

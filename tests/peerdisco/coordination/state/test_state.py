@@ -39,37 +39,41 @@ from peerdisco.messages import (
     InputsLost,
     JobSpec,
     Output,
-    Stage,
+    StageSpec,
     TaskError,
 )
 from peerdisco_common.codec import decode, encode
 
 NODES = ["n0", "n1", "n2"]
 WORDS = ["a b a", "b c", "a", "c c d"]
-MAP_REDUCE = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
-FIRST = Stage("first", Grouping.SPLIT)
+FIRST = StageSpec("first", Grouping.SPLIT)
 GATHERING = [grouping for grouping in Grouping if grouping is not Grouping.SPLIT]
 PIPELINES = [
-    (FIRST, Stage("along", Grouping.SPLIT, concurrent=True)),
-    (FIRST, Stage("along", Grouping.SPLIT, concurrent=True), Stage("last", Grouping.GROUP_LABEL)),
+    (FIRST, StageSpec("along", Grouping.SPLIT, concurrent=True)),
     (
         FIRST,
-        Stage("along", Grouping.SPLIT, concurrent=True),
-        Stage("too", Grouping.SPLIT, concurrent=True),
-        Stage("last", Grouping.GROUP_ALL),
+        StageSpec("along", Grouping.SPLIT, concurrent=True),
+        StageSpec("last", Grouping.GROUP_LABEL),
     ),
-    (FIRST, Stage("node", Grouping.GROUP_NODE), Stage("last", Grouping.GROUP_ALL)),
-    (FIRST, Stage("part", Grouping.GROUP_NODE_LABEL), Stage("last", Grouping.GROUP_LABEL)),
-    (Stage("all", Grouping.GROUP_ALL), Stage("parts", Grouping.SPLIT)),
-    *((FIRST, Stage("along", grouping, concurrent=True)) for grouping in GATHERING),
+    (
+        FIRST,
+        StageSpec("along", Grouping.SPLIT, concurrent=True),
+        StageSpec("too", Grouping.SPLIT, concurrent=True),
+        StageSpec("last", Grouping.GROUP_ALL),
+    ),
+    (FIRST, StageSpec("node", Grouping.GROUP_NODE), StageSpec("last", Grouping.GROUP_ALL)),
+    (FIRST, StageSpec("part", Grouping.GROUP_NODE_LABEL), StageSpec("last", Grouping.GROUP_LABEL)),
+    (StageSpec("all", Grouping.GROUP_ALL), StageSpec("parts", Grouping.SPLIT)),
+    *((FIRST, StageSpec("along", grouping, concurrent=True)) for grouping in GATHERING),
     *(
         (
             FIRST,
-            Stage("along", grouping, concurrent=True),
-            Stage("too", other, concurrent=True),
-            Stage("last", Grouping.GROUP_LABEL),
+            StageSpec("along", grouping, concurrent=True),
+            StageSpec("too", other, concurrent=True),
+            StageSpec("last", Grouping.GROUP_LABEL),
         )
         for grouping in Grouping
         for other in GATHERING
@@ -216,7 +220,7 @@ def test_a_concurrent_stage_has_tasks_while_the_one_before_runs():
     assert not play.state.stages[1].complete
 
 
-ALONG = (FIRST, Stage("along", Grouping.GROUP_LABEL, concurrent=True))
+ALONG = (FIRST, StageSpec("along", Grouping.GROUP_LABEL, concurrent=True))
 
 
 def overlapping():
@@ -479,9 +483,9 @@ def test_lost_outputs_that_nobody_needs_any_more_are_not_made_again():
 
 def test_a_lost_node_reopens_producers_as_far_back_as_needed():
     stages = [
-        Stage("one", Grouping.SPLIT),
-        Stage("two", Grouping.SPLIT),
-        Stage("three", Grouping.GROUP_ALL),
+        StageSpec("one", Grouping.SPLIT),
+        StageSpec("two", Grouping.SPLIT),
+        StageSpec("three", Grouping.GROUP_ALL),
     ]
     play = Play(spec_of(stages, inputs=["a a", "a"]))
     for key in [(0, 0), (0, 1), (1, 0), (1, 1)]:
@@ -510,7 +514,9 @@ def test_what_a_map_writes_under_another_label_when_it_runs_again_is_read(
     grouping,
 ):
     """Only what the first run had written was: records of random partitions were missing."""
-    play = Play(spec_of([Stage("map", Grouping.SPLIT), Stage("reduce", grouping)], ["a", "b"]))
+    play = Play(
+        spec_of([StageSpec("map", Grouping.SPLIT), StageSpec("reduce", grouping)], ["a", "b"])
+    )
 
     def finish_map(task, node, label):
         url = f"segment://{node}/{task}/{label}"
@@ -616,7 +622,7 @@ def test_a_job_without_inputs_is_complete_without_results():
 
 
 def test_a_first_stage_of_group_all_runs_once_even_without_inputs():
-    play = Play(spec_of([Stage("all", Grouping.GROUP_ALL)], inputs=[]))
+    play = Play(spec_of([StageSpec("all", Grouping.GROUP_ALL)], inputs=[]))
     assert play.ready() == [(0, 0)]
     assert play.state.inputs_of((0, 0)) == ()
 

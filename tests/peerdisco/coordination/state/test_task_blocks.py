@@ -16,10 +16,10 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.transitions import apply
-from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, Stage
+from peerdisco.messages import Finished, Grouping, Input, JobSpec, Output, StageSpec
 from peerdisco_common.codec import encode
 
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_LABEL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
 def begun(counts=()):

@@ -21,11 +21,11 @@ from peerdisco.messages import (
     Input,
     JobSpec,
     Output,
-    Stage,
+    StageSpec,
     TaskError,
 )
 
-STAGES = (Stage("map", Grouping.SPLIT), Stage("reduce", Grouping.GROUP_ALL))
+STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_ALL))
 
 
 def view(state):
