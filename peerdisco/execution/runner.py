@@ -46,7 +46,7 @@ from peerdisco.execution.restore_or_run import AddEntries, Reuser, RunnableAttem
 from peerdisco.execution.restoring import OutputRestorer
 from peerdisco.execution.shuffle.server import FindBundle
 from peerdisco.execution.spool import Spool, SpoolFull
-from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable
+from peerdisco.execution.staging import GONE, Stager, Staging, Unreadable, why_unreadable
 from peerdisco.execution.stamps import SIDE_RESULTS_MAX, Notes, hash_of
 from peerdisco.execution.totals import ByteTotals
 from peerdisco.machine import Machine, OnProgress, Prepared
@@ -501,7 +501,7 @@ class Runner:
             pack = await self._pack(assignment)
         except Exception as error:  # any error of the storage
             kind = ErrorKind.INPUT if isinstance(error, GONE) else ErrorKind.NODE
-            return self._failed(kind, f"cannot read the job pack: {error}")
+            return self._failed(kind, f"cannot read the job pack: {why_unreadable(error)}")
         try:
             if assignment.ranges:
                 running.ranges = await self._stager.blob(

@@ -47,7 +47,7 @@ from peerdisco.worker.messages import InputKind, LocalInput, Stream
 from peerdisco_common.background import each
 from peerdisco_common.codec import decode
 from peerdisco_common.urls import BLOB, FILE, RAW, SEGMENT, WEB, blob_id, raw_text
-from peerdisco_dht import Blobs
+from peerdisco_dht import Blobs, NoSuchBlob
 
 STAGED = (BLOB, SEGMENT, *WEB, RAW)
 """Prefixes of URLs that this node reads itself."""
@@ -277,7 +277,8 @@ class Stager:
             except SpoolFull:
                 raise
             except Exception as error:  # any error of a source; the next replica may work
-                reasons.append(f"{_scheme(url)}: {error}" if str(error) else type(error).__name__)
+                why = why_unreadable(error)
+                reasons.append(f"{_scheme(url)}: {why}" if why else type(error).__name__)
                 is_gone = is_gone and isinstance(error, GONE)
             else:
                 if url.startswith(FIXED) and can_change(one):  # by its mirrors
@@ -319,6 +320,11 @@ class Stager:
             async for _ in pieces:
                 pass
         return path
+
+
+def why_unreadable(error: Exception) -> str:
+    """The reason for a message. The error of a missing blob has only the blob's id."""
+    return f"no node has {error}" if isinstance(error, NoSuchBlob) else str(error)
 
 
 def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
