@@ -337,7 +337,7 @@ async def _shielded(node, work):
 class Node:
     """One incarnation of a node."""
 
-    def __init__(self, cluster, name):
+    def __init__(self, cluster, name, disk=None):
         self.cluster = cluster
         self.name = name
         self.id = node_id(name)
@@ -345,7 +345,7 @@ class Node:
         durable = cluster.durable.setdefault(self.id, ({}, {}, {}))
         self.log = MemoryStore(durable[0], cluster.rng)
         self.index = MemoryStore(durable[1], cluster.rng)
-        self.disk = MemoryDisk(durable[2])
+        self.disk = disk or MemoryDisk(durable[2])
         self.handling: deque[asyncio.Task[Any]] = deque(maxlen=200)
         self.known_dead: list[str] | None = None
         site = Site(
@@ -408,9 +408,9 @@ class Cluster:
     def by_id(self, node):
         return next(each for each in self.nodes.values() if each.id == node)
 
-    def start(self, name):
+    def start(self, name, disk=None):
         """Start a node, or start it again with what survived its crash."""
-        node = Node(self, name)
+        node = Node(self, name, disk)
         self.nodes[name] = node
         self.network.up[node.id] = node
         node.task = asyncio.get_running_loop().create_task(node.storage.run())

@@ -1,15 +1,12 @@
-"""Nodes without a network: a real disk each, workers in this process, blobs in memory."""
+"""Nodes without a network: a real disk each, workers in this process, and the real storage."""
 
 from __future__ import annotations
 
 import asyncio
-import errno
-import hashlib
 import io
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stdout, suppress
-from dataclasses import dataclass
 
 import pytest
 
@@ -22,74 +19,55 @@ from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, StageSpe
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import waits_for_node
 from peerdisco.worker.service import Service
+from peerdisco_common.urls import blob_id
+from tests.dht_storage.conftest import CONFIG, Cluster
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 
 
-@dataclass(frozen=True)
-class StoredBlob:
-    id: str
+class Ddfs:
+    """The real storage. A node that runs no tasks has all replicas; the others have caches."""
 
-
-class MemoryBlobs:
-    """Blobs that all nodes see; none has a local copy unless a test says so."""
-
-    def __init__(self, root):
-        self._root = root
-        self.contents: dict[str, bytes] = {}
-        self.paths: dict[str, str] = {}
-        self.owners: dict[str, str] = {}
-        self.gets = 0
-        self.away = False
-
-    def add(self, data):
-        self.contents[_id_of(data)] = data
-        return _id_of(data)
-
-    async def admit(self, data, /):
-        return _id_of(data)
-
-    async def adopt(self, path, size, /, *, owner):
-        [file] = self._root.glob(f"**/{path}")
-        data = file.read_bytes()
-        assert len(data) == size
-        blob_id = self.add(data)
-        self.owners[blob_id] = owner
-        return StoredBlob(blob_id)
-
-    async def put(self, pieces, /, *, owner):
-        if self.away:
-            raise OSError(errno.ENOSPC, "No space left on device")
-        return StoredBlob(self.add(b"".join([piece async for piece in pieces])))
-
-    async def pin(self, blob_ids, /, *, owner):
-        for blob_id in blob_ids:
-            if blob_id not in self.contents:
-                raise LookupError(f"no node has {blob_id}")
-            self.owners[blob_id] = owner
+    def __init__(self):
+        self._cluster = Cluster(1, CONFIG)
 
     @asynccontextmanager
-    async def get(self, blob_id, /):
-        self.gets += 1
-        if self.away:
-            raise RuntimeError(f"no copy of {blob_id} can be read now")
-        if blob_id not in self.contents:
-            raise LookupError(f"no node has {blob_id}")
-        yield _pieces(self.contents[blob_id], 100)
+    async def running(self):
+        self._cluster.start("n0")
+        self._cluster.add(0)
+        await self._cluster[0].storage.wait_started()
+        self.blobs = self._cluster[0].storage.blobs
+        try:
+            yield self
+        finally:
+            for node in list(self._cluster.network.up.values()):
+                await self._cluster.crash(node.name)
 
-    async def local_path(self, blob_id, /):
-        return self.paths.get(blob_id)
+    async def join(self, name, disk):
+        """Start the storage of a node on its disk; returns its `Blobs`."""
+        storage = self._cluster.start(name, disk).storage
+        storage.adopt(self._cluster.layout)
+        await storage.wait_started()
+        return storage.blobs
 
-    unverified_path = local_path
+    async def add(self, data):
+        """Store a blob on the node with the replicas; returns its id."""
+        return (await self.blobs.put_bytes(data)).id
 
+    async def read(self, url):
+        return await self.blobs.read(blob_id(url), limit_bytes=1 << 30)
 
-def _id_of(data):
-    return f"b3-{hashlib.sha256(data).hexdigest()}"
+    async def disown(self, *owners):
+        await self.blobs.disown(owners)
 
+    async def go_down(self):
+        """Crash the node with the replicas."""
+        await self._cluster.crash("n0")
 
-async def _pieces(data, size):
-    for start in range(0, len(data), size):
-        yield data[start : start + size]
+    @property
+    def fetches(self):
+        """How often a node has fetched a blob from another one."""
+        return self._cluster.network.calls.get("dht/blob/get", 0)
 
 
 class Network:
@@ -246,15 +224,13 @@ class Node:
     environments, installation, installer, build = NoEnvironments(), SameInstallation(), "", ""
     wall_time = float
 
-    def __init__(self, name, root, world, config):
+    def __init__(self, name, root, world):
         root.mkdir()
         self.root = root
         self.id = name
         self.disk = HostDisk(root)
         self.processes = LocalProcesses(root)
         self.rpc = world.network.of(name)
-        self._blobs = world.blobs
-        self.runner = self.new_runner(config)
 
     def new_runner(self, config):
         services = JobServices(
@@ -264,7 +240,7 @@ class Node:
             find_bundle=lambda *args: self.find_bundle(*args),
             add_entries=lambda *args: self.add_entries(*args),
         )
-        return Runner(self.id, f"host-{self.id}", self, self._blobs, self.rpc, services, config)
+        return Runner(self.id, f"host-{self.id}", self, self.blobs, self.rpc, services, config)
 
     async def nothing(self, *_):
         return None
@@ -272,34 +248,44 @@ class Node:
     side_result = find_bundle = nothing
 
     def files(self):
-        """All files below its data directory, which may be changing."""
-        return sorted(
+        """The files below its data directory, which may be changing, but those of the storage."""
+        paths = sorted(
             os.path.relpath(os.path.join(folder, name), self.root)
             for folder, _, names in os.walk(self.root)
             for name in names
         )
+        return [path for path in paths if not path.startswith("dht/")]
 
 
 class World:
     """Nodes, blobs, and a job to run on them."""
 
-    def __init__(self, root, stack):
+    def __init__(self, root, stack, ddfs):
         self._root = root
         self._stack = stack
         self._attempts = 0
-        self.blobs = MemoryBlobs(root)
+        self._disks = []
+        self.ddfs = ddfs
         self.network = Network()
 
     async def start(self, name, **settings):
         settings = {"fetch_pause_s": 0.001, "fetch_timeout_s": 5.0} | settings
-        node = Node(name, self._root / name, self, ExecutionConfig(**settings))
-        self._stack.callback(node.disk.close)
+        node = Node(name, self._root / name, self)
+        self._disks.append(node.disk)
+        node.blobs = await self.ddfs.join(name, node.disk)
+        node.runner = node.new_runner(ExecutionConfig(**settings))
         await self._stack.enter_async_context(serving(node.runner.serve()))
         return node
 
-    def pack(self, functions):
-        spec = JobSpec("job@1", "ada@home", STAGES, (), 1, jobpack.PYTHON)
-        return self.blobs.add(jobpack.build(spec, functions))
+    def close(self):
+        for disk in self._disks:
+            disk.close()
+
+    def pack_bytes(self, functions):
+        return jobpack.build(JobSpec("job@1", "ada@home", STAGES, (), 1, jobpack.PYTHON), functions)
+
+    async def pack(self, functions):
+        return await self.ddfs.add(self.pack_bytes(functions))
 
     def assignment(
         self,
@@ -325,12 +311,10 @@ class World:
             final,
         )
 
-    def results(self, outcome):
+    async def results(self, outcome):
         """The records in the final blobs of an outcome."""
         assert isinstance(outcome, Finished), outcome
-        blobs = [
-            self.blobs.contents[output.url.removeprefix("blob:")] for output in outcome.outputs
-        ]
+        blobs = [await self.ddfs.read(output.url) for output in outcome.outputs]
         return [record for blob in blobs for record in read_records(io.BytesIO(blob))]
 
 
@@ -349,7 +333,10 @@ async def serving(service):
 @pytest.fixture
 async def world(tmp_path):
     async with AsyncExitStack() as stack:
-        yield World(tmp_path, stack)
+        world = World(tmp_path, stack, Ddfs())
+        stack.callback(world.close)
+        await stack.enter_async_context(world.ddfs.running())
+        yield world
 
 
 @pytest.fixture

@@ -10,17 +10,22 @@ from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.job_blobs import JobBlobs
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco_common.urls import blob_id, blob_url
-from tests.peerdisco.execution.conftest import MemoryBlobs
+from peerdisco_dht.blobs.identity import chunk_list_of
+from tests.peerdisco.execution.conftest import Ddfs
 
 A, B, C, D = (letter * 1000 for letter in (b"a", b"b", b"c", b"d"))
+
+
+def url_of(data):
+    return blob_url(chunk_list_of(data).id)
 
 
 class Node:
     """A node with room for two of these blobs, whose fetches can stall or break after a piece."""
 
-    def __init__(self, root):
-        self.root, self.disk, self.blobs = root, HostDisk(root), MemoryBlobs(root)
-        self.copies = JobBlobs(self.disk, self, ExecutionConfig(shared_bytes_max=2500))
+    def __init__(self, root, disk, ddfs, blobs):
+        self.root, self.ddfs, self.blobs = root, ddfs, blobs
+        self.copies = JobBlobs(disk, self, ExecutionConfig(shared_bytes_max=2500))
         self.local_path = self.blobs.local_path
         self.stalled = asyncio.Event()
         self.stalls = self.breaks = False
@@ -41,35 +46,37 @@ class Node:
             yield faulty(pieces)
 
     def held(self, *contents, job="job"):
-        return self.copies.held(job, [blob_url(self.blobs.add(data)) for data in contents])
+        return self.copies.held(job, [*map(url_of, contents)])
 
     async def read(self, *contents, job="job"):
         async with self.held(*contents, job=job) as paths:
             found = {url: (self.root / path).read_bytes() for url, path in paths.items()}
-        assert {blob_url(self.blobs.add(data)): data for data in contents} == found
+        assert {url_of(data): data for data in contents} == found
 
     def files(self):
-        return sorted(path.read_bytes() for path in self.root.rglob("*") if path.is_file())
+        return sorted(path.read_bytes() for path in self.root.glob("spool/**/*") if path.is_file())
 
 
 @pytest.fixture
 async def node(tmp_path):
-    node = Node(tmp_path)
-    yield node
-    node.disk.close()
+    disk = HostDisk(tmp_path)
+    async with Ddfs().running() as ddfs:
+        for data in (A, B, C, D):
+            await ddfs.add(data)
+        yield Node(tmp_path, disk, ddfs, await ddfs.join("one", disk))
+    disk.close()
 
 
 async def test_concurrent_and_later_attempts_share_one_fetch(node):
     await asyncio.gather(*(node.read(A, B) for _ in range(5)))
     await node.read(B, A)
-    assert (2, [A, B]) == (node.blobs.gets, node.files())
+    assert (2, [A, B]) == (node.ddfs.fetches, node.files())
 
 
 async def test_a_replica_is_read_where_it_is(node):
-    (node.root / "replica").write_bytes(A)
-    node.blobs.paths[node.blobs.add(A)] = "replica"
+    await node.blobs.put_bytes(A)
     await node.read(A)
-    assert (0, [A]) == (node.blobs.gets, node.files())
+    assert (0, []) == (node.ddfs.fetches, node.files())
 
 
 async def test_the_least_recently_used_copy_makes_room(node):
@@ -77,7 +84,7 @@ async def test_the_least_recently_used_copy_makes_room(node):
         await node.read(data)
     assert [A, C] == node.files()
     await node.read(B)
-    assert (4, [B, C]) == (node.blobs.gets, node.files())
+    assert (4, [B, C]) == (node.ddfs.fetches, node.files())
 
 
 async def test_copies_in_use_stay_beyond_the_limit(node):
@@ -98,12 +105,12 @@ async def test_a_failed_fetch_leaves_nothing_and_is_repeated(node):
 
 
 async def test_a_missing_blob_is_an_error_until_the_node_has_a_replica(node):
-    url = blob_url("b3-" + "0" * 64)
+    url = url_of(b"late")
     with pytest.raises(LookupError):
         await node.copies.held("job", [url]).__aenter__()
-    node.blobs.paths[blob_id(url)] = "replica"
+    await node.blobs.put_bytes(b"late")
     async with node.copies.held("job", [url]) as paths:
-        assert {url: "replica"} == paths
+        assert {url: await node.blobs.local_path(blob_id(url))} == paths
 
 
 async def test_another_attempt_fetches_what_a_cancelled_one_had_begun(node):

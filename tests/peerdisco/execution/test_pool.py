@@ -1,6 +1,7 @@
 """Task processes: shared by short tasks of one job, started ahead, replaced, and ended."""
 
 import asyncio
+import hashlib
 import io
 
 import pytest
@@ -23,8 +24,9 @@ from peerdisco.worker.messages import (
 def request_of(node, world, name="one", **functions):
     """A task of the job of that name, whose pack lies on the node."""
     functions = {"map": lambda line, params: [(line, 1)], "name": name} | functions
-    pack = world.pack(functions)
-    (node.root / pack).write_bytes(world.blobs.contents[pack])
+    data = world.pack_bytes(functions)
+    pack = hashlib.sha256(data).hexdigest()
+    (node.root / pack).write_bytes(data)
     assignment = Assignment("job", pack, 0, "map", 0, 0, 0, (), 0, False)
     text = LocalInput("raw://x", InputKind.TEXT, text="x")
     return RunTask(assignment, pack, (text,), "out", 1 << 20)

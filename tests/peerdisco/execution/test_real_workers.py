@@ -64,14 +64,14 @@ async def runner(world):
 
 
 async def test_tasks_run_outside_the_node(world, runner):
-    pack = world.pack({"map": process_id})
+    pack = await world.pack({"map": process_id})
     outcome = await runner.run(world.assignment(pack, "map", [Input(("raw://x",))], final=True))
-    [(process, _)] = world.results(outcome)
+    [(process, _)] = await world.results(outcome)
     assert process != os.getpid()
 
 
 async def test_lines_are_there_while_the_task_runs_and_told_once(world, runner, until):
-    pack = world.pack({"map": talking})
+    pack = await world.pack({"map": talking})
     attempt = asyncio.ensure_future(
         runner.run(world.assignment(pack, "map", [Input(("raw://x",))]))
     )
@@ -86,19 +86,19 @@ async def test_lines_are_there_while_the_task_runs_and_told_once(world, runner, 
 
 async def test_a_killed_worker_leaves_its_last_words_and_a_successor(world, runner):
     lost = await runner.run(
-        world.assignment(world.pack({"map": suicidal}), "map", [Input(("raw://x",))])
+        world.assignment(await world.pack({"map": suicidal}), "map", [Input(("raw://x",))])
     )
     assert isinstance(lost, Failed)
     assert lost.error.kind is ErrorKind.WORKER_LOST
     assert "SIGKILL" in lost.error.message
     assert "my last line" in lost.error.traceback
-    pack = world.pack({"map": process_id})
+    pack = await world.pack({"map": process_id})
     again = await runner.run(world.assignment(pack, "map", [Input(("raw://x",))]))
     assert isinstance(again, Finished)
 
 
 async def test_a_worker_is_missed_although_a_child_that_it_forked_lives(world, runner):
-    pack = world.pack({"map": killed_beside_a_child})
+    pack = await world.pack({"map": killed_beside_a_child})
     async with asyncio.timeout(20):
         lost = await runner.run(world.assignment(pack, "map", [Input(("raw://x",))]))
     assert isinstance(lost, Failed)
@@ -106,7 +106,7 @@ async def test_a_worker_is_missed_although_a_child_that_it_forked_lives(world, r
 
 
 async def test_cancelling_an_attempt_ends_its_process(world, runner, until):
-    pack = world.pack({"map": endless})
+    pack = await world.pack({"map": endless})
     attempt = asyncio.ensure_future(
         runner.run(world.assignment(pack, "map", [Input(("raw://x",))]))
     )

@@ -41,11 +41,10 @@ def unchanged(records, params):
 class Jobs:
     """Runs each task as one of a new job, with the entries that the nodes have added."""
 
-    def __init__(self, world):
-        self.world = world
+    def __init__(self, world, pack):
+        self.world, self.pack = world, pack
         self.entries: list[StoredTask] = []
         self.libraries = {"python": "3.11.9"}
-        self.pack = world.pack({"map": words, "reduce": unchanged})
         self._count = 0
 
     async def find(self, libraries):
@@ -84,13 +83,13 @@ class Jobs:
 
     async def check(self, node, outcome):
         """A reader gets the words of TEXT."""
-        records = self.world.results(await self.reduce(node, outcome))
+        records = await self.world.results(await self.reduce(node, outcome))
         assert sorted((f"w{number % 70}", 1) for number in range(200)) == sorted(records)
 
 
 @pytest.fixture
-def jobs(world):
-    return Jobs(world)
+async def jobs(world):
+    return Jobs(world, await world.pack({"map": words, "reduce": unchanged}))
 
 
 @pytest.fixture
@@ -196,8 +195,8 @@ async def test_a_silent_node_is_waited_for_once(jobs, one, world):
 
 @pytest.mark.parametrize("final", [False, True])
 async def test_a_collected_blob_is_a_miss_and_its_entry_is_replaced(jobs, one, world, final):
-    first = await jobs.run(one, final=final)
-    del world.blobs.contents[(jobs.entries[0].blob or first.outputs[0].url).removeprefix("blob:")]
+    await jobs.run(one, final=final)
+    await world.ddfs.disown("job@1", "tag")
     assert "lost" in why(await jobs.run(one, final=final))
     again = await jobs.run(one, final=final)
     assert ("job@2", ()) == (again.made_by, again.warnings)
@@ -208,11 +207,12 @@ async def test_results_and_side_results_belong_to_the_new_job(jobs, one, world):
         functions.put("seen", b"yes")
         yield line, 1
 
-    jobs.pack = world.pack({"map": putting})
+    jobs.pack = await world.pack({"map": putting})
     await jobs.run(one, final=True)
     again = await jobs.run(one, final=True)
-    urls = [again.side_results.url, *(output.url for output in again.outputs)]
-    assert {"job@2"} == {world.blobs.owners[url.removeprefix("blob:")] for url in urls}
+    await world.ddfs.disown("job@1", "tag")
+    for url in (again.side_results.url, *(output.url for output in again.outputs)):
+        assert await world.ddfs.read(url)
     assert again.made_by
 
 
@@ -230,9 +230,9 @@ async def test_a_task_without_outputs_is_restored(jobs, one):
 
 async def test_a_failure_to_store_is_a_warning(jobs, one, world):
     await jobs.run(one, cached=False, job="same@1")  # which fetches the pack
-    world.blobs.away = True
+    await world.ddfs.go_down()
     outcome = await jobs.run(one, job="same@1")
-    assert "No space left" in why(outcome, NOT_CACHED)
+    assert "too few nodes could store them" in why(outcome, NOT_CACHED)
     assert [] == jobs.entries
 
 
@@ -260,7 +260,7 @@ async def test_a_node_takes_nothing_from_the_cache_that_another_build_has_made(j
 
 @pytest.mark.parametrize("name", ["jobname", "attempt", "taskid", "host"])
 async def test_what_functions_ask_about_their_task_must_be_the_same(jobs, one, world, name):
-    jobs.pack = world.pack({"map": lambda line, params: [(getattr(functions.Task, name), 1)]})
+    jobs.pack = await world.pack({"map": lambda line, params: [(getattr(functions.Task, name), 1)]})
     stored = left_by(await jobs.run(one, cached=False, task=1))
     other = await jobs.run(await jobs.start("two"), cached=False, stored=stored, task=2)
     assert f"Task.{name}" in why(other)
@@ -300,7 +300,7 @@ async def test_the_name_of_another_jobs_output_counts_if_it_is_used(jobs, one, w
         (lambda record, params: [record], True),
         (lambda record, params: [(functions.this_inputs()[0], 1)], False),
     ):
-        jobs.pack = world.pack({"map": function})
+        jobs.pack = await world.pack({"map": function})
         await jobs.run(one, [kept], stored=None)
         assert (await jobs.run(one, [kept])).made_by
         assert is_same == bool((await jobs.run(one, [replace(kept, origin="job://b")])).made_by)
@@ -321,7 +321,7 @@ async def test_a_file_is_restored_until_it_is_rewritten(jobs, one, world, tmp_pa
         os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
     again = await jobs.run(one, inputs, final=True)
     assert "an input has changed" in why(again)
-    assert [("new", 1)] == world.results(again)
+    assert [("new", 1)] == await world.results(again)
 
 
 async def test_files_whose_version_is_in_doubt_are_not_cached(jobs, one, world, tmp_path):
@@ -338,7 +338,7 @@ async def test_files_whose_version_is_in_doubt_are_not_cached(jobs, one, world, 
         ({"map": words, "schemes": {"own": lambda url: path.open("rb")}}, "own://text"),
         ({"map": words}, "file:///dev/null"),
     ):
-        jobs.pack = world.pack(options)
+        jobs.pack = await world.pack(options)
         assert "no validator" in why(await jobs.run(one, [Input((url,))]), NOT_CACHED)
     one.wall_time = lambda: path.stat().st_ctime
     assert "just now" in why(await jobs.run(one, [Input((path.as_uri(),))]), NOT_CACHED)
@@ -398,7 +398,7 @@ async def test_a_document_is_restored_until_its_validator_changes(
     await jobs.run(one, inputs, final=True)
     assert (await jobs.run(one, inputs, final=True)).made_by
     site.headers, site.text = old | new, f"{text}\n"
-    assert [(text, 1)] == world.results(await jobs.run(one, inputs, final=True))
+    assert [(text, 1)] == await world.results(await jobs.run(one, inputs, final=True))
 
 
 async def test_a_document_that_is_read_in_ranges_is_restored_too(jobs, one, site, tmp_path):

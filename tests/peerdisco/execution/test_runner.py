@@ -23,6 +23,7 @@ from peerdisco.messages import (
 from peerdisco.util import kvgroup
 
 TEXT = "".join(f"the quick {number % 7} fox\n" for number in range(500))
+ABSENT = "b3-" + "0" * 64
 
 
 def words(line, params):
@@ -54,13 +55,13 @@ def segments(outcome, producer=0):
 @pytest.mark.parametrize(("room", "is_logged"), [(0, False), (10, False), (10_000, True)])
 async def test_a_result_that_fits_into_the_log_is_left_to_the_coordinator(world, room, is_logged):
     node = await world.start("one")
-    task = world.assignment(world.pack(SEED), "map", [Input(("raw://a b",))], final=True)
+    task = world.assignment(await world.pack(SEED), "map", [Input(("raw://a b",))], final=True)
     outcome = await node.runner.run(msgspec.structs.replace(task, logged_bytes_max=room))
-    assert (outcome.outputs[0].url.removeprefix("blob:") in world.blobs.contents) != is_logged
+    assert await world.ddfs.blobs.exists(outcome.outputs[0].url.removeprefix("blob:")) != is_logged
     assert len(outcome.logged_results) == is_logged
     for data in outcome.logged_results:
-        world.blobs.add(data)
-    assert sorted(world.results(outcome)) == [("a", 1), ("b", 1)]
+        await world.ddfs.add(data)
+    assert sorted(await world.results(outcome)) == [("a", 1), ("b", 1)]
 
 
 @pytest.mark.parametrize("streams", [(), (plain_output_stream,)])
@@ -72,7 +73,7 @@ async def test_outputs_without_checksums_survive_a_power_cut(world, monkeypatch,
         synced.append(f"segment://one/{path}")
 
     monkeypatch.setattr(node.disk, "sync", sync)
-    pack = world.pack({**SEED, "map_output_stream": streams})
+    pack = await world.pack({**SEED, "map_output_stream": streams})
     text = Input(("raw://the quick brown fox",))
     outcome = await node.runner.run(world.assignment(pack, "map", [text], partitions=2))
     urls = [output.url for output in outcome.outputs]
@@ -82,8 +83,8 @@ async def test_outputs_without_checksums_survive_a_power_cut(world, monkeypatch,
 
 async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until):
     one, two = await world.start("one"), await world.start("two")
-    pack = world.pack(SEED)
-    blob = Input((f"blob:{world.blobs.add(TEXT.encode())}",))
+    pack = await world.pack(SEED)
+    blob = Input((f"blob:{await world.ddfs.add(TEXT.encode())}",))
     mapped = [
         await node.runner.run(world.assignment(pack, "map", [blob], partitions=2))
         for node in (one, two)
@@ -97,7 +98,7 @@ async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until
         chosen = [segment for segment in inputs if segment.label == label]
         reduce = world.assignment(pack, "reduce", chosen, label=label, final=True)
         outcome = await one.runner.run(reduce)
-        counts.update(dict(world.results(outcome)))
+        counts.update(dict(await world.results(outcome)))
         assert [label] == [output.label for output in outcome.outputs]
     assert counts == {word: 2 * count for word, count in Counter(TEXT.split()).items()}
     assert await one.runner.jobs() == ["job@1"]
@@ -108,7 +109,7 @@ async def test_a_job_on_two_nodes_counts_exactly_and_leaves_nothing(world, until
 
 async def reduced(world, node, more_inputs, **options):
     """The outcome of a reduce that begins with one of the outputs of tasks 0, 1 and 2."""
-    pack, asked = world.pack(SEED), []
+    pack, asked = await world.pack(SEED), []
     mapped = [
         segments(await node.runner.run(world.assignment(pack, "map", [Input((url,))])), number)
         for number, url in enumerate(("raw://a%20b", "raw://b%20c", "raw://c%20d"))
@@ -130,7 +131,7 @@ async def test_inputs_that_are_made_later_are_brought_until_none_is_missing(worl
 
     outcome, asked = await reduced(world, await world.start("one"), one_by_one)
     assert [(1, 2), (2,)] == asked
-    assert {"a": 1, "b": 2, "c": 2, "d": 1} == dict(world.results(outcome))
+    assert {"a": 1, "b": 2, "c": 2, "d": 1} == dict(await world.results(outcome))
 
 
 async def test_waiting_for_inputs_takes_nothing_of_a_tasks_time(world):
@@ -162,12 +163,12 @@ async def test_a_later_input_that_is_lost_names_its_producer(world):
 
 async def test_a_pack_is_fetched_once_for_all_attempts_of_a_job(world):
     node = await world.start("one", slots=2)
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     raw = Input(("raw://a%20b",))
     async with asyncio.TaskGroup() as group:
         for _ in range(4):
             group.create_task(node.runner.run(world.assignment(pack, "map", [raw])))
-    assert world.blobs.gets == 1
+    assert world.ddfs.fetches == 1
 
 
 async def test_lost_segments_name_all_their_producers(world):
@@ -176,13 +177,13 @@ async def test_lost_segments_name_all_their_producers(world):
         Input((f"segment://{where}/segments/job@1/{number}.0/0",), producer=number)
         for number, where in [(5, "gone"), (3, "one"), (4, "gone")]
     ]
-    outcome = await node.runner.run(world.assignment(world.pack(SEED), "reduce", inputs))
+    outcome = await node.runner.run(world.assignment(await world.pack(SEED), "reduce", inputs))
     assert InputsLost((3, 4, 5), unreached=(4, 5)) == outcome
 
 
 async def test_a_damaged_segment_is_lost_like_a_missing_one(world):
     node = await world.start("one")
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     mapped = await node.runner.run(world.assignment(pack, "map", [Input(("raw://a b",))]))
     [segment] = segments(mapped, producer=8)
     path = node.root / segment.urls[0].removeprefix("segment://one/")
@@ -193,13 +194,13 @@ async def test_a_damaged_segment_is_lost_like_a_missing_one(world):
 
 async def test_an_input_nobody_can_read_is_named_with_every_reason(world):
     node = await world.start("one")
-    bad = Input(("blob:b3-absent", "ftp:x/y", "file://elsewhere/x", "file:relative"))
-    outcome = await node.runner.run(world.assignment(world.pack(SEED), "map", [bad]))
+    bad = Input((f"blob:{ABSENT}", "ftp:x/y", "file://elsewhere/x", "file:relative"))
+    outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", [bad]))
     assert isinstance(outcome, Failed)
     error = outcome.error
-    assert (ErrorKind.INPUT, "blob:b3-absent", "host-one") == (error.kind, error.input, error.node)
+    assert (ErrorKind.INPUT, f"blob:{ABSENT}", "host-one") == (error.kind, error.input, error.node)
     for reason in (
-        "no node has b3-absent",
+        f"no node has {ABSENT}",
         "ftp: unsupported URL scheme for an input",
         "got elsewhere",
         "must have an absolute path",
@@ -210,24 +211,24 @@ async def test_an_input_nobody_can_read_is_named_with_every_reason(world):
 async def test_inputs_that_are_out_of_reach_now_are_not_the_users_fault(world):
     """Four tries are all that such a fault gets: jobs died when a server was away for a second."""
     node = await world.start("one")
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     away = Input(("http://127.0.0.1:1/refused",))
     outcome = await node.runner.run(world.assignment(pack, "map", [away]))
     assert isinstance(outcome, Failed)
     assert (ErrorKind.NODE, away.urls[0]) == (outcome.error.kind, outcome.error.input)
-    blob = Input((f"blob:{world.blobs.add(b'text')}",))
-    world.blobs.away = True
+    blob = Input((f"blob:{await world.ddfs.add(b'text')}",))
+    await world.ddfs.go_down()
     outcome = await node.runner.run(world.assignment(pack, "map", [blob]))
     assert isinstance(outcome, Failed)
     assert (ErrorKind.NODE, blob.urls[0]) == (outcome.error.kind, outcome.error.input)
-    outcome = await node.runner.run(world.assignment("b3-unread", "map", [blob]))
+    outcome = await node.runner.run(world.assignment(ABSENT, "map", [blob]))
     assert isinstance(outcome, Failed)
     assert outcome.error.kind is ErrorKind.NODE
 
 
 async def test_an_input_without_any_replica_is_the_inputs_fault(world):
     node = await world.start("one")
-    outcome = await node.runner.run(world.assignment(world.pack(SEED), "map", [Input(())]))
+    outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", [Input(())]))
     assert isinstance(outcome, Failed)
     assert (ErrorKind.INPUT, "") == (outcome.error.kind, outcome.error.input)
     assert "it has no replica" in outcome.error.message
@@ -237,23 +238,23 @@ async def test_a_file_url_is_a_file_of_the_nodes_own_disk(world):
     node = await world.start("one")
     (node.root.parent / "own file.txt").write_text("a a\n")
     urls = [f"file://{node.root.parent}/own%20file.txt", f"file://{node.root.parent}/none.txt"]
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     good, bad = [
         await node.runner.run(world.assignment(pack, "map", [Input((url,))], final=True))
         for url in urls
     ]
-    assert [("a", 1), ("a", 1)] == world.results(good)
+    assert [("a", 1), ("a", 1)] == await world.results(good)
     assert isinstance(bad, Failed)
     assert (ErrorKind.INPUT, urls[1]) == (bad.error.kind, bad.error.input)
 
 
 async def test_attempts_are_counted_by_how_they_end(world):
     node = await world.start("one")
-    good, bad = world.pack(SEED), world.pack({"map": failing})
+    good, bad = await world.pack(SEED), await world.pack({"map": failing})
     for pack, url in (
         (good, "raw://x"),
         (good, "raw://y"),
-        (good, "blob:b3-absent"),
+        (good, f"blob:{ABSENT}"),
         (bad, "raw://x"),
     ):
         await node.runner.run(world.assignment(pack, "map", [Input((url,))]))
@@ -262,7 +263,7 @@ async def test_attempts_are_counted_by_how_they_end(world):
 
 async def test_a_users_exception_comes_with_the_node_and_the_printed_lines(world, until):
     node = await world.start("one")
-    pack = world.pack({"map": failing})
+    pack = await world.pack({"map": failing})
     task = world.assignment(pack, "map", [Input(("raw://x",))])
     outcome = await node.runner.run(task)
     assert isinstance(outcome, Failed)
@@ -280,7 +281,7 @@ async def test_a_users_exception_comes_with_the_node_and_the_printed_lines(world
 
 async def test_a_worker_that_dies_loses_the_attempt_and_is_replaced(world, until):
     node = await world.start("one")
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     task = world.assignment(pack, "map", [Input(("raw://a",))])
     assert isinstance(await node.runner.run(task), Finished)
     node.processes.started[0].dies = True
@@ -296,7 +297,7 @@ async def test_a_worker_that_dies_loses_the_attempt_and_is_replaced(world, until
 
 async def test_cancelling_kills_the_worker_and_removes_what_was_written(world, until):
     node = await world.start("one")
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     await node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))], final=True))
     [worker] = node.processes.started
     worker.stalls, worker.busy = True, False
@@ -314,7 +315,7 @@ async def test_cancelling_kills_the_worker_and_removes_what_was_written(world, u
 async def test_a_job_forgotten_amid_an_attempt_leaves_nothing(world, until):
     node = await world.start("one")
     entered, leave = asyncio.Event(), asyncio.Event()
-    local_path = world.blobs.local_path
+    local_path = node.blobs.local_path
 
     async def slow_local_path(blob_id):
         if entered.is_set():
@@ -323,8 +324,8 @@ async def test_a_job_forgotten_amid_an_attempt_leaves_nothing(world, until):
         await leave.wait()
         return await local_path(blob_id)
 
-    world.blobs.local_path = slow_local_path
-    task = world.assignment(world.pack(SEED), "map", [Input(("raw://a",))])
+    node.blobs.local_path = slow_local_path
+    task = world.assignment(await world.pack(SEED), "map", [Input(("raw://a",))])
     attempt = asyncio.ensure_future(node.runner.run(task))
     await entered.wait()
     await node.runner.forget("job@1")
@@ -335,7 +336,7 @@ async def test_a_job_forgotten_amid_an_attempt_leaves_nothing(world, until):
 
 async def test_a_job_that_could_not_be_deleted_goes_on_being_named(world, monkeypatch):
     node = await world.start("one")
-    task = world.assignment(world.pack(SEED), "map", [Input(("raw://a",))])
+    task = world.assignment(await world.pack(SEED), "map", [Input(("raw://a",))])
     assert isinstance(await node.runner.run(task), Finished)
     remove_tree = node.disk.remove_tree
 
@@ -355,15 +356,15 @@ async def test_a_job_that_could_not_be_deleted_goes_on_being_named(world, monkey
 
 async def test_a_missing_pack_is_an_input_error(world):
     node = await world.start("one")
-    outcome = await node.runner.run(world.assignment("b3-absent", "map", []))
+    outcome = await node.runner.run(world.assignment(ABSENT, "map", []))
     assert isinstance(outcome, Failed)
-    assert outcome.error.message == "cannot read the job pack: no node has b3-absent"
+    assert outcome.error.message == f"cannot read the job pack: no node has {ABSENT}"
 
 
 async def test_a_node_that_cannot_start_workers_says_so(world):
     node = await world.start("one", workers_warm=0)
     node.processes.broken = True
-    outcome = await node.runner.run(world.assignment(world.pack(SEED), "map", []))
+    outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", []))
     assert isinstance(outcome, Failed)
     assert (ErrorKind.NODE, "the node could not run the task: no more processes") == (
         outcome.error.kind,
@@ -373,8 +374,8 @@ async def test_a_node_that_cannot_start_workers_says_so(world):
 
 async def test_inputs_beyond_the_spool_limit_are_the_nodes_failure(world):
     node = await world.start("one", spool_bytes_max=5000)
-    big = Input((f"blob:{world.blobs.add(bytes(6000))}",))
-    outcome = await node.runner.run(world.assignment(world.pack(SEED), "map", [big]))
+    big = Input((f"blob:{await world.ddfs.add(bytes(6000))}",))
+    outcome = await node.runner.run(world.assignment(await world.pack(SEED), "map", [big]))
     assert isinstance(outcome, Failed)
     assert outcome.error.kind is ErrorKind.NODE
     assert "exceed the spool limit of 5000 bytes" in outcome.error.message
@@ -393,8 +394,8 @@ async def test_leftovers_of_the_spool_are_removed_at_the_start(world, until):
 
 async def test_running_attempts_show_their_progress(world):
     node = await world.start("one")
-    blob = Input((f"blob:{world.blobs.add(bytes([10]) * 530_000)}",))
-    pack = world.pack({"map": lambda line, params: [(line, 1)]})
+    blob = Input((f"blob:{await world.ddfs.add(bytes([10]) * 530_000)}",))
+    pack = await world.pack({"map": lambda line, params: [(line, 1)]})
     seen = []
     attempt = asyncio.ensure_future(node.runner.run(world.assignment(pack, "map", [blob])))
     while not attempt.done():
@@ -408,7 +409,7 @@ async def test_running_attempts_show_their_progress(world):
 async def test_a_node_that_never_gets_ready_refuses_in_time(world):
     node = await world.start("one", workers_warm=0)
     idle = node.new_runner(ExecutionConfig(start_timeout_s=0.01))
-    outcome = await idle.run(world.assignment(world.pack(SEED), "map", []))
+    outcome = await idle.run(world.assignment(await world.pack(SEED), "map", []))
     assert isinstance(outcome, Failed)
     assert outcome.error.message == "the node is not ready to run tasks"
 
@@ -422,7 +423,7 @@ async def test_more_slots_share_the_memory_for_records(world, monkeypatch):
 
     monkeypatch.setattr(WorkerPool, "execute", watched)
     node = await world.start("one", memory_bytes_max=32 << 20, memory_bytes_shared=64 << 20)
-    pack = world.pack(SEED)
+    pack = await world.pack(SEED)
     for slots in (2, 8, 1):
         node.runner.resize(slots)
         await node.runner.run(world.assignment(pack, "map", [Input(("raw://a",))]))

@@ -43,14 +43,14 @@ class Shuffle:
 
     def __init__(self, world, nodes, size):
         self.world, self.nodes, self.size = world, nodes, size
-        functions = {"map": spread, "reduce": swallow, "partition": lambda key, *_: key}
-        self.pack = world.pack(functions | {"params": size})
         self.records = [record for number in range(MAPS) for record in spread(number, size)]
         self.made, self.asked = [], 0
         for node in nodes:
             node.find_bundle = self.find
 
     async def map(self):
+        functions = {"map": spread, "reduce": swallow, "partition": lambda key, *_: key}
+        self.pack = await self.world.pack(functions | {"params": self.size})
         for number in range(MAPS):
             task = self.world.assignment(
                 self.pack, "map", [Input((f"raw://{number}",))], partitions=LABELS
@@ -109,7 +109,9 @@ async def test_each_reduce_gets_its_records_in_the_order_of_the_maps(
     monkeypatch.setattr(input_streams, "HELD_BYTES_MAX", 50_000)
     job = await shuffle(size, fetch_buffer_bytes=buffer)
     for first in STARTS:
-        assert job.expected(first) == world.results(await job.reduce(first, is_listed=is_listed))
+        assert job.expected(first) == await world.results(
+            await job.reduce(first, is_listed=is_listed)
+        )
     assert job.asked == (0 if is_listed else 2)
     if buffer > size * MAPS * 2:
         assert world.network.fetches == len(STARTS)
@@ -130,7 +132,7 @@ async def test_tiny_outputs_are_read_from_a_merged_file(world, shuffle, monkeypa
         for number in range(MAPS):
             job.file(number, "data").unlink()
     for first in STARTS:
-        assert job.expected(first) == world.results(await job.reduce(first))
+        assert job.expected(first) == await world.results(await job.reduce(first))
 
 
 @pytest.mark.parametrize("node", [0, 1])
@@ -146,7 +148,7 @@ async def test_a_damaged_merged_file_costs_no_map(world, shuffle, node, place):
     outcome = await job.reduce(first)
     assert not isinstance(outcome, InputsLost)
     outcome = outcome if isinstance(outcome, Finished) else await job.reduce(first)
-    assert job.expected(first) == world.results(outcome)
+    assert job.expected(first) == await world.results(outcome)
 
 
 DAMAGE = {
@@ -176,7 +178,7 @@ async def test_a_reduce_that_gets_too_few_records_fails(shuffle):
 async def test_a_download_continues_where_it_broke(world, shuffle):
     job = await shuffle(3000, fetch_buffer_bytes=20_000, fetch_tries=4)  # all cuts may hit one
     world.network.cuts = [5000, 3, 4000]
-    assert job.expected(2) == world.results(await job.reduce(2))
+    assert job.expected(2) == await world.results(await job.reduce(2))
 
 
 async def test_a_node_that_does_not_respond_is_named_by_its_bundle(world, shuffle):
@@ -205,4 +207,4 @@ async def test_a_check_of_a_bundle_that_cannot_be_found_does_not_make_it_empty(w
         "b", OutputSelection((), "job@1", 1, "b", (0, 1)), None
     )
     job.nodes[1].find_bundle = job.find
-    assert job.expected(0) == world.results(await job.reduce(0))
+    assert job.expected(0) == await world.results(await job.reduce(0))

@@ -21,7 +21,7 @@ class Staging:
         self.world = world
         self.node = node
         config = ExecutionConfig(fetch_pause_s=0.001, fetch_timeout_s=0.2)
-        self._stager = Stager(node.id, node.disk, node.rpc, world.blobs, node.find_bundle, config)
+        self._stager = Stager(node.id, node.disk, node.rpc, node.blobs, node.find_bundle, config)
 
     async def stage(self, *inputs, limit=1 << 20):
         task = self.world.assignment("b3-pack", "map", list(inputs))
@@ -82,14 +82,15 @@ async def web_server():
 
 
 async def test_a_blob_on_this_disk_is_read_in_place(staging):
-    staging.world.blobs.paths["b3-x"] = "blobs/x"
-    local = await staging.one("blob:b3-x")
-    assert ("blobs/x", InputKind.LINES) == (local.path, local.kind)
-    assert staging.world.blobs.gets == 0
+    blobs = staging.node.blobs
+    blob = (await blobs.put_bytes(b"text")).id
+    local = await staging.one(f"blob:{blob}")
+    assert (await blobs.local_path(blob), InputKind.LINES) == (local.path, local.kind)
+    assert (b"text", 0) == (staging.read(local), staging.world.ddfs.fetches)
 
 
 async def test_a_blob_elsewhere_is_copied(staging):
-    local = await staging.one(f"blob:{staging.world.blobs.add(b'text' * 100)}")
+    local = await staging.one(f"blob:{await staging.world.ddfs.add(b'text' * 100)}")
     assert staging.read(local) == b"text" * 100
 
 
@@ -155,7 +156,7 @@ async def test_inputs_keep_their_order_however_many_there_are(staging):
 
 
 async def test_the_spool_of_an_attempt_is_bounded(staging):
-    blobs = [staging.world.blobs.add(bytes([number]) * 600) for number in range(3)]
+    blobs = [await staging.world.ddfs.add(bytes([number]) * 600) for number in range(3)]
     with pytest.raises(SpoolFull):
         await staging.stage(*(Input((f"blob:{blob}",)) for blob in blobs), limit=1500)
 
