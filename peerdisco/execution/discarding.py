@@ -83,4 +83,4 @@ class Discarder:
 
 class _Unheard:
     def write(self, data: bytes) -> None:
-        """What the job's modules print while they are loaded is of no interest."""
+        """Discard what the job's modules print while they are loaded."""

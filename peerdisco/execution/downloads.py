@@ -27,11 +27,11 @@ T = TypeVar("T")
 
 WINDOWS_HELD = 3
 FETCHES_OF_WINDOW_MAX = 2
-"""A worker may read its input twice. One that does more gets a whole copy."""
+"""How often a window may be fetched; after that, all windows of its input are kept."""
 FILE_WINDOW_BYTES_MAX = 32 << 20
-"""The largest window of a job's own input, whose reader may not want all of it."""
+"""The largest download window for an input of the job, which may be read only in part."""
 INLINE_BYTES_MAX = 1 << 20
-"""Streams of one attempt that are small enough together go to its worker without a file."""
+"""Up to this total size, an attempt's streams go to its worker without a file."""
 
 Source = Callable[[int, int], AsyncGenerator[bytes, None]]
 """Takes an offset and a size, and yields these bytes of an input. After a ConnectionError it is
@@ -39,15 +39,15 @@ called for the rest."""
 
 
 Copy = Callable[[SpoolFile], Awaitable[None]]
-"""Writes a whole input, in its present version."""
+"""Writes the current version of a whole input to a file."""
 
 
 class OtherVersion(OSError):
-    """A source cannot send a range of the version that it had at first."""
+    """A source no longer has the version of an input that it began to send."""
 
 
 class SourceFailed(Exception):
-    """The source of a stream has raised `error`; errors of the spool stay as they are."""
+    """Wraps the `error` of a stream's source, to tell it from errors of the local disk."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(str(error))
@@ -55,7 +55,7 @@ class SourceFailed(Exception):
 
 
 async def with_retries(fetch: Callable[[], Awaitable[T]], config: ExecutionConfig) -> T:
-    """The result of a function, which is called again after a ConnectionError."""
+    """Call `fetch`, retry with backoff after a ConnectionError, and return its result."""
     backoff = Backoff(config.fetch_pause_s, math.inf)
     for _ in range(config.fetch_tries - 1):
         try:
@@ -92,8 +92,8 @@ class Downloads:
     """The streams of one attempt.
 
     Attributes:
-        window_bytes: For the next streams; see `expect`.
-        turns: For sources, to limit how many are read at a time.
+        window_bytes: The window size of streams that are added from now on; see `expect`.
+        turns: Limits how many sources are read at a time.
     """
 
     def __init__(self, spool: Spool, spawn: Spawn, config: ExecutionConfig) -> None:
@@ -144,14 +144,14 @@ class Downloads:
         return Stream(number, size)
 
     def add_file(self, size: int, source: Source, copy: Copy, block_bytes: int = 1) -> Stream:
-        """An input of the job, of which nothing is fetched before its worker asks."""
+        """Add an input of the job as a stream; nothing is fetched until the worker asks for it."""
         self._count += 1
         window_bytes = min(self.window_bytes, FILE_WINDOW_BYTES_MAX)
         self._downloads[self._count] = _Download(size, source, window_bytes, copy=copy)
         return Stream(self._count, size, block_bytes=block_bytes)
 
     async def extent(self, wanted: ExtentWanted) -> Extent:
-        """Where the wanted bytes are, once some have arrived; empty if they need a whole copy.
+        """Wait for the wanted bytes and return their place; empty if a whole copy is needed.
 
         Raises SourceFailed, and OSError of the spool.
         """

@@ -28,9 +28,9 @@ from peerdisco_webui.http.wire import WINDOW_BITS, decompressed
 
 WHOLE, PARTIAL = 200, 206
 ABOUT_RANGES = (PARTIAL, 400, 416, 501)
-"""The statuses that send or refuse a range; the whole document may be there despite a refusal."""
+"""The HTTP statuses that send or refuse a range; a refused document may still exist."""
 SMALL_BYTES = 256 << 10
-"""The size of the first request: it brings a small document whole, and the size of a large one."""
+"""The size of the first range requested: a small document arrives whole with it."""
 GZIP = {"Accept-Encoding": "gzip"}
 _CONTENT_RANGE = re.compile(r"bytes ([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})")
 
@@ -46,7 +46,7 @@ WAIT_S_MAX = 120.0
 
 
 Note = Callable[[str], object]
-"""Gets the version of a document that is read; see `input_versions.py`."""
+"""A callback that gets the version of a document being read; see `input_versions.py`."""
 
 
 class BadResponse(OSError):
@@ -72,7 +72,7 @@ class Document:
     async def pieces(
         self, config: ExecutionConfig, offset: int, size: int
     ) -> AsyncGenerator[bytes, None]:
-        """A range. Raises OtherVersion, and OSError with a reason for the user."""
+        """Yield a range of bytes. Raises OtherVersion, and OSError with a reason for the user."""
         last = offset + size - 1
         async with _response(self.url, {"Range": f"bytes={offset}-{last}"}, config) as response:
             found = _range_in(response)
@@ -88,7 +88,7 @@ class Document:
 async def open_http(
     url: str, file: SpoolFile, config: ExecutionConfig, validator: str, note: Note
 ) -> Document | None:
-    """A large document that can be read in ranges; any other is copied, as by `fetch_http`."""
+    """Return a large document that can be read in ranges; copy any other to `file` instead."""
     async with _response(url, _first_headers(validator, in_ranges=True), config) as response:
         found = validator_of_headers(response.headers.get)
         if response.status == WHOLE:
@@ -130,9 +130,9 @@ async def fetch_http(
 async def current_version(
     url: str, config: ExecutionConfig, validator: str, *, in_ranges: bool
 ) -> str:
-    """What `open_http`, or else `fetch_http`, would note now. Raises OSError.
+    """Return the version that `open_http`, or else `fetch_http`, would note. Raises OSError.
 
-    It asks as they do, since an ETag depends on the coding. A compressed body hides its size.
+    The headers are theirs, since an ETag depends on the coding. A compressed body hides its size.
     """
     for headers in (_first_headers(validator, in_ranges=in_ranges), {}):
         async with _response(url, headers, config) as response:
@@ -159,7 +159,7 @@ def _version(response: aiohttp.ClientResponse, size: int | None) -> str:
 async def _response(
     url: str, headers: Mapping[str, str], config: ExecutionConfig
 ) -> AsyncIterator[aiohttp.ClientResponse]:
-    """A response with the document or, to a request for a range, about that range."""
+    """Request a document or a range of it, and retry as `Retry-After` asks."""
     async with AsyncExitStack() as stack:
         for waits in range(WAITS_MAX + 1):
             try:
@@ -177,7 +177,7 @@ async def _response(
 async def _follow(
     url: str, headers: Mapping[str, str], silence_s: float
 ) -> AsyncIterator[aiohttp.ClientResponse]:
-    """The response at the end of a URL's redirects. Errors of reading it get their reasons, too."""
+    """Follow a URL's redirects and yield the last response; errors get readable reasons."""
     limits = aiohttp.ClientTimeout(total=None, sock_connect=silence_s, sock_read=silence_s)
     place = _parsed(url)
     accepted = (WHOLE, *ABOUT_RANGES) if "Range" in headers else (WHOLE,)
@@ -202,7 +202,7 @@ async def _follow(
 def _explained(place: URL, proxy: URL | None, silence_s: float) -> Iterator[None]:
     try:
         yield
-    except (aiohttp.InvalidURL, UnicodeError) as error:  # the latter for a host like a..b
+    except (aiohttp.InvalidURL, UnicodeError) as error:  # a host like a..b raises UnicodeError
         raise NoDocument(f"{place} is not a valid URL") from error
     except BadResponse as error:
         raise type(error)(str(error) + via_proxy(proxy), error.wait_s) from error

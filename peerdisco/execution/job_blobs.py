@@ -21,8 +21,8 @@ class _Copy:
     """A blob of which this node has no replica. The lock lets one attempt fetch it for all.
 
     Attributes:
-        path: The path of its file, or of what a cancelled fetch has left.
-        size: 0 until it is complete.
+        path: The path of the local copy, or of what a cancelled fetch has left.
+        size: 0 until the copy is complete.
     """
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -46,9 +46,9 @@ class JobBlobs:
     async def held(
         self, job: str, urls: Sequence[str], hashed: Container[str] = ()
     ) -> AsyncIterator[dict[str, str]]:
-        """The path of each blob, valid within the block. Raises what blobs raise, and OSError.
+        """Yield each blob's path, valid within the block. Raises what blobs raise, and OSError.
 
-        Replicas of those that are `hashed` by their reader are not read first; see `damaged`.
+        Replicas of the URLs in `hashed` are left to their reader to verify; see `damaged`.
         """
         paths: dict[str, str] = {}
         used: list[_Copy] = []
@@ -77,13 +77,13 @@ class JobBlobs:
                 copy.users -= 1
 
     async def damaged(self, job: str, urls: Iterable[str]) -> str | None:
-        """One of the held blobs whose replica proves corrupt; all such are set aside."""
+        """Verify the local replicas of these blobs, set corrupt ones aside, and return one URL."""
         replicas = [url for url in urls if (job, url) not in self._copies]
         bad = [url for url in replicas if await self._blobs.local_path(blob_id(url)) is None]
         return next(iter(bad), None)
 
     def forget(self, job: str) -> None:
-        """The job is over; its directory is removed with the copies."""
+        """Forget an ended job's copies; their files are removed with the job's directory."""
         for key in [key for key in self._copies if key[0] == job]:
             self._bytes -= self._copies.pop(key).size
 
@@ -103,7 +103,7 @@ class JobBlobs:
         self._resize((job, url), copy, file.size)
 
     def _resize(self, key: tuple[str, str], copy: _Copy, size: int) -> None:
-        if self._copies.get(key) is copy:  # else its job is over
+        if self._copies.get(key) is copy:  # otherwise the copy's job has been forgotten
             self._bytes += size - copy.size
         copy.size = size
 
@@ -118,5 +118,5 @@ class JobBlobs:
 
     async def _remove(self, copy: _Copy) -> None:
         if copy.path:
-            with suppress(OSError):  # it goes with its job at the latest
+            with suppress(OSError):  # at the latest, the file is removed with its job
                 await self._disk.remove(copy.path)

@@ -22,7 +22,7 @@ BLOB_BYTES_MIN = 16 << 20
 
 
 async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) -> Stream | SpoolFile:
-    """A blob as a stream, or its copy with this name. Raises what the blobs raise, and OSError."""
+    """Open a blob as a stream, or copy it to `name`. Raises what the blobs raise, and OSError."""
 
     async def source(offset: int, size: int) -> AsyncGenerator[bytes, None]:
         async with blobs.get(blob, offset=offset, size=size) as pieces:
@@ -41,13 +41,13 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
                 await file.write(first)
                 await file.write_all(pieces)
             return file
-    return downloads.add_file(size, source, copy, block_bytes=len(first))  # one chunk
+    return downloads.add_file(size, source, copy, block_bytes=len(first))
 
 
 async def open_document(
     url: str, one: Input, downloads: Downloads, name: str, config: ExecutionConfig, note: Note
 ) -> Stream | SpoolFile:
-    """A document as a stream, or its copy with this name. Raises OSError."""
+    """Open a web document as a stream, or copy it to `name`. Raises OSError."""
     validator = one.split.validator if one.split else ""
     copy = partial(fetch_http, url, config=config, validator=validator, note=note)
     async with downloads.spool.creating(name) as file:

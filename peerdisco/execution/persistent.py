@@ -26,13 +26,13 @@ class Hold:
     memory_limit: int = 0
 
     def is_like(self, other: Hold) -> bool:
-        """Whether one process will do for both: its variables and its memory limit stay."""
+        """Whether one process can serve both holds; its variables and memory limit are fixed."""
         has_same = (self.resources, self.devices) == (other.resources, other.devices)
         return has_same and self.memory_limit == other.memory_limit
 
     @property
     def is_exclusive(self) -> bool:
-        """Whether it has anything that no other process may have at the same time."""
+        """Whether the process holds GPUs or memory, which no other may have at the same time."""
         return bool(self.devices or self.resources.memory_bytes)
 
     def share_of(self, device: int) -> int:
@@ -43,7 +43,7 @@ class Hold:
 def in_the_way(
     new: Hold, running: Sequence[Hold], idle: Sequence[Hold], memory_bytes: int
 ) -> list[int]:
-    """The positions of the `idle` processes to end before one more starts; the first go first.
+    """Return the positions of the `idle` processes to end for a new one; earlier ones go first.
 
     `memory_bytes` is what the node has, or 0 if that is unknown.
     """
@@ -55,7 +55,8 @@ def in_the_way(
     for device in new.devices:
         shares = {place: one.share_of(device) for place, one in left.items()}
         _make_way(left, shares, GPU - sum(one.share_of(device) for one in (new, *running)))
-    if 0 < memory_bytes <= new.resources.memory_bytes:  # also those that have reserved nothing
+    # A task that needs all memory ends every idle process.
+    if 0 < memory_bytes <= new.resources.memory_bytes:
         left.clear()
     elif memory_bytes:
         sizes = {place: one.resources.memory_bytes for place, one in left.items()}
@@ -65,7 +66,7 @@ def in_the_way(
 
 
 def _make_way(left: dict[int, Hold], amounts: dict[int, int], free: int) -> None:
-    """Remove processes until the amounts of the others fit."""
+    """Remove processes from `left` until the amounts of the remaining ones fit into `free`."""
     excess = sum(amounts.values()) - free
     for place, amount in amounts.items():
         if amount and excess > 0:

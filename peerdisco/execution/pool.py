@@ -55,7 +55,7 @@ class NoSlot(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Worker:
-    """A process for tasks of the job with that pack. `hold` is that of its latest task."""
+    """A worker process of the job with this `pack`. `hold` is what its latest task holds."""
 
     process: Process
     pack: str
@@ -69,7 +69,7 @@ class WorkerPool:
     """The task processes of this node.
 
     Attributes:
-        environments: What starts the processes of a job that has an environment, by its name.
+        environments: For each job that has an environment, what starts its processes.
     """
 
     def __init__(
@@ -87,12 +87,12 @@ class WorkerPool:
         self._paths: dict[str, dict[int, str]] = {}
         """The file of a job's pack, for each of its stages that has used up a process here."""
         self._holds: list[Hold] = []
-        """What the tasks hold that have a process, or are starting one."""
+        """The holds of the tasks that have a process or are starting one."""
         self._memory_bytes = memory_bytes
         """What the node has for the tasks that reserve memory; 0 if that is unknown."""
         self.environments: dict[str, Processes] = {}
         self._starters: dict[str, Processes] = {}
-        """What has started the processes of a job, by its pack."""
+        """The starter of each job's processes, by the job's pack."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
 
@@ -100,7 +100,7 @@ class WorkerPool:
         """Start processes in advance, end idle ones, reap ended ones; ends all when cancelled."""
         try:
             while True:
-                with suppress(OSError):  # the next attempt reports it
+                with suppress(OSError):  # the next attempt that needs a process reports the error
                     await self._processes.prepare()
                 await self._reap()
                 self._end_idle()
@@ -158,7 +158,7 @@ class WorkerPool:
                 self._discard(worker)
 
     def forget(self, pack: str) -> None:
-        """The job is over: end its idle processes and the one that they were forked from."""
+        """End an ended job's idle processes, and the process that they were forked from."""
         processes = self._starters.pop(pack, self._processes)
         if self._tasks.pop(pack, None) is None:
             return
@@ -174,7 +174,8 @@ class WorkerPool:
         timeout_s = request.assignment.timeout_s
         for failed in range(STARTS_MAX):
             worker = None
-            if not failed:  # a new process reports its start, so that a crash in the task shows
+            # Retry in a new process: it reports its start, so a crash in the task shows.
+            if not failed:
                 worker = self._take_idle(pack, hold) or await self._soon_idle(pack, hold)
             if worker is not None:
                 self._busy.append(worker)
@@ -229,7 +230,7 @@ class WorkerPool:
         return [worker for worker in self._idle if worker.lasts]
 
     def _take_idle(self, pack: str, hold: Hold) -> _Worker | None:
-        """The idle process for such a task that was used last; a persistent one if there is any."""
+        """Take the fitting idle process that was used last, preferring a persistent one."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.lasts and worker.hold == hold] or [
             worker for worker in own if not worker.lasts and worker.hold.is_like(hold)
@@ -240,7 +241,7 @@ class WorkerPool:
         return fitting[0]
 
     async def _soon_idle(self, pack: str, hold: Hold) -> _Worker | None:
-        """A process that a job's first short tasks can share: most small jobs need no other."""
+        """Wait briefly for a process to become idle, so a job's first short tasks share one."""
         worker = None
         with suppress(TimeoutError):
             async with asyncio.timeout(SHARE_S):
@@ -251,7 +252,7 @@ class WorkerPool:
         return worker
 
     async def _make_way(self, hold: Hold) -> None:
-        """End the idle persistent processes whose place the last of `_holds` needs."""
+        """End the idle persistent processes whose resources the newest task needs."""
         idle = self._idle_persistent()
         holds = [worker.hold for worker in idle]
         for place in in_the_way(hold, self._holds[:-1], holds, self._memory_bytes):
@@ -299,7 +300,7 @@ class WorkerPool:
                         to_send = await _untimed(respond(response), limit)
                     else:
                         to_send = await respond(response)
-                    with suppress(ConnectionError):  # it has ended meanwhile: `receive` says so
+                    with suppress(ConnectionError):  # if the process has ended, `receive` says so
                         if to_send is not None:
                             await process.send(to_send, output)
                     received = await process.receive()
@@ -310,7 +311,7 @@ class WorkerPool:
         raise await self._loss(process)
 
     async def _loss(self, process: Process) -> WorkerLost:
-        """Why a process ended during its task."""
+        """Wait for a process that broke off its task, and return an error that says why."""
         try:
             async with asyncio.timeout(self._config.end_timeout_s):
                 status = await process.wait()
@@ -343,7 +344,7 @@ class WorkerPool:
                 try:
                     worker = await self._start(pack, self._paths[pack][busy.hold.stage], busy.hold)
                 except OSError:
-                    return  # the next attempt that needs a process reports it
+                    return  # the next attempt that needs a process reports the error
                 worker.idle_since = asyncio.get_running_loop().time()
                 self._idle.append(worker)
 
@@ -366,7 +367,7 @@ class WorkerPool:
         while self._ended:
             worker = self._ended[0]
             await self._wait_for_end(worker)
-            self._ended.remove(worker)  # only now: if this is cancelled, the next call reaps it
+            self._ended.remove(worker)  # removed last, so that a cancelled wait is repeated
 
     async def _wait_for_end(self, worker: _Worker) -> None:
         with suppress(TimeoutError):

@@ -21,7 +21,7 @@ LOGGED_OUTPUTS_MAX = 16
 
 
 class PublishFailed(Exception):
-    """What an attempt made cannot be stored; the message is for the user."""
+    """An attempt's outputs cannot be stored; the message is for the user."""
 
 
 class Publisher:
@@ -33,7 +33,7 @@ class Publisher:
         self._blobs = blobs
 
     async def publish(self, assignment: Assignment, outcome: Finished) -> Finished:
-        """The outcome with URLs instead of paths. Raises PublishFailed."""
+        """Publish the outputs, and return the outcome with URLs for paths. Raises PublishFailed."""
         job, outputs = assignment.job, outcome.outputs
         if (side := outcome.side_results) is not None:
             try:

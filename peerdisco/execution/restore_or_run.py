@@ -67,12 +67,12 @@ AddEntries = Callable[[str, Sequence[StoredTask]], Awaitable[object]]
 
 @dataclass(frozen=True, slots=True)
 class RunnableAttempt:
-    """An attempt, and how its runner does it.
+    """An attempt, with the callbacks by which it is run.
 
     Attributes:
-        target: The directory of its outputs.
-        run: Has a worker do an assignment, or only a check, and notes what that depends on.
-        side_result: Reads what its functions would `get` now.
+        target: The directory of the attempt's outputs.
+        run: Runs an assignment, or only a check, in a worker, and notes its dependencies.
+        side_result: Reads the side result that the task's functions would `get` now.
     """
 
     assignment: Assignment
@@ -104,7 +104,7 @@ class Reuser:
         self._versions = versions
         self._config = config
         self._first_installed: BoundedDict[str, Installed] = BoundedDict(JOBS_MAX)
-        """The versions that each job found first: its processes keep the libraries they loaded."""
+        """The library versions that each job found first, which its processes keep loaded."""
 
     async def run(self, attempt: RunnableAttempt) -> Outcome:
         """Restore the outputs of an attempt, or else have them made. Raises OSError of the disk."""
@@ -161,7 +161,7 @@ class Reuser:
         )
 
     def _compare_facts(self, assignment: Assignment, stamp: Stamp, installed: Installed) -> None:
-        """Raises _Miss for a difference that takes no time to find."""
+        """Raise _Miss if the stamp is outdated by a fact that can be checked without I/O."""
         if reason := stamp.never_holds:
             raise _Miss(reason)
         if assignment.partitioned_into and stamp.partitioned_into not in (
@@ -173,7 +173,7 @@ class Reuser:
         for name, answer in stamp.asked:
             if known.get(name) != answer:
                 raise _Miss(f"their functions use Task.{name}, which has changed")
-        if not stamp.installed:  # a resumed job: its user is responsible for the rest
+        if not stamp.installed:  # when resuming, the user is responsible for versions of libraries
             return
         if stamp.task_number not in (None, assignment.task):
             raise _Miss("their programs get the number of the task, which has changed")
@@ -184,12 +184,12 @@ class Reuser:
             raise _Miss("these were made by another build of peerdisco")
         now = dict(installed)
         for name, before in stamp.installed:
-            # What only one of the two jobs imports is for another stage: this one's code is equal.
+            # A library that only one of the jobs imports is irrelevant: this stage's code is equal.
             if now.get(name, before) != before:
                 raise _Miss(f"these were made with {name} {before}, and a node has {now[name]}")
 
     async def _compare_versions(self, attempt: RunnableAttempt, stamp: Stamp) -> None:
-        """Raises _Miss unless the task would read the same versions, and write the same output."""
+        """Raise _Miss unless the task would read the same versions, and write the same output."""
         assignment, notes = attempt.assignment, Notes()
         for_worker: list[Input] = []
 
@@ -261,7 +261,7 @@ class Reuser:
 
 
 def _may_reuse(assignment: Assignment) -> bool:
-    """Whether a task is stamped. Batches differ from run to run, and a commit has effects."""
+    """Whether a task may be reused. Batches differ from run to run, and a commit has effects."""
     is_commit = assignment.writes_output and assignment.stage_name == COMMIT
     return supports(assignment.wire, Feature.REUSE) and assignment.batch is None and not is_commit
 

@@ -57,7 +57,7 @@ class OutputRestorer:
         self._silent_at: BoundedDict[str, float] = BoundedDict(SILENT_NODES_MAX)
 
     async def restore(self, assignment: Assignment, stored: StoredTask, target: str) -> Finished:
-        """The stored outcome, with its kept outputs in the directory `target`."""
+        """Restore a stored task, with its kept outputs in `target`, and return its outcome."""
         outcome = stored.outcome
         urls = [one.url for one in outcome.outputs] if assignment.final else []
         if outcome.side_results is not None:
@@ -73,12 +73,12 @@ class OutputRestorer:
         return replace(outcome, outputs=outputs)
 
     async def store(self, outcome: Finished, target: str, owner: str) -> str:
-        """The URL of a new blob with the kept outputs in the directory `target`."""
+        """Store the kept outputs in the directory `target` as one blob, and return its URL."""
         async with aclosing(self._files(target, outcome.outputs)) as pieces:
             return blob_url((await self._blobs.put(pieces, owner=owner)).id)
 
     async def read(self, url: str) -> bytes:
-        """A small blob."""
+        """Read a small blob into memory."""
         async with aclosing(self._in_time(self._blob(blob_id(url)))) as pieces:
             return b"".join([piece async for piece in pieces])
 
@@ -175,7 +175,7 @@ class _Check:
         self._index_bytes = ENTRY.size * sum(one.count or 1 for one in outcome.outputs)
         self._index = b""
         self._waiting: list[tuple[int, bytes]] = []
-        """What has yet to come of each output, and its checksum; the last output first."""
+        """The missing bytes and the checksum of each output, the last output first."""
         self._checksum = Checksum()
 
     def add(self, piece: bytes) -> bytes:
@@ -201,7 +201,7 @@ class _Check:
         return piece
 
     def finish(self) -> bytes:
-        """The index, once all has come."""
+        """Check that all data has arrived, and return the index."""
         _require(len(self._index) == self._index_bytes and not self._waiting)
         return self._index
 

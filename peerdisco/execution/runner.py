@@ -101,7 +101,7 @@ class PrintBuffer:
 
     Arguments:
         lines_max: How many of the last lines are kept.
-        taken_max: How many of them `take` returns at most; see `LINE_CHARACTERS`.
+        taken_max: The most lines that `take` returns; see `LINE_CHARACTERS`.
         characters_max: The maximum length of a line; longer ones are cut.
     """
 
@@ -121,9 +121,9 @@ class PrintBuffer:
         self._last.extend(map(self._text, lines[-(self._last.maxlen or 0) :]))
 
     def take(self, *, last: bool = False) -> tuple[str, ...]:
-        """The lines since the last call; with `last` an unfinished one, too.
+        """Return the lines since the last call; with `last` an unfinished one, too.
 
-        A line before them says how many were omitted.
+        If lines were omitted, a first line says how many.
         """
         if last and self._rest:
             self.write(b"\n")
@@ -141,7 +141,7 @@ class PrintBuffer:
         )
 
     def tail(self) -> str:
-        """The last lines that are kept, taken or not."""
+        """Return the last printed lines, including those that `take` has returned."""
         unfinished = [self._text(self._rest)] if self._rest else []
         return "\n".join([*self._last, *unfinished])
 
@@ -159,13 +159,13 @@ class Running:
     """An attempt that runs on this node now, for status pages.
 
     Attributes:
-        started_at: On the loop's clock.
-        forgotten: Whether its job is over, so that none of its files may stay.
+        started_at: The start time on the event loop's clock.
+        forgotten: Whether the job is over, so that none of the attempt's files may stay.
         ranges: The path of the blob that the assignment names as `ranges`.
-        blob_paths: The paths of the blobs that its batch needs, by their URLs.
-        held: Keeps these blobs until it ends.
-        devices: The numbers of the GPUs that it was given.
-        check: What its worker does in place of the task.
+        blob_paths: The paths of the blobs that the attempt's batch needs, by their URLs.
+        held: Keeps the batch's blobs on this node until the attempt ends.
+        devices: The numbers of the attempt's GPUs.
+        check: A check that the worker does in place of the task.
     """
 
     assignment: Assignment
@@ -216,7 +216,7 @@ class JobServices:
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
-    """What another job keeps is read like its stored results: by readers, and in any format."""
+    """Mark another job's kept output to be read like a stored result: by a reader."""
     is_segment = local.kind is InputKind.RECORDS
     return msgspec.structs.replace(local, kind=InputKind.LINES) if is_segment else local
 
@@ -230,9 +230,9 @@ class Runner:
 
     Attributes:
         shuffle: Reads the outputs of all nodes.
-        outputs: Serves those of this node.
+        outputs: Serves the outputs on this node.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
-        totals: What they have read and written.
+        totals: The bytes that attempts have read and written.
 
     Arguments:
         me: This node.
@@ -366,7 +366,7 @@ class Runner:
                     stages = self._kept.setdefault(job, {})
                     stages.setdefault(assignment.stage, {})[target] = attempt
             elif isinstance(outcome, Failed) and says_no_space(outcome.error.message):
-                garbage += self.outputs.unmerge(job)  # these are only copies
+                garbage += self.outputs.unmerge(job)  # merged files are only copies
             self._count(outcome)
             return outcome
         finally:
@@ -405,7 +405,7 @@ class Runner:
         return {attempt: new for attempt, new in lines.items() if new}
 
     def read_segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:
-        """A segment of any node: its size in 8 bytes, and its bytes from the offset on.
+        """Stream a segment of any node: its size in 8 bytes, then its bytes from the offset on.
 
         Raises ValueError for any other URL, and OSError.
         """
@@ -422,7 +422,7 @@ class Runner:
         return list(self._left)
 
     def keeps_outputs(self, job: str) -> bool:
-        """Whether outputs of a job are here that are not released."""
+        """Whether this node has outputs of a job that are not released yet."""
         return any(self._kept.get(job, {}).values())
 
     def has_persistent(self, job: str) -> bool:
@@ -436,7 +436,7 @@ class Runner:
     def release(self, job: str, stage: int, last: int) -> None:
         """Remove the outputs of a stage's attempts up to this number. Idempotent.
 
-        Those from before a restart of this node stay until the job is over.
+        Outputs from before a restart of this node stay until the job is over.
         """
         kept = self._kept.get(job, {}).get(stage, {})
         released = [directory for directory, attempt in kept.items() if attempt <= last]
@@ -447,7 +447,7 @@ class Runner:
             self._discard([*released, merged_directory(job, stage + 1)])
 
     async def forget(self, job: str, *, keeps_segments: bool = False) -> None:
-        """Remove all files of a job, also those of attempts that still run; or all but segments.
+        """Remove a job's files, even of running attempts; `keeps_segments` spares segments.
 
         Raises OSError of the disk, and can then be repeated.
         """
@@ -587,7 +587,7 @@ class Runner:
                 return self._failed(ErrorKind.NODE, completed.outcome.error.message)
             return self._explain(running.assignment, completed.outcome.error)
         if not assignment.final:
-            for path in completed.opaque:  # or a power cut could shorten it unnoticed
+            for path in completed.opaque:  # unsynced, a power cut could truncate it unnoticed
                 await self._disk.sync(path)
         staging.notes.add(completed.observed)
         return completed.outcome
@@ -605,7 +605,7 @@ class Runner:
         try:
             records = await self._services.side_result(running.assignment, response.key)
             found = SideResultFound(records)
-        except Exception as error:  # of coordination or storage
+        except Exception as error:  # any error of coordination or storage
             found = SideResultFound(None, f"cannot read the side result {response.key!r}: {error}")
         if len(staging.notes.side_results.by_url) <= SIDE_RESULTS_MAX:
             version = "" if found.error else hash_of(found.records)
@@ -613,7 +613,7 @@ class Runner:
         return encode(found)
 
     async def _extent(self, running: Running, staging: Staging, wanted: ExtentWanted) -> Extent:
-        """Where bytes of a stream are. Raises _InputsUnavailable and OSError."""
+        """Wait for bytes of a stream and locate them. Raises _InputsUnavailable and OSError."""
         try:
             return await staging.downloads.extent(wanted)
         except SourceFailed as failed:
@@ -621,7 +621,7 @@ class Runner:
             raise _InputsUnavailable(self._unreadable(running.assignment, unreadable)) from None
 
     async def _fetch_more(self, running: Running, staging: Staging) -> InputsArrived:
-        """Inputs that were made since the attempt began. Raises _InputsUnavailable."""
+        """Fetch the inputs that were made since the attempt began. Raises _InputsUnavailable."""
         before = running.assignment
         more = await self._services.more_inputs(before)
         if more.must_yield:

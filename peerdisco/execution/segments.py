@@ -45,9 +45,9 @@ INDEXES_BYTES_MAX = 32 << 20
 """Maximum size of the cached indexes: each is needed once for every task that reads from it."""
 INDEXES_MAX = 50_000
 PAGED_MAX = 2000
-"""Large indexes that are read in pages once they have left the cache; each takes a 200th of it."""
+"""How many large indexes can be read in pages after eviction; each costs a 200th of its size."""
 CHECKED_MAX = 10_000
-"""Segments whose check is remembered: clients read only these, and some range by range."""
+"""How many checked segments are remembered; clients read only those, some range by range."""
 UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EACCES, errno.ENOTDIR, errno.EISDIR)
 """Errors of a file that a retry does not fix, unlike a lack of memory or descriptors."""
 
@@ -64,7 +64,7 @@ class SegmentRead(Message, frozen=True, array_like=True):
 
     Attributes:
         offset: The first byte to send, to resume after a broken connection.
-        digest: The digest of its index, for a check; empty if there is none.
+        digest: The digest of the segment's index, for a check; empty if there is no index.
     """
 
     path: str
@@ -122,7 +122,7 @@ class LocalSegments:
         return index
 
     async def part(self, directory: str, digest: str, first: int, last: int) -> IndexPart:
-        """The entries of a range of labels. Raises as `index` does."""
+        """Read the index entries of a range of labels. Raises as `index` does."""
         pages = None if digest in self._indexes else self._pages.use(digest)
         if pages is None:
             index = await self.index(directory, digest)
@@ -138,7 +138,7 @@ class LocalSegments:
         return part.between(first, last)
 
     async def _locate(self, path: str, digest: str) -> tuple[str, IndexEntry]:
-        """The file of a segment, and where it is there. Without a digest, as it was checked."""
+        """Return a segment's file and place in it; without a digest, those of its last check."""
         directory, _, name = path.rpartition("/")
         if digest:
             index = await self.index(directory, digest)
@@ -171,7 +171,6 @@ class LocalSegments:
         return size
 
     async def _serve_read(self, _peer: str, body: bytes) -> AsyncIterator[bytes]:
-        """The stream for a SegmentRead."""
         try:
             request = _request(body)
             file, entry = await self._locate(request.path, request.digest)
@@ -233,7 +232,7 @@ class SegmentFetcher:
             raise SegmentMissing(DAMAGED)
 
     async def fetch(self, node: str, path: str, spool: Spool, name: str) -> str:
-        """The path of a copy. Raises OSError: SegmentMissing when it has to be recomputed."""
+        """Copy a segment to the spool; return its path. Raises OSError: SegmentMissing if lost."""
         file = await spool.create(name)
 
         async def fetch_rest() -> None:
@@ -248,9 +247,9 @@ class SegmentFetcher:
         return file.path
 
     async def stream(self, node: str, request: SegmentRead) -> AsyncGenerator[bytes, None]:
-        """The head of the response to a request, and then the bytes of the segment, unchecked.
+        """Yield a segment's size in 8 bytes, and then its bytes, unchecked.
 
-        Raises OSError, also when it breaks off.
+        Raises OSError, also when the response breaks off.
         """
         head, position, timeout = b"", request.offset, self._config.fetch_timeout_s
         async with self._rpc.fetch(node, METHOD, encode(request), timeout=timeout) as pieces:

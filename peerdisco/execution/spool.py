@@ -20,7 +20,7 @@ class Spool:
 
     Attributes:
         directory: Relative to the data directory.
-        is_used: Whether it may exist.
+        is_used: Whether the directory may exist.
     """
 
     def __init__(self, disk: Disk, directory: str, bytes_max: int) -> None:
@@ -31,14 +31,14 @@ class Spool:
         self._bytes = 0
 
     async def create(self, name: str) -> SpoolFile:
-        """A new file. Raises OSError."""
+        """Create a file in the spool. Raises OSError."""
         self.is_used = True
         path = f"{self.directory}/{name}"
         return SpoolFile(self, path, await self._disk.create(path))
 
     @asynccontextmanager
     async def creating(self, name: str) -> AsyncIterator[SpoolFile]:
-        """A new file, which is closed after the block. Raises OSError."""
+        """Create a file, and close it after the block. Raises OSError."""
         file = await self.create(name)
         try:
             yield file
@@ -46,7 +46,7 @@ class Spool:
             await file.close()
 
     async def save(self, name: str, data: bytes) -> str:
-        """The path of a new file with these bytes. Raises OSError."""
+        """Write these bytes to a new file, and return its path. Raises OSError."""
         async with self.creating(name) as file:
             await file.write(data)
         return file.path
@@ -93,7 +93,7 @@ class SpoolFile:
 
 
 async def read_file(disk: Disk, path: str, start: int, end: int) -> AsyncGenerator[bytes, None]:
-    """The bytes of a file in pieces. Raises OSError, also when the file is shorter than `end`."""
+    """Yield a range of a file in pieces. Raises OSError, also if the file ends before `end`."""
     while start < end:
         piece = await disk.read(path, start, min(PIECE_BYTES, end - start))
         if not piece:

@@ -52,7 +52,7 @@ from peerdisco_dht import Blobs, NoSuchBlob
 STAGED = (BLOB, SEGMENT, *WEB, RAW)
 """Prefixes of URLs that this node reads itself."""
 UNKNOWN_BUNDLE = "?"
-"""In place of an id: the bundle's node is reachable, so none of its tasks has to run again."""
+"""Replaces the id of a bundle whose node is reachable, so that none of its tasks runs again."""
 GONE = (SegmentMissing, NoDocument, LookupError, ValueError)
 """Errors that mean that the input does not exist. After any other, a retry may help."""
 
@@ -62,9 +62,9 @@ class Unreadable:
     """An input that no replica could serve.
 
     Attributes:
-        reasons: Why each replica could not serve it.
+        reasons: The error of each replica.
         is_gone: Whether no replica exists any more, so that a retry is useless.
-        bundle: If the input stands for a bundle whose node does not respond, its id.
+        bundle: The id of the bundle that the input stands for, if its node does not respond.
     """
 
     input: Input
@@ -77,7 +77,7 @@ class Unreadable:
 
 
 Blame = Callable[[Exception | None], Awaitable[list[Unreadable]]]
-"""Finds the inputs that made a stream fail with an error, or with None for a wrong checksum."""
+"""Given a stream's error (None for a wrong checksum), finds the inputs that caused it."""
 
 
 @dataclass(slots=True)
@@ -85,8 +85,8 @@ class Staging:
     """What is staged for one attempt.
 
     Attributes:
-        streams: The streams that its worker does not know yet.
-        blames: For each stream's number, what finds the inputs that made it fail.
+        streams: The streams that the attempt's worker does not know yet.
+        blames: By stream number, the function that finds the inputs that made the stream fail.
         notes: What the attempt has read, for its stamp.
     """
 
@@ -113,7 +113,7 @@ class Stager:
 
     Attributes:
         server: Serves the outputs on this node.
-        shuffle: Reads those of all nodes.
+        shuffle: Reads the outputs of all nodes.
     """
 
     def __init__(
@@ -135,7 +135,7 @@ class Stager:
         self.shuffle = ShuffleClient(me, rpc, self.server, config)
 
     async def blob(self, blob: str, spool: Spool, name: str) -> str:
-        """The path of a blob's copy on this node. Raises whatever the blobs raise, and OSError."""
+        """Return a blob's path, fetching it if need be. Raises what blobs raise, and OSError."""
         if (path := await self._blobs.local_path(blob)) is not None:
             return path
         file = await spool.create(name)
@@ -159,7 +159,7 @@ class Stager:
     async def inputs(
         self, given: Sequence[Input], staging: Staging, first: int = 0
     ) -> list[LocalInput | Unreadable]:
-        """Inputs in order, as files or as reasons; `first` is the first one's number in the spool.
+        """Stage inputs in order, numbering their files from `first`; failures become Unreadable.
 
         Raises SpoolFull.
         """
@@ -235,7 +235,7 @@ class Stager:
     async def _stage_outputs(
         self, node: str, inputs: Sequence[Input], staging: Staging
     ) -> Sequence[LocalInput | Unreadable]:
-        """Indexed outputs of one node. If any is unreadable, the others are not opened."""
+        """Open one node's indexed outputs as a stream. If any is unreadable, none is opened."""
         outputs = tuple((split_segment_url(one.urls[0])[1], one.digest) for one in inputs)
         blame = partial(self._blame_outputs, node, OutputSelection(outputs), inputs)
         try:
@@ -281,7 +281,7 @@ class Stager:
                 reasons.append(f"{_scheme(url)}: {why}" if why else type(error).__name__)
                 is_gone = is_gone and isinstance(error, GONE)
             else:
-                if url.startswith(FIXED) and can_change(one):  # by its mirrors
+                if url.startswith(FIXED) and can_change(one):  # a mirror of this URL can change
                     staging.notes.versions.note(url, url)
                 return local
         return Unreadable(one, tuple(reasons) or ("it has no replica",), is_gone)
@@ -323,20 +323,20 @@ class Stager:
 
 
 def why_unreadable(error: Exception) -> str:
-    """The reason for a message. The error of a missing blob has only the blob's id."""
+    """Describe an error for the user; that of a missing blob has only the blob's id."""
     return f"no node has {error}" if isinstance(error, NoSuchBlob) else str(error)
 
 
 def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
-    """Local segments first; last what only the worker knows to be readable or not."""
+    """Order URLs: local segments first, and last those that only the worker can open."""
     ours = segment_url(me, "")
     return sorted(urls, key=lambda url: (not url.startswith(ours), prefix_of(url) not in STAGED))
 
 
 def _remote(url: str, one: Input, opened: Stream | SpoolFile, staging: Staging) -> LocalInput:
-    """An input of the job that is a stream, or was copied."""
+    """Describe an input of the job that was opened as a stream or copied to the spool."""
     if not isinstance(opened, Stream):
-        size = one.size if prefix_of(url) == BLOB else opened.size  # as on a node that has the blob
+        size = one.size if prefix_of(url) == BLOB else opened.size
         return LocalInput(url, InputKind.LINES, opened.path, size=size)
 
     async def blame(error: Exception | None) -> list[Unreadable]:

@@ -21,7 +21,7 @@ FIXED = (BLOB, RAW)
 """Prefixes of URLs that name their content."""
 UNKNOWN = "?"
 SIDE_RESULTS_MAX = 16
-"""Keys that a task may `get` and still be restored: each is read again for that."""
+"""The most side results that a restorable task may `get`: a restore reads each again."""
 WARNINGS_MAX = 3
 """The most warnings in a task's stamp; the state of its job holds them."""
 
@@ -36,12 +36,12 @@ class Stamp(Message, frozen=True, array_like=True):
         inputs: A hash of the versions of the inputs that can change; UNKNOWN if one has none.
         asked: What the functions have asked about their task, with the answers.
         task_number: The task's number, if it was passed to a program, which may have used it.
-        side_results: The keys that it has got from other tasks, with hashes of what it got.
+        side_results: The keys of the side results that the task has read, with their hashes.
         output: The place, format and columns of the job's output, if the task writes that.
-        installed: The versions of Python and the job's libraries, and the node's build; only in the
-            cache, and always.
+        installed: The versions of Python, libraries and the build; set in all and only cache
+            entries.
         partitioned_into: What the task gave `partitioned_output`; 0 if it did not call that.
-        warnings: The first ones of the task, which a job that resumes it repeats.
+        warnings: The task's first warnings, which a job that resumes it repeats.
     """
 
     inputs: str = ""
@@ -55,7 +55,7 @@ class Stamp(Message, frozen=True, array_like=True):
 
     @classmethod
     def decoded(cls, data: bytes) -> Stamp:
-        """The stamp in these bytes. Raises BadMessage."""
+        """Decode a stamp. Raises BadMessage."""
         return decode(data, cls) if data else cls()
 
     def encoded(self) -> bytes:
@@ -102,7 +102,7 @@ class Notes:
 
 
 def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
-    """What functions may ask that is not in the key of their task; see `Observed.asked`."""
+    """The attributes of `Task` that a task's key does not cover; see `Observed.asked`."""
     return {
         "jobname": assignment.job,
         "host": node,
@@ -114,12 +114,12 @@ def facts_of(assignment: Assignment, node: str) -> dict[str, str]:
 
 
 def can_change(one: Input) -> bool:
-    """Whether the key of a task says too little about an input."""
+    """Whether an input's content can change while its task's key stays the same."""
     return not one.digest and not all(url.startswith(FIXED) for url in one.urls)
 
 
 def hash_of_versions(inputs: Sequence[Input], versions: InputVersions) -> str:
-    """A hash of the versions of the inputs that can change; of mirrors, the one that was read."""
+    """Hash the versions of the inputs that can change; of mirrors, only the one that was read."""
     read = versions.by_url
     found = [
         [(url, read[url]) for url in one.urls if url in read] for one in filter(can_change, inputs)

@@ -12,8 +12,7 @@ class ByteTotals:
     """Bytes, as stored, of the attempts that have succeeded.
 
     Attributes:
-        shuffled_bytes: The size of their outputs for later stages.
-        result_bytes: The size of their results.
+        shuffled_bytes: The size of the outputs for later stages.
     """
 
     read_bytes: int = 0

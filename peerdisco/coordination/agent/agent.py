@@ -69,8 +69,10 @@ OVER_REMEMBERED_MAX = 1000
 WIDTH_MAX = 64
 """Attempts that one slot takes at a time."""
 VANISHING_S = 2.0
-"""How long an ephemeral node holds back a failure that is not the user's. When its machine is taken
-away, workers may be killed first; that must count as a lost node, which costs no retry."""
+"""How long an ephemeral node holds back a failure that is not the user's.
+
+Workers may die before their machine; that must count as a lost node, which costs no retry.
+"""
 
 
 class _Ended(NamedTuple):
@@ -87,26 +89,25 @@ class _Job:
 
     Attributes:
         heard_at: Time of the last response.
-        claims: One for each need that its tasks have had.
+        claims: One claim for each set of resources that the job's tasks have asked for.
         claim: The claim that has asked for slots last.
-        running: Tasks of its attempts on this node.
+        running: The asyncio tasks of the job's attempts on this node, by attempt number.
         lost: Whether the last heartbeat found no coordinator.
-        is_paused: Whether it waits for a moment after a failure.
-        has_ended: Whether it only keeps outputs.
-        is_declined: Whether its tasks are for nodes of another release.
+        is_paused: Whether the job asks for no slots for now, as after a failure.
+        has_ended: Whether the job has ended and only keeps outputs.
+        is_declined: Whether the job's tasks are for nodes of another release.
         reports: Outcomes that no coordinator has acknowledged.
         uncommitted: The reports that the coordinator has received and will acknowledge later.
         wire: The job's wire version, from its offers.
         printed: For each attempt the lines that no coordinator has acknowledged.
-        listened_at: When the lines that its attempts print were last collected.
+        listened_at: When the printed lines of the job's attempts were last collected.
         is_due: Whether a heartbeat is due even without reports or free slots.
-        stage: The latest stage of which it had a task here.
+        stage: The latest stage of which a task was assigned to this node.
         faults: Consecutive attempts that failed without being the user's fault.
-        wake: Set when any of this changes.
+        wake: Set to make the heartbeat loop check whether a heartbeat is due.
         call: The heartbeat in transit.
-        heartbeats: The task that sends them.
-        preparation: None unless it has requirements.
-        preparing: The task that runs `preparation`.
+        heartbeats: The asyncio task that sends the heartbeats.
+        preparation: None unless the job requires libraries or an environment.
     """
 
     name: str
@@ -135,18 +136,18 @@ class _Job:
 
     @property
     def state(self) -> ReadyState:
-        """Whether this node can take its tasks."""
+        """Whether this node is ready for the job's tasks."""
         return self.preparation.readiness.state if self.preparation else ReadyState.READY
 
     @property
     def has_due_reports(self) -> bool:
-        """Whether reports are due; those of short attempts wait for others while more run here."""
+        """Whether to send reports now; those of short attempts are collected while more run."""
         unreported = len(self.reports) - len(self.uncommitted)
         return unreported > 0 and (not self.running or 2 * unreported >= self.claim.width)
 
     @property
     def has_work(self) -> bool:
-        """Whether its coordinator may have more tasks for this node."""
+        """Whether the job's coordinator may have more tasks for this node."""
         return any(claim.has_work for claim in self.claims.values())
 
     def expect(self, needs: tuple[Resources, ...]) -> None:
@@ -202,9 +203,9 @@ class Agent:
         ]
 
     async def more_inputs(self, assignment: Assignment) -> MoreInputs:
-        """What an attempt lacked when it began, or why it must give way to others.
+        """Wait for the inputs that an attempt lacked at its start, or tell it to yield its slot.
 
-        It waits in a slot that nothing else wants, and like all attempts outlives its coordinator.
+        The attempt waits only while nothing else wants its slot, and outlives its coordinator.
         """
         name, missing = assignment.job, assignment.missing
         key = assignment.stage, assignment.task
@@ -220,21 +221,19 @@ class Agent:
             except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
                 await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
             if self._shares.has_others(name):
-                self._pause_job(
-                    job, self._config.inputs_wait_s
-                )  # else its next task takes the slot
+                self._pause_job(job, self._config.inputs_wait_s)
                 break
             if not self._slot_queue.is_empty:
                 break
         return MoreInputs((), missing, must_yield=True)
 
     def over(self, name: str, may_keep: bool = False) -> None:
-        """A job is over: stop its attempts and delete their files. See `Over` for `may_keep`."""
+        """Stop an ended job's attempts and delete their files. See `Over` for `may_keep`."""
         self._over[name] = None
         self._forget(name, may_keep=may_keep)
 
     def _forget(self, name: str, *, may_keep: bool = False) -> None:
-        """Stop a job's attempts and delete their files; it may be offered again."""
+        """Stop a job's attempts and delete their files; the job may be offered again."""
         job = self._jobs.pop(name, None)
         if job is not None:
             for task in list(job.running.values()):
@@ -306,7 +305,7 @@ class Agent:
             job.preparing = self._spawn(job.preparation.run())
 
     def _evict_idle_job(self) -> bool:
-        """Drop an idle job, such as one that only keeps outputs: it is offered again with work."""
+        """Drop one idle job, if there is any. A dropped job is offered again when it has work."""
         for job in self._jobs.values():
             if not (job.running or job.reports or job.claim.asking or job.has_work):
                 del self._jobs[job.name]
@@ -317,7 +316,7 @@ class Agent:
     # Slots.
 
     def _wake_next(self, changed: _Job) -> None:
-        """A job's claim has changed: wake the jobs whose turn it is to ask for slots."""
+        """Account for a job's changed claims, and wake the jobs that may now ask for slots."""
         self._update(changed)
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
@@ -332,7 +331,7 @@ class Agent:
                 self._shares.update(claim)
 
     def adapt(self) -> None:
-        """This node was resumed or paused, or has another number of slots."""
+        """Adapt to a pause or resumption of this node, or to a new number of slots."""
         capacity = self._ports.execution.capacity
         self._slot_queue.resize(capacity)
         claims = (claim for job in self._jobs.values() for claim in job.claims.values())
@@ -341,7 +340,7 @@ class Agent:
             job.wake.set()
 
     def _share(self, job: _Job) -> int:
-        """How many attempts a job may ask for now, for the claim that becomes `job.claim`."""
+        """Return how many attempts a job may ask for now, and set `job.claim` to their claim."""
         if self._ports.pauses.own:
             return 0
         for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
@@ -355,7 +354,7 @@ class Agent:
     async def _send_heartbeats(self, job: _Job) -> None:
         """Send heartbeats to the job's coordinator until the job is over."""
         loop = asyncio.get_running_loop()
-        if job.preparation is not None:  # mostly it is ready at once, which saves a heartbeat
+        if job.preparation is not None:  # most jobs are ready at once, so waiting saves a heartbeat
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.gather_s):
                     await job.preparation.has_news.wait()
@@ -377,7 +376,7 @@ class Agent:
                 return
 
     async def _next_heartbeat(self, job: _Job) -> int:
-        """Wait until a heartbeat is due; the number of attempts to ask for."""
+        """Wait until a heartbeat is due, and return how many attempts to ask for."""
         loop = asyncio.get_running_loop()
         while True:
             job.wake.clear()
@@ -407,12 +406,12 @@ class Agent:
         # Persistent processes end with their stage, which only a response can report.
         busy = job.running or job.reports or self._ports.execution.has_persistent(job.name)
         busy = busy or (job.state is ReadyState.PREPARING and not job.has_ended)
-        # Nothing must stay held for a task that another node has got meanwhile.
+        # Resources must not stay held for a task that another node has taken meanwhile.
         busy = busy or any(map(self._shares.is_holding, job.claims.values()))
         return self._config.keepalive_s if busy else self._config.idle_check_s
 
     def _collect_printed(self, job: _Job) -> bool:
-        """Collect at intervals what the job's attempts print; whether there is any to report.
+        """Collect at intervals what the job's attempts print; return whether there are lines.
 
         Until a coordinator acknowledges them, the latest lines are kept; the number of the first
         one says how many were omitted.
@@ -518,7 +517,7 @@ class Agent:
         self._wake_next(job)
 
     async def _run(self, job: _Job, claim: SlotClaim, assignment: Assignment) -> None:
-        """Run one attempt. Its report replaces it in the same step of the event loop."""
+        """Run one attempt, and replace it by its report within one step of the event loop."""
         number = assignment.attempt
         outcome: Outcome | None = None
         loop = asyncio.get_running_loop()
@@ -550,7 +549,7 @@ class Agent:
             self._wake_next(job)
 
     def _wait_s(self, claim: SlotClaim, assignment: Assignment) -> float:
-        """How long an attempt may wait here. Those that came with restored ones may all be long."""
+        """How long an attempt may wait for a slot. After a restore, durations are unknown."""
         if not (claim.is_restoring and assignment.queued_s_max):
             return assignment.queued_s_max
         config = self._config
@@ -570,7 +569,7 @@ class Agent:
         claim.is_restoring = isinstance(outcome, Finished) and bool(outcome.made_by)
 
     def _narrow(self) -> None:
-        """An attempt could not begin, so some that count as short are long: count each in full."""
+        """Count every queued attempt as a whole slot, after one has waited too long to begin."""
         for job in self._jobs.values():
             for claim in job.claims.values():
                 if claim.width > 1 and claim.running:
@@ -610,5 +609,4 @@ class Agent:
 
 
 def _session(rng: random.Random) -> str:
-    """A random name for this run of the daemon."""
     return f"{rng.getrandbits(64):016x}"

@@ -1,4 +1,4 @@
-"""`Headroom`: what is free of a node's slots, memory and devices. Pure; `slots.py` counts with it.
+"""`Headroom`: the free slots, memory and GPUs of a node. Pure; used by `slots.py`.
 
 Shares of GPUs are counted for each device: two that are half free cannot serve a task that needs a
 whole one.
@@ -16,7 +16,7 @@ Devices = tuple[int, ...]
 
 @dataclass(slots=True)
 class Headroom:
-    """What is free. Slots are negative while a node that has lost some still uses them.
+    """Free resources. `slots` is negative while a node that has shrunk runs too many tasks.
 
     Attributes:
         gpus: The free thousandths of each device.
@@ -34,7 +34,7 @@ class Headroom:
         return Headroom(self.slots, self.memory_bytes, [*self.gpus])
 
     def count(self, need: Resources) -> int:
-        """How many such tasks fit."""
+        """Return how many tasks with this need fit."""
         count = self.slots // need.slots
         if need.memory_bytes:
             count = min(count, self.memory_bytes // need.memory_bytes)
@@ -43,15 +43,15 @@ class Headroom:
         return max(0, count)
 
     def take(self, need: Resources, recent: Devices = ()) -> Devices:
-        """Reserve for a task that fits; returns its devices. See `pick` for `recent`."""
+        """Reserve resources for a task that fits, and return its GPUs (`recent` ones first)."""
         self.slots -= need.slots
         self.memory_bytes -= need.memory_bytes
         return self.take_gpus(need.gpus, self.pick(need.gpus, recent)) if need.gpus else ()
 
     def pick(self, gpus: int, recent: Devices = ()) -> Devices:
-        """Devices that suffice: the fullest, so that others stay whole.
+        """Choose the fullest GPUs that suffice for a task, so that other GPUs stay wholly free.
 
-        The `recent` ones of the job go first, since its model may still be loaded there.
+        The job's `recent` GPUs go first, since its model may still be loaded there.
         """
         share = min(gpus, GPU)
         fullest = sorted(range(len(self.gpus)), key=self.gpus.__getitem__)
@@ -74,7 +74,8 @@ class Headroom:
     def hold(self, need: Resources) -> None:
         """Set aside what a task that does not fit yet is waiting for, so later ones cannot take it.
 
-        It collects devices, then memory, then slots. So while it waits for a GPU or for memory,
+        GPUs are set aside first, then memory, then slots. So while the task waits for a GPU or
+        memory,
         tasks that need neither get the slots.
         """
         if need.gpus and not self._count_on_gpus(need.gpus):

@@ -25,7 +25,7 @@ SPACE_CHECK_S = 10.0
 
 
 class Leftovers:
-    """The files of ended jobs on one node. `is_known` says which jobs it still works for."""
+    """Cleans up after ended jobs on one node. `is_known` says which jobs it still works for."""
 
     def __init__(
         self, ports: Ports, config: CoordinationConfig, is_known: Callable[[str], bool]
@@ -66,7 +66,7 @@ class Leftovers:
         self._is_full.set()
 
     async def delete(self, name: str, *, may_keep: bool = False) -> None:
-        """Delete a job's files; with `may_keep` its segments only if no entry needs them."""
+        """Delete a job's files; with `may_keep`, spare the segments that a resuming job needs."""
         await self._forget(name, keeps_segments=may_keep)
         if may_keep:
             await self._review(only=name)
@@ -79,7 +79,7 @@ class Leftovers:
             logger.warning("event=cleanup_failed job=%s error=%s", name, error)
 
     async def _review(self, only: str = "") -> dict[str, float]:
-        """Delete the files that nothing needs; return until when ended jobs keep their segments."""
+        """Delete unneeded files; return the expiry time of each job whose segments stay."""
         try:
             names = await self._ports.execution.jobs()
         except OSError as error:

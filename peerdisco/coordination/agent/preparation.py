@@ -1,8 +1,7 @@
 """`Preparation`: makes this node ready for a job's tasks, or finds out why it cannot be.
 
 It compares the job's libraries with the node's, or has the job's environment built and holds it.
-The agent sends its `readiness` with each heartbeat. Next: `scheduling/readiness.py`, which judges
-that.
+The agent sends `readiness` with each heartbeat, and `scheduling/readiness.py` judges it.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ class Preparation:
     """Prepares this node for one job, and calls `on_change` whenever `readiness` has changed.
 
     Attributes:
-        has_news: Set at the first change.
+        has_news: Set when `readiness` changes for the first time.
     """
 
     def __init__(
@@ -60,14 +59,14 @@ class Preparation:
             await self._is_asked.wait()
 
     def ask_again(self) -> None:
-        """The job still has work, and what was missing may have been installed."""
+        """Prepare again: missing libraries may have been installed since the last try."""
         self._is_asked.set()
 
     async def _compare(self) -> None:
         libraries = self._requirements.libraries
         try:
             found = await self._runner.installation.find(libraries)
-        except Exception as error:  # the job's tasks will find out
+        except Exception as error:  # a missing library will then show in the job's tasks
             logger.warning("event=libraries_unknown job=%s error=%r", self._job, error)
             self._become(Readiness(ReadyState.READY))
             return
@@ -114,6 +113,6 @@ class Preparation:
 
 
 def _shortened(text: str) -> str:
-    """A long text without its middle: an installer's last words say most."""
+    """Cut the middle out of a long text; the end of an installer's output matters most."""
     half = TEXT_CHARACTERS_MAX // 2
     return text if len(text) <= TEXT_CHARACTERS_MAX else f"{text[:half]} ... {text[-half:]}"

@@ -2,9 +2,7 @@
 
 `SlotQueue` guarantees that the attempts which run never take more slots, memory or GPUs than the
 node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
-In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
-all that it needs at once, so tasks cannot block each other with parts. While a job waits that a
-task has submitted, others hold nothing: they may be waiting for the end of that very task.
+BADSKIP
 
 Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
 free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
@@ -39,24 +37,23 @@ STALE_RANKS_MAX = 64
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class SlotClaim:
-    """A job's use of a node and its demand, for those of its tasks that need the same.
+    """A job's use of a node and its demand, for its tasks that need the same resources.
 
     Attributes:
-        submitted: Wall time of its submission.
+        submitted: The wall time of the job's submission.
         need: What each of these tasks asks for.
         is_nested: Whether a task has submitted the job, and may wait for it.
-        running: Its attempts on this node, with the devices of those that have begun.
-        begun: How many of them have begun.
-        recent: The devices that its attempts have had, the last to be released first.
+        running: The claim's attempts on this node, with the GPUs of those that have begun.
+        begun: How many of the attempts in `running` have begun.
+        recent: The GPUs that the claim's attempts have used, the most recently released first.
         asking: Attempts that the heartbeat in transit has asked for.
         width: How many attempts one slot takes, to run them one after the other.
-        is_restoring: Whether its last attempt has restored outputs, which says nothing about how
-            long the others take.
-        has_work: Whether its coordinator may have tasks for another slot.
-        may_ask: Whether it may have slots; else other jobs could have them.
-        counted: How many of its tasks `Shares` counts as running at the same time.
+        is_restoring: Whether the last attempt only restored outputs, so its duration says nothing.
+        has_work: Whether the job's coordinator may have tasks for another slot.
+        may_ask: Whether the claim may ask for slots now.
+        counted: How many of the claim's tasks `Shares` counts as running at the same time.
         seated: How many of the counted tasks fit the node, or have begun although they do not.
-        rank: Its place among the jobs that wait for slots; None when it does not.
+        rank: The claim's place among those that wait for slots; None if it is not waiting.
         ticket: Higher for a claim that began to wait later.
     """
 
@@ -84,7 +81,7 @@ class SlotClaim:
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
     def for_need(self, need: Resources) -> SlotClaim:
-        """A new claim of the same job."""
+        """Return a new claim of the same job for tasks with another need."""
         return SlotClaim(
             name=self.name,
             submitted=self.submitted,
@@ -98,7 +95,7 @@ class _Line:
     """The claims that wait for the same resources.
 
     Attributes:
-        equals: How many wait at each place by the policy.
+        equals: The number of waiting claims for each value of `Policy.place`.
     """
 
     def __init__(self) -> None:
@@ -125,7 +122,7 @@ class _Line:
             heapify(self._queue)
 
     def first(self) -> tuple[Rank, SlotClaim]:
-        """The claim with the smallest rank; there is one."""
+        """Return the claim with the smallest rank. The line must not be empty."""
         while True:
             rank = self._queue[0]
             claim = self.claims.get(rank[-1])
@@ -134,7 +131,7 @@ class _Line:
             heappop(self._queue)
 
     def turn(self) -> tuple[float, int, int]:
-        """The line's sort key. Equals take turns, so that neither large nor small tasks starve."""
+        """The line's sort key. Equal lines take turns, so no size of task starves."""
         rank, claim = self.first()
         return rank[0], rank[1], claim.ticket
 
@@ -174,13 +171,13 @@ class Shares:
             self.update(claim)
 
     def free_for(self, claim: SlotClaim) -> int:
-        """How many further tasks a claim may run now, so that all that want some get some."""
+        """Return how many more tasks a claim may run now, leaving other claims their share."""
         self.update(claim)
         has_all = claim.counted * claim.need.slots >= self._capacity.slots
         if self._free_slots <= 0 or has_all or not self._may_have(claim):
             return 0
         was_waiting = claim.rank is not None
-        self._place(claim, is_waiting=True)  # it may ask without knowing of work
+        self._place(claim, is_waiting=True)  # a claim may ask for slots without knowing of any work
         line, mine = self._lines[claim.need], self._rank(claim)
         free, (rank, first) = self._divide().get(line, 0), line.first()
         waiting = line.equals[mine[0]]
@@ -199,7 +196,7 @@ class Shares:
     def next(self) -> list[SlotClaim]:
         """The claims that hold resources, and those that may ask for some now.
 
-        While more wait than can run, that is one of a line: the next follows when it has asked.
+        If a line has more claims than free places, only its first is returned for now.
         """
         found: list[SlotClaim] = []
         for line, free in self._divide().items():
@@ -211,7 +208,7 @@ class Shares:
         return found + self._holding
 
     def _divide(self) -> dict[_Line, int]:
-        """How many further tasks each line may run; lines of one place share the free slots."""
+        """Divide the free slots, and return how many more tasks each line of claims may run."""
         self._holding = []
         if self._free_slots <= 0 or not self._lines:
             return {}
@@ -242,7 +239,7 @@ class Shares:
         return self._capacity.slots * (2 if self._crowding else 1) - self._slots_taken
 
     def _headroom(self) -> Headroom:
-        """What is free when all attempts have begun that are here or asked for."""
+        """Return the resources left once all queued and requested attempts have begun."""
         memory_bytes = self._capacity.memory_bytes - self._memory_taken
         free = Headroom(self._free_slots, memory_bytes, [GPU] * self._capacity.gpus)
         coming: list[SlotClaim] = []
@@ -294,9 +291,8 @@ class Shares:
 
 
 _Grant = tuple[Resources, Devices]
-"""What is reserved for an attempt."""
 _Key = tuple[float, SlotClaim]
-"""A claim, after its place by the policy."""
+"""A claim's `Policy.place`, and the claim."""
 
 
 class SlotQueue:
@@ -322,7 +318,7 @@ class SlotQueue:
     async def slot(self, claim: SlotClaim, wait_s: float = 0.0) -> AsyncIterator[Devices | None]:
         """Wait until an attempt fits, and reserve what it needs within the block.
 
-        Gives its devices; or None, and reserves nothing, after `wait_s` unless that is 0.
+        Yields the attempt's GPUs; or None, reserving nothing, once a non-zero `wait_s` is over.
         """
         grant: _Grant | None
         if claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
@@ -348,7 +344,7 @@ class SlotQueue:
         try:
             return await mine
         except asyncio.CancelledError:
-            if not mine.cancelled():  # it was granted meanwhile
+            if not mine.cancelled():  # the resources were granted just before the cancellation
                 self._release(mine.result())
             raise
         finally:
@@ -358,7 +354,7 @@ class SlotQueue:
                 self._leave(key, mine)
 
     def _leave(self, key: _Key, mine: asyncio.Future[_Grant | None]) -> None:
-        """An attempt waits no more, so what was held for it is free."""
+        """Remove a waiting attempt from the queue, which frees the resources held for it."""
         if mine in (attempts := self._waiting.get(key, deque())):
             attempts.remove(mine)
             if not attempts:
@@ -384,7 +380,7 @@ class SlotQueue:
     def _next(self) -> _Key | None:
         """The first job whose attempt fits beside what is held for those before it."""
         free = self._free.copy()
-        for key in sorted(self._waiting, key=itemgetter(0)):  # of equals, who has waited longest
+        for key in sorted(self._waiting, key=itemgetter(0)):  # among equals, longest wait first
             need = reserved(key[1].need, self._capacity)
             if need is ONE_SLOT or suffices(self._capacity, need):
                 if free.count(need):

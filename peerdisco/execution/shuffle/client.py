@@ -41,7 +41,7 @@ UNKNOWN = "its node cannot learn from the job's coordinator which outputs these 
 
 
 class OutputsMissing(OSError):
-    """Outputs of a selection are gone or damaged; `lost` has their tasks or numbers."""
+    """Outputs of a selection are gone or damaged; `lost` has their task or output numbers."""
 
     def __init__(self, lost: Sequence[int]) -> None:
         super().__init__(f"{GONE}, or {DAMAGED}")
@@ -49,7 +49,7 @@ class OutputsMissing(OSError):
 
 
 class BundleUnknown(OSError):
-    """The node cannot find a bundle. Nothing need be lost: the job may have other ones by now."""
+    """The node cannot find a bundle. Nothing need be lost: the job may have new bundles."""
 
 
 class ShuffleClient:
@@ -64,7 +64,7 @@ class ShuffleClient:
     async def open(
         self, node: str, selection: OutputSelection, downloads: Downloads
     ) -> tuple[bytes, Stream]:
-        """The table of a selection, and its stream. Raises OSError; see `diagnose`."""
+        """Open a selection; return its table and its stream. Raises OSError; see `diagnose`."""
         if node == self._me:
             selected = await self._own.select(selection)
             head = _checked(selected.head())
@@ -87,7 +87,7 @@ class ShuffleClient:
         size: int,
         turns: asyncio.Semaphore | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """A range of a selection's stream, unchecked. Raises OSError."""
+        """Yield a range of a selection's stream, unchecked. Raises OSError."""
         request = ReadRequest(selection, offset, size)
         async with aclosing(self._exchange(node, READ_METHOD, request, turns)) as pieces:
             await _head(pieces)
@@ -97,9 +97,9 @@ class ShuffleClient:
     async def diagnose(
         self, node: str, selection: OutputSelection, error: Exception | None
     ) -> Exception:
-        """The cause of an error in reading a selection; None stands for a wrong checksum.
+        """Find the cause of an error in reading a selection; None stands for a wrong checksum.
 
-        It is OutputsMissing if tasks must run again, and LookupError if all is intact on its node.
+        Returns OutputsMissing if tasks must run again, LookupError if the outputs are intact.
         """
         if isinstance(
             error, TimeoutError | ConnectionRefusedError | BundleUnknown | OutputsMissing
@@ -114,7 +114,7 @@ class ShuffleClient:
         return error or LookupError("a copy of intact outputs was damaged")
 
     async def sum(self, node: str, members: Sequence[Member]) -> bytes:
-        """An encoded `Summed`, for a caller that decodes one at a time. Raises OSError."""
+        """Have a node sum its outputs' sizes; return the encoded `Summed`. Raises OSError."""
         async with aclosing(self._exchange(node, SUM_METHOD, SumRequest(tuple(members)))) as pieces:
             return await anext(pieces)
 
@@ -128,7 +128,7 @@ class ShuffleClient:
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """The message of a response, and then its further bytes. Raises OSError."""
+        """Send a request; yield the response's message, then its other bytes. Raises OSError."""
         timeout = self._config.fetch_timeout_s
         async with (
             turns or asyncio.Semaphore(),
@@ -142,7 +142,7 @@ class ShuffleClient:
 
 
 def decode_summed(data: bytes) -> Summed:
-    """What `ShuffleClient.sum` returns. Raises ConnectionError."""
+    """Decode the result of `ShuffleClient.sum`. Raises ConnectionError."""
     return _decoded(data, Summed)
 
 

@@ -20,16 +20,16 @@ from peerdisco.spec.output_index import DATA, ENTRY, key_of, section, span_of
 from peerdisco.worker.messages import Extent
 
 TINY_BYTES = 64 << 10
-"""Outputs are merged if a reader gets less than this of a task, on average."""
+"""Outputs are merged if a reader gets fewer bytes than this from each task, on average."""
 MERGED_MIN = 8
 """Fewer tasks, or outputs for fewer readers, are not merged."""
 MEMBERS_MAX = 512
 INDEXES_BYTES_MAX = 24 << 20
 """The limits of one merged file, whose tasks' indexes are in memory together."""
 PASS_BYTES = 16 << 20
-"""Outputs in memory at a time. A reader that gets more reads the original ones."""
+"""The bytes in memory at a time during a merge. A larger reader reads the unmerged outputs."""
 STEP_BLOCKS = 4096
-"""Blocks between two turns of the event loop."""
+"""How many pieces of outputs are merged between two turns of the event loop."""
 
 
 class MergedFile:
@@ -44,13 +44,13 @@ class MergedFile:
         self._size = 0
 
     def add(self, reader: int, table: bytes, data: bytes) -> None:
-        """Note what is appended to the file."""
+        """Record the place of a reader's table and data, which are appended to the file."""
         self._offsets[reader], self._checksums[reader] = self._size, zlib.crc32(table)
         self._table_sizes[reader], self._data_sizes[reader] = len(table), len(data)
         self._size += len(table) + len(data)
 
     async def read(self, disk: Disk, reader: int) -> tuple[bytes, Extent] | None:
-        """A reader's table, and where its bytes are; None if they are not here. Raises OSError."""
+        """Read a reader's table and locate its bytes; None if not merged. Raises OSError."""
         offset, size = self._offsets[reader], self._table_sizes[reader]
         if offset < 0:
             return None
@@ -76,11 +76,11 @@ class Merge:
         self._tasks = tasks
         self._keys = list(map(key_of, starts))
         self._blocks = [array("I") for _ in starts]
-        """For each reader what it gets of each task: its number, and a range of its index."""
+        """For each reader, triples of a task's number and the start and stop of its entries."""
         self._sizes = [0] * len(starts)
 
     async def write(self, path: str) -> MergedFile | None:
-        """The merged file, unless it is of no use or would fill the disk. Raises OSError."""
+        """Write the merged file; None if it is of no use or would fill the disk. Raises OSError."""
         for number, task in enumerate(self._tasks):
             self._cut(number, task.index)
             await asyncio.sleep(0)
@@ -112,7 +112,7 @@ class Merge:
             last = reader
 
     def _passes(self) -> Iterator[range]:
-        """Adjacent readers whose bytes fit into memory together."""
+        """Yield ranges of adjacent readers whose bytes fit into memory together."""
         start = total = 0
         for reader, size in enumerate(self._sizes):
             if total + size > PASS_BYTES:
@@ -146,7 +146,7 @@ class Merge:
         await file.write(pieces)
 
     async def _read(self, readers: range) -> dict[int, tuple[int, bytes]]:
-        """For each task the bytes that these readers get, and their offset."""
+        """Read the bytes that these readers get of each task; return them with their offsets."""
         starts: dict[int, int] = {}
         stops: dict[int, int] = {}
         for reader in readers:

@@ -21,8 +21,8 @@ class OutputSelection(Message, frozen=True, array_like=True):
     """Outputs on one node. Read one after the other they are a stream, always of the same bytes.
 
     Attributes:
-        outputs: The path and digest of each; they are their own numbers in a table and in `lost`.
-        bundle: Instead of these, the id of a bundle that this stage of this job reads.
+        outputs: The path and digest of each output; tables and `lost` use their positions here.
+        bundle: Instead of `outputs`, the id of a bundle that `stage` of `job` reads.
         labels: The first and last label in the bundle; None for all.
     """
 
@@ -51,7 +51,7 @@ class ReadRequest(Message, frozen=True, array_like=True):
 
 
 class Head(Message, frozen=True, array_like=True):
-    """The response to a Read. No bytes follow if anything is lost or unknown.
+    """The response to a ReadRequest. No bytes follow if anything is lost or unknown.
 
     Attributes:
         size: The size of the whole stream.

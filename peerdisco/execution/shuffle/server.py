@@ -52,7 +52,7 @@ from peerdisco_common.codec import decode, encode
 logger = logging.getLogger(__name__)
 
 BUNDLES_MAX = 1000
-"""Bundles that a node remembers; it asks for others again."""
+"""How many bundles a node remembers; for others it asks the coordinator again."""
 
 FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
 """Asks a job's coordinator for a bundle, by the reading stage and its id; None if it is unknown."""
@@ -60,7 +60,7 @@ FindBundle = Callable[[str, int, str], Awaitable[BundleContents | None]]
 
 @dataclass(slots=True)
 class Selected:
-    """Where the bytes of a selection are, and what they are; see `Head`."""
+    """The table and the file extents of selected outputs; see `Head`."""
 
     sections: list[bytes] = field(default_factory=list)
     extents: list[Extent] = field(default_factory=list)
@@ -88,9 +88,9 @@ class _Bundle:
     """A bundle on this node; `prepared` is set once it is found and merged, or known to be missing.
 
     Attributes:
-        stage: The one that reads it.
-        starts: The first label of each task that reads it.
-        groups: Its tasks, each with the file that they are merged into.
+        stage: The stage that reads the bundle.
+        starts: The first label of each task that reads the bundle.
+        groups: The bundle's tasks in groups, each with its merged file if it has one.
     """
 
     stage: int
@@ -101,7 +101,7 @@ class _Bundle:
 
     def unmerge(self) -> None:
         """Serve the original outputs from now on."""
-        if self.groups is not None:  # else it would count as found, and empty
+        if self.groups is not None:  # an empty list would mean a found but empty bundle
             self.groups = [(members, None) for members, _ in self.groups]
 
 
@@ -129,7 +129,7 @@ class ShuffleServer:
         rpc.serve(INDEX_METHOD, self._serve_index)
 
     async def run(self) -> None:
-        """Prepare bundles until cancelled: that must not end with the reader that asked first."""
+        """Host the preparation of bundles, which must outlive the reader that asked first."""
         async with background() as self._spawn:
             await asyncio.Event().wait()
 
@@ -146,7 +146,7 @@ class ShuffleServer:
         return bool(keys)
 
     def unmerge(self, job: str) -> list[str]:
-        """Serve the original outputs of a job; the directories that are not needed any more."""
+        """Stop serving a job's merged files, and return their directories for removal."""
         bundles = [one for key, one in self._bundles.items() if key[0] == job and one.groups]
         for bundle in bundles:
             bundle.unmerge()
@@ -155,7 +155,7 @@ class ShuffleServer:
         ]
 
     async def select(self, selection: OutputSelection) -> Selected:
-        """Where a selection is on this node's disk. Raises OSError."""
+        """Locate the selected outputs on this node's disk. Raises OSError."""
         selected = Selected()
         async for _ in self._select(ReadRequest(selection), selected):
             pass
@@ -206,11 +206,10 @@ class ShuffleServer:
         yield _framed(Summed(lost=tuple(lost)) if lost else Summed(sums))
 
     async def _serve_index(self, _peer: str, body: bytes) -> bytes:
-        """The index of a Member; empty if it is gone or damaged."""
         return await self._index(decode(body, Member), [])
 
     async def _paced(self, steps: AsyncGenerator[None, None]) -> AsyncGenerator[bytes, None]:
-        """Take all steps, with signs of life for the reader."""
+        """Run all steps, and yield `WORKING` at intervals so that the reader does not time out."""
         loop = asyncio.get_running_loop()
         since = loop.time()
         async with aclosing(steps):
@@ -220,7 +219,7 @@ class ShuffleServer:
                     since = loop.time()
 
     async def _select(self, request: ReadRequest, selected: Selected) -> AsyncGenerator[None, None]:
-        """Fill `selected`, in steps."""
+        """Fill `selected`, yielding after each step so that the caller can send signs of life."""
         selection = request.selection
         for number, (path, digest) in enumerate(selection.outputs):
             directory, _, name = path.rpartition("/")
@@ -274,7 +273,7 @@ class ShuffleServer:
     async def _add_merged(
         self, bundle: _Bundle, merged: MergedFile, label: int, selected: Selected
     ) -> bool:
-        """Whether a merged file has the outputs of the reader that begins with a label."""
+        """Add a reader's outputs from a merged file; return False if they are not there."""
         reader = bisect_left(bundle.starts, label)
         if label not in bundle.starts[reader : reader + 1]:
             return False
@@ -290,7 +289,7 @@ class ShuffleServer:
     async def _part(
         self, member: Member, labels: tuple[int, int] | None, lost: list[int]
     ) -> IndexPart:
-        """A task's entries for some labels; none if it is added to the lost. Raises OSError."""
+        """Read a task's index entries for some labels, or add it to `lost`. Raises OSError."""
         if labels is None:
             return IndexPart(0, await self._index(member, lost))
         try:
@@ -300,7 +299,7 @@ class ShuffleServer:
             return IndexPart(0, b"")
 
     async def _index(self, member: Member, lost: list[int]) -> bytes:
-        """The index of a task; empty if it is added to the lost ones. Raises OSError."""
+        """Read a task's index, or add the task to `lost` and return b"". Raises OSError."""
         with suppress(SegmentMissing):
             if is_segment_path(f"{member.directory}/0"):
                 return await self._segments.index(member.directory, member.digest)
@@ -365,7 +364,7 @@ def _framed(message: Head | Summed) -> bytes:
 
 
 def _ranges(extents: Sequence[Extent], start: int, stop: int) -> list[tuple[str, int, int]]:
-    """The path, beginning and end of each part of a range of the extents' bytes."""
+    """Split a range of the joined extents into a path, start and end for each part."""
     found, at = [], 0
     for extent in extents:
         first, last = max(start - at, 0), min(stop - at, extent.size)
