@@ -21,10 +21,10 @@ class Awareness:
         return self.score + 1
 
     def improve(self) -> None:
-        """A response arrived in time."""
+        """Lower the score, after a response that arrived in time."""
         self.score = max(0, self.score - 1)
 
     def worsen(self, by: int = 1) -> None:
-        """A response did not arrive, or this node stalled."""
+        """Raise the score, after a missing response or a stall of this node."""
         assert by >= 0
         self.score = min(self._limit - 1, self.score + by)

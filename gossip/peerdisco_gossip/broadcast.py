@@ -23,7 +23,7 @@ DELIVERIES = 6
 METADATA_EXTRA_TRANSMISSIONS = 3
 """Transmissions of metadata by each node beyond those that reach all members without losses."""
 KNOWN = 1 << 30
-"""Marks a member that sent a rumour itself; larger than any count of transmissions."""
+"""Marks a member that a rumour was received from; larger than any count of transmissions."""
 
 _MISSES_MAX = 16
 """A packet is full after this many rumours that do not fit."""
@@ -45,12 +45,11 @@ class Rumour:
     recipients: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Compute the size once."""
         self.size_bytes = len(self.encoded) + UPDATE_OVERHEAD_BYTES
 
 
 class Rumours:
-    """The queue of one class. Bucket i holds the rumours that were sent i times, oldest first."""
+    """A queue of rumours. Bucket i holds the rumours that were sent i times, oldest first."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -73,7 +72,7 @@ class Rumours:
             self.withdraw(self._most_transmitted())
 
     def heard(self, key: str, update: Update, by: str) -> None:
-        """Note that a member has sent this update, if it is in the queue."""
+        """Note that the member `by` knows this update already, if the update is queued."""
         place = self.transmissions.get(key)
         if place is not None and (rumour := self._buckets[place][key]).update == update:
             rumour.recipients[by] = KNOWN
@@ -92,7 +91,6 @@ class Rumours:
         self._bytes = 0
 
     def withdraw(self, key: str) -> None:
-        """Drop the rumour about a subject, if there is one."""
         place = self.transmissions.pop(key, None)
         if place is not None:
             self._bytes -= self._buckets[place].pop(key).size_bytes
@@ -102,7 +100,7 @@ class Rumours:
         return self._bytes
 
     def take(self, free_bytes: int, transmissions_max: int) -> tuple[list[bytes], int]:
-        """The freshest rumours that fit, counted as sent once more; and the bytes left."""
+        """Take the freshest rumours that fit, counting them as sent; also return the free bytes."""
         chosen: list[Rumour] = []
         misses = 0
         for bucket in self._buckets:
@@ -155,7 +153,6 @@ class BroadcastQueue:
 
     @property
     def has_news(self) -> bool:
-        """Whether there are any rumours."""
         return bool(self._membership.transmissions or self._metadata.transmissions)
 
     @property
@@ -171,7 +168,6 @@ class BroadcastQueue:
         self._class_of(update).put(Rumour(_key(update), encode(update), update))
 
     def heard(self, update: Update, by: str) -> None:
-        """Note that a member has sent this update."""
         self._class_of(update).heard(_key(update), update, by)
 
     def has_news_for(self, member: str, present: int) -> bool:
@@ -184,7 +180,7 @@ class BroadcastQueue:
         return self._metadata if isinstance(update, Metadata) else self._membership
 
     def take(self, free_bytes: int, present: int, to: str = "") -> list[bytes]:
-        """The rumours for one packet to a member, with `present` live members."""
+        """Choose the rumours for one packet to the member `to`, with `present` live members."""
         # The natural logarithm (SWIM, 4.1): with log10, one of ten nodes often stays uninformed.
         rounds = math.ceil(math.log(present + 1))
         transmissions_max = max(1, self._retransmit_mult * rounds)

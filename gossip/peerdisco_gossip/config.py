@@ -69,7 +69,6 @@ class GossipConfig:
     remember_ephemeral_s: float = 60.0
 
     def __post_init__(self) -> None:
-        """Refuse values that contradict each other."""
         assert 0 < self.probe_timeout_s < self.probe_interval_s
         assert 0 < self.nack_share < 1
         assert 0 <= self.metadata_share < 1

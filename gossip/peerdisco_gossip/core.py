@@ -75,7 +75,7 @@ class Core:
 
     Args:
         generation: How often this node has started, including this one.
-        advertise: The address (not a name) at which others reach it.
+        advertise: The IP address and port at which other nodes reach this node.
         rng: A random stream that is not shared.
         now: The loop's time. Nothing is due before `start`.
         says_ephemeral: Recognises ephemeral members by their metadata; by default there are none.
@@ -106,7 +106,7 @@ class Core:
         self.detector = Detector(self.ledger, self._outbox, self.awareness, config, rng)
         self._next_gossip = self._next_push_pull = self._next_reconnect = math.inf
         self._push_pull_pause = config.probe_interval_s / 2
-        """Doubles after the start, so that the views of a new cluster converge quickly."""
+        """The pause doubles after each push-pull, so that a new cluster converges quickly."""
         self._returned: Record | None = None
         self.deadline = self._planned = math.inf
         """When to call `tick` at the latest."""
@@ -116,15 +116,14 @@ class Core:
         """Since when other nodes have seen this one without interruption."""
         self._was_away = False
         self.duplicate: Duplicate | None = None
-        """Another node with the same id."""
         self.must_stop = False
-        """Whether this node has to stop because of that duplicate."""
+        """Whether this node has to stop because another node has the same id."""
         self.stats = {"stalls": 0, "push_pulls": 0, "reconnects": 0}
 
     # -- time
 
     def start(self, now: float) -> None:
-        """Begin, with random phases: nodes that start together must not tick in step."""
+        """Start the timers at random phases: nodes that start together must not tick in step."""
         self.detector.start(now)
         self._next_gossip = now + self._rng.random() * self._config.gossip_interval_s
         self._next_push_pull = now + self._rng.random() * self._push_pull_pause
@@ -132,7 +131,7 @@ class Core:
         self._plan()
 
     def _plan(self) -> None:
-        """Compute the deadline; every input ends with it.
+        """Compute the next deadline. Every input calls this last.
 
         `_planned` leaves out gossip: a rumour may arrive long after the interval has passed, and
         sending it late is no sign of a stall.
@@ -147,7 +146,7 @@ class Core:
         self.deadline = min(self._planned, self._next_gossip) if has_news else self._planned
 
     def tick(self, now: float) -> list[Effect]:
-        """Do what is due."""
+        """Run the probes, gossip, push-pulls and reconnects that are due."""
         self._notice_stall(now)
         if self.members.present_count == 1 and (len(self.members) > 1 or self._restored):
             self._known_at = now  # other nodes exist, and they do not see this one
@@ -210,11 +209,9 @@ class Core:
                 pass
 
     def roster(self, now: float) -> Roster:
-        """All members that this node knows."""
         return self.ledger.roster(now)
 
     def merge(self, roster: Roster, now: float) -> list[Effect]:
-        """Merge the view of another node."""
         self.ledger.merge(roster, now)
         return self._finish()
 
@@ -225,7 +222,7 @@ class Core:
         return Roster(self.ledger.me.id, (), self.members.sums(), start=self._present(now))
 
     def respond(self, request: Roster, now: float) -> tuple[Roster, list[Effect]]:
-        """The response to a request: the buckets that differ, or this node's view of some."""
+        """Respond to a push-pull with the buckets that differ, or with the requested rows."""
         self.ledger.hear(now)
         if request.sender == self.ledger.me.id:
             present = self._present(now)
@@ -264,7 +261,7 @@ class Core:
     # -- another node with the same id (see `duplicates.py`)
 
     def _present(self, now: float) -> Start:
-        """Describe this start of the node for a duplicate, so that both can decide who stays."""
+        """Describe this start of the node, so that it and a duplicate can decide which stays."""
         me, known_s = self.ledger.me, now - self._known_at
         has_just_woken = self._was_away and known_s < KNOWN_S
         if self.ledger.is_leaving or has_just_woken or self._is_dead_to_others(now):
@@ -277,7 +274,7 @@ class Core:
         return now - self._planned > self._config.suspicion_mult * self._config.probe_interval_s
 
     def _meet(self, mine: Start, roster: Roster, now: float) -> list[Effect]:
-        """Another node has this node's id: decide which of them continues."""
+        """Decide whether this node continues, or the other node that has the same id."""
         theirs = roster.start
         if self.ledger.is_leaving or (theirs is not None and theirs.born == mine.born):
             return self._finish()  # this node has contacted itself
@@ -302,7 +299,7 @@ class Core:
     def restore(self, roster: Roster, now: float) -> None:
         """Contact the members of a saved roster, some of them at once.
 
-        They become members only when a running node confirms that they exist.
+        A saved peer becomes a member only when a running node confirms that it exists.
         """
         for row in roster.rows[: self._config.members_max]:
             if row.state != MemberState.LEFT and row.id != self.ledger.me.id:
@@ -314,8 +311,8 @@ class Core:
     def unmet(self, now: float) -> list[Row]:
         """Restored peers that have not been heard from since the start.
 
-        They count as absent while this node runs, over all its starts, and are remembered for as
-        long as dead members.
+        Their absence is counted only while this node runs, summed over all its starts. They are
+        remembered for as long as dead members.
         """
         running_s = now - self._born
         return [
@@ -340,19 +337,17 @@ class Core:
         return self._finish()
 
     def set_metadata(self, key: str, value: bytes) -> list[Effect]:
-        """Change this node's own metadata. Raises ValueError beyond the limits."""
         self.ledger.set_metadata(key, value)
         return self._finish()
 
     def move(self, address: Address) -> list[Effect]:
-        """Announce a new address of this node."""
         self.ledger.move(address)
         return self._finish()
 
     def depart(self, now: float, back_in_s: float | None) -> list[Effect]:
         """Leave permanently (None), or stop and announce a return in `back_in_s` seconds.
 
-        It cannot be undone within this generation.
+        A departure cannot be undone until the node restarts.
         """
         if not self.ledger.is_leaving:
             self.ledger.depart(now, back_in_s)
@@ -362,18 +357,16 @@ class Core:
 
     @property
     def has_news(self) -> bool:
-        """Whether there are rumours to send."""
         return self._queue.has_news
 
     @property
     def rumours_dropped(self) -> int:
-        """The number of rumours dropped because of the queue's size limits."""
         return self._queue.dropped
 
     # -- dissemination
 
     def _gossip(self, fanout: int, now: float) -> None:
-        """Send rumours to members that lack them. Members that died recently may refute theirs."""
+        """Send rumours to members that lack them, also to recently dead ones, which may refute."""
         dead_since = now - self._config.gossip_to_dead_s
         me, present = self.ledger.me, self.members.present_count
 
@@ -391,7 +384,7 @@ class Core:
             self._outbox.send(record.address, Gossip(), record.accusation(), to=record.id)
 
     def _push_pull_interval(self) -> float:
-        """The interval grows with the cluster, to bound the total traffic."""
+        """The time between push-pulls, which grows with the cluster to bound the traffic."""
         count = self.members.present_count
         scale = 1 if count <= 32 else math.ceil(math.log2(count) - 5) + 1
         return self._config.push_pull_interval_s * scale
@@ -410,7 +403,7 @@ class Core:
         self._outbox.push_pull(address)
 
     def _reconnect(self, now: float) -> None:
-        """Retry dead members, so that partitions heal, and the unmet peers.
+        """Retry dead members, so that partitions heal, and saved peers not met since the start.
 
         The live nodes together retry each dead member about once per interval. Ephemeral ones are
         drawn separately: many of them must not keep permanent ones from finding each other.
@@ -430,7 +423,7 @@ class Core:
         """Plan what follows from an input, and return its effects."""
         returned, self.ledger.returned = self.ledger.returned, None
         if returned is not None and not self.ledger.is_leaving:
-            # At a random moment: all members have just heard of its return.
+            # Compare views at a random moment, as all members have just heard of this return.
             spread_s = len(self.members) / RETURN_COMPARISONS_PER_S
             due = returned.since + self._rng.random() * spread_s
             self._returned, self._next_push_pull = returned, min(self._next_push_pull, due)

@@ -55,7 +55,7 @@ class Datagrams:
         return {**port, **self._seal.stats, **self._stats}
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Encrypt and send; False if it was dropped. At most PAYLOAD_BYTES_MAX."""
+        """Encrypt and send up to PAYLOAD_BYTES_MAX bytes; returns False if they were dropped."""
         if self._port is None:
             return False
         if len(payload) > PAYLOAD_BYTES_MAX:
@@ -79,7 +79,7 @@ class Datagrams:
             return False
         sender, payload = opened
         if sender == self._me:
-            self._stats["own"] += 1  # reflected, or a copy of this node's data directory runs
+            self._stats["own"] += 1  # an echo, or a node with a copied data directory
             return False
         handler = self._handlers.get(payload[0]) if payload else None
         if handler is None:

@@ -46,7 +46,6 @@ class Relay:
 
     @property
     def deadline(self) -> float:
-        """When the next step is due."""
         return min(self.nack_at, self.ends_at)
 
 
@@ -72,7 +71,6 @@ class Detector:
         self._relays: dict[int, Relay] = {}
         self._next_round = math.inf
         self.deadline = math.inf
-        """When to call `tick`."""
         self.stats = dict.fromkeys(STATS, 0)
 
     def _plan(self) -> None:
@@ -149,7 +147,7 @@ class Detector:
         self._start(Probe(record.id, record.life, None, ends_at, is_hinted=True), record)
 
     def retry(self, record: Record) -> None:
-        """Ping a dead member with the claim of its death; only refuting that revives it."""
+        """Ping a dead member and tell it that it is believed dead, so that it can refute that."""
         ping = self._ping(self._new_sequence(), record)
         self._outbox.send(record.address, ping, record.accusation())
 
@@ -189,7 +187,7 @@ class Detector:
     # -- responses
 
     def hear_ack(self, sender: str, ack: Ack) -> None:
-        """The target of a probe responded, itself or through a helper."""
+        """End the probe that an Ack responds to, or relay the Ack to the node that asked."""
         probe = self._probes.get(ack.sequence)
         if probe is not None and probe.accepts(sender, ack.subject):
             del self._probes[ack.sequence]
@@ -205,9 +203,9 @@ class Detector:
         self.stats["unexpected"] += 1
 
     def hear_exchange(self, sender: str, now: float) -> None:
-        """A member responded over TCP. If its probe is failing, packets may have been lost.
+        """Repeat the failing probe of a member that responded over TCP: packets may be lost.
 
-        So it is probed once more, but not forever: a node without UDP cannot take part.
+        The probe is repeated only once, since a node without UDP cannot take part.
         """
         for sequence, probe in list(self._probes.items()):
             if probe.target == sender and probe.may_repeat:
@@ -217,7 +215,7 @@ class Detector:
                     self._probe(record, now, is_repeat=True)
 
     def hear_nack(self, sender: str, nack: Nack) -> None:
-        """A helper got no response from the target, but can reach this node."""
+        """Note that a helper got no response from the target, but can reach this node."""
         probe = self._probes.get(nack.sequence)
         if probe is not None and sender in probe.helpers:
             probe.helpers[sender] = True
@@ -225,7 +223,7 @@ class Detector:
             self.stats["unexpected"] += 1
 
     def hear_request(self, asker: Address, request: PingRequest, now: float) -> None:
-        """Ping a member for another node, which gets a response in any case."""
+        """Ping a member for another node, and arrange to send that node an Ack or a Nack."""
         if len(self._relays) >= RELAYS_MAX:
             self.stats["relays_refused"] += 1
             return

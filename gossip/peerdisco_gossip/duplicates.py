@@ -25,7 +25,7 @@ class Duplicate:
     """Another node with the same id.
 
     Attributes:
-        stays: Whether it continues. If neither node does, both stop.
+        stays: Whether the other node continues. Both nodes may have to stop.
     """
 
     address: Address
@@ -35,8 +35,8 @@ class Duplicate:
 def continues(mine_s: float, theirs_s: float) -> bool:
     """Whether the node that others have known for `mine_s` without interruption continues.
 
-    A node that was away or is about to stop reports 0, and yields even to a new one. Of two new
-    nodes neither is the one that the cluster knew.
+    A node that was away or is about to stop reports 0, and yields even to a new one. If both nodes
+    are new, both stop.
     """
     if min(mine_s, theirs_s) >= UNMET_S:
         return mine_s < theirs_s
@@ -44,5 +44,5 @@ def continues(mine_s: float, theirs_s: float) -> bool:
 
 
 def known_s(start: Start | None) -> float:
-    """How long a duplicate has been known. Earlier releases do not say; their new nodes stop."""
+    """How many seconds a duplicate has been known; `KNOWN_S` for releases that do not say."""
     return KNOWN_S if start is None else start.known_s

@@ -35,7 +35,7 @@ def id_to_bytes(node_id: str) -> bytes:
     return raw
 
 
-@functools.lru_cache(_IDS_CACHED_MAX)  # every packet carries one
+@functools.lru_cache(_IDS_CACHED_MAX)  # every packet carries a node id
 def id_from_bytes(raw: bytes) -> str:
     """The printed form of a node id: 32 lower-case base32 characters."""
     return base64.b32encode(raw).decode("ascii").lower()
@@ -87,7 +87,6 @@ class KeyRing:
 
     @property
     def first(self) -> GossipKey:
-        """The key that encrypts."""
         return self._keys[0]
 
     def matching(self, check: int) -> tuple[GossipKey, ...]:
@@ -96,7 +95,7 @@ class KeyRing:
 
 
 def sub_key(key: GossipKey, sender: bytes, salt: bytes) -> AESGCM:
-    """The cipher for one start of a sender."""
+    """Derive the cipher that a sender uses until its next restart."""
     assert len(sender) == ID_BYTES
     assert len(salt) == SALT_BYTES
     return AESGCM(_derive(key.secret, b"sender" + sender + salt, KEY_BYTES))

@@ -86,7 +86,7 @@ class Ledger:
         self.duplicate_at: Address = ("", 0)
         """Where another node is said to run with this id."""
         self.next_death = math.inf
-        """A lower bound for the end of the first suspicion."""
+        """No suspicion times out before this time."""
         self._heard_at = me.since
         self._caught_up_at = me.since
         members.add(me)
@@ -97,8 +97,8 @@ class Ledger:
     def hear(self, now: float) -> None:
         """Note that a message arrived.
 
-        After a silence a backlog follows. Its accusations prove nothing: the accusers may have been
-        cut off together with this node, and the refutations arrive last.
+        After a silence, delayed messages arrive in a burst. Their accusations prove nothing: the
+        accusers may have been cut off together with this node, and the refutations arrive last.
         """
         if self._is_isolated(now):
             self._caught_up_at = now + self._config.probe_timeout_s
@@ -133,7 +133,8 @@ class Ledger:
         elif not _is_plausible(claim, record):
             self.stats["implausible"] += 1
         elif claim.generation == record.generation or not isinstance(claim, Suspect):
-            # Otherwise its restart is unknown here, address included: others have to judge it.
+            # A suspicion of a later generation is ignored: this node lacks the member's new
+            # address, so other nodes have to judge it.
             self._believe(claim, record, now)
             self._queue.put(claim)
 
@@ -198,8 +199,8 @@ class Ledger:
                 assert_never(claim)
         self.members.changed(record)
         if before[0] >= MemberState.DEAD and record.is_present and before[1] == record.generation:
-            # A partition may have healed, so the views must be compared. A restarted node has none
-            # of its own yet, and asks for ours.
+            # A partition may have healed, so the views must be compared. A restarted node needs no
+            # such comparison: it has no view yet, and asks for ours.
             self.returned = record
         if before != (record.state, record.generation, record.address):
             self._outbox.changed(MemberChanged(record.snapshot(), before[0]))
@@ -207,14 +208,14 @@ class Ledger:
     # -- claims of others about this node
 
     def _on_claim_about_me(self, claim: Claim) -> None:
-        """Refute a claim with higher numbers, unless it is old or our own."""
+        """Refute a claim about this node by raising its numbers, unless it is old or our own."""
         if self.is_leaving or self.is_refuted(claim) or claim == self.me.claim():
             return
         if claim.generation == self.me.generation and not _is_plausible(claim, self.me):
             self.stats["implausible"] += 1
             return
         if isinstance(claim, Alive) and (claim.host, claim.port) != self.me.address:
-            # An earlier start that was not saved here, or a duplicate: the next push-pull decides.
+            # An earlier start of this node, or a duplicate, made the claim: a push-pull decides.
             self.stats["duplicate_claims"] += 1
             self.duplicate_at = (claim.host, claim.port)
             self._outbox.push_pull(self.duplicate_at)
@@ -242,10 +243,10 @@ class Ledger:
         )
 
     def _raise_incarnation(self, generation: int, incarnation: int) -> None:
-        """Choose numbers above these. After the last incarnation comes the next generation.
+        """Raise this node's numbers above the given ones; an overflow starts a new generation.
 
-        The next generation also follows a later start that is not known here: within that start's
-        own generation the others would keep believing its metadata.
+        A new generation also begins if the given one is later than this node's: within the given
+        generation, other nodes would keep believing the metadata of that unknown start.
         """
         is_unknown_start = self.me.generation < generation < COUNT_MAX
         if incarnation < COUNT_MAX and not is_unknown_start:
@@ -318,7 +319,7 @@ class Ledger:
         self._queue.put(claim)
 
     def move(self, address: Address) -> None:
-        """Announce a new address. Others believe only the node itself about that."""
+        """Announce a new address of this node, with a higher incarnation."""
         if self.is_leaving:
             return
         self.me.address = address
@@ -359,7 +360,6 @@ class Ledger:
         self._outbox.changed(MemberChanged(self.me.snapshot(), self.me.state))
 
     def own_metadata(self) -> list[Metadata]:
-        """All of this node's metadata, as updates."""
         return [
             Metadata(self.me.id, self.me.generation, version, key, value)
             for key, (version, value) in sorted(self.me.metadata.items())
@@ -409,7 +409,7 @@ class Ledger:
         return tuple(record.row(now) for record in records)
 
     def merge(self, roster: Roster, now: float) -> None:
-        """Merge a roster, beginning with the member that has been absent longest (`_evict_for`)."""
+        """Merge a roster, the longest absent member first, as that is the order of eviction."""
         for row in sorted(roster.rows, key=lambda row: -row.absent_s):
             self._merge_row(row, roster.sender, now)
 
@@ -422,7 +422,7 @@ class Ledger:
         if record is None and state >= MemberState.DEAD:
             self._remember_absent(alive, row, sender, now)
         else:
-            # Its own claim comes first: only that has its address.
+            # The Alive claim is applied first, because only it carries the address.
             self._apply_claim(alive, now)
             record = self.members.get(row.id)
         if state != MemberState.ALIVE and record is not None:
@@ -433,8 +433,8 @@ class Ledger:
     def _remember_absent(self, alive: Alive, row: Row, sender: str, now: float) -> None:
         """Add a member that died or left before this node knew it, so that it is retried.
 
-        It may also be one that this node has forgotten and the sender has not. Both count its
-        absence from the same time, or they would remind each other of it forever.
+        The member may also be one that this node has forgotten and the sender has not. Both nodes
+        count its absence from the same time, or they would remind each other of it forever.
         """
         is_ephemeral = self.members.is_ephemeral((one.key, one.value) for one in row.metadata)
         if row.absent_s > self._remember_s(is_ephemeral):
@@ -451,7 +451,7 @@ def _new_record(alive: Alive, state: MemberState, now: float) -> Record:
 
 
 def _second_hand(row: Row, state: MemberState, record: Record, sender: str) -> Claim:
-    """The state in a row as a claim. A death that was not seen here begins as a suspicion."""
+    """Turn the state in a row into a claim. A death not seen here becomes a suspicion."""
     if state == MemberState.LEFT:
         return Left(row.id, row.generation, row.incarnation)
     if state == MemberState.DEAD and row.back_in_s > 0:
@@ -466,7 +466,7 @@ def _as_update(row: Row, entry: Entry) -> Metadata:
 
 
 def _is_plausible(claim: Claim, record: Record) -> bool:
-    """Whether a claim's incarnation is within reach of what is known of the same generation."""
+    """Whether a claim raises the incarnation by at most `INCARNATION_JUMP_MAX`."""
     if claim.generation != record.generation:
         return True
     return claim.incarnation <= record.incarnation + INCARNATION_JUMP_MAX

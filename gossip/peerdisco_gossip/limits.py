@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 PACKET_BYTES_MAX: Final = 1280 - 40 - 8
-"""An encrypted packet, without the headers of IPv6 and UDP."""
+"""Longest encrypted packet that is sent, without the headers of IPv6 and UDP."""
 
 ACCEPTED_BYTES_MAX: Final = 1400
 """Longest packet that is accepted: the first release sends packets this long."""
@@ -18,10 +18,9 @@ HEADER_BYTES: Final = 1 + 1 + 20 + 8 + 8
 """The size of a packet's header: version, key check, sender, boot salt and counter."""
 
 TAG_BYTES: Final = 16
-"""AES-GCM's authentication tag."""
 
 PAYLOAD_BYTES_MAX: Final = PACKET_BYTES_MAX - HEADER_BYTES - TAG_BYTES - 1
-"""What a channel may send in one packet. One byte is the channel's number."""
+"""Longest payload of a packet; one more byte holds the channel's number."""
 
 BODY_BYTES_MAX: Final = 180
 """Longest body of a gossip packet; the rest is for updates."""

@@ -45,11 +45,11 @@ class Member:
 
     Attributes:
         address: The host and port for datagrams and for HTTP between nodes.
-        generation: Counts its starts.
-        incarnation: Counts its refutations within this start.
-        metadata: Small values that it publishes.
-        back_by: When it expects to be back, in this loop's time; None unless it announced that.
-        is_ephemeral: Whether it is known to come and go, so that it is forgotten soon.
+        generation: How often the node has started.
+        incarnation: How often the node has refuted a claim since its start.
+        metadata: Small values that the node publishes.
+        back_by: When the node expects to be back, in this loop's time; None if not announced.
+        is_ephemeral: Whether the node is known to come and go, so that it is forgotten soon.
     """
 
     id: str
@@ -97,12 +97,10 @@ class Record:
 
     @property
     def precedence(self) -> Precedence:
-        """The place of the known state in the order of claims."""
         return (self.generation, self.incarnation, self.state)
 
     @property
     def life(self) -> tuple[int, int]:
-        """The numbers that only the member itself raises."""
         return (self.generation, self.incarnation)
 
     @property
@@ -114,7 +112,6 @@ class Record:
 
     @property
     def is_present(self) -> bool:
-        """Whether it is ALIVE or SUSPECT."""
         return self.state <= MemberState.SUSPECT
 
     def snapshot(self) -> Member:
@@ -144,7 +141,7 @@ class Record:
                 return Left(self.id, self.generation, self.incarnation)
 
     def accusation(self) -> tuple[Claim, ...]:
-        """What the member should refute: sent first in each packet to it (Lifeguard, IV.C)."""
+        """The claim that this member should refute, if any; sent first to it (Lifeguard, IV.C)."""
         return () if self.state == MemberState.ALIVE else (self.claim(),)
 
     def row(self, now: float) -> Row:
@@ -162,7 +159,7 @@ class Record:
         )
 
     def agrees_with(self, row: Row) -> bool:
-        """Whether another node believes the same. A suspicion counts as news: it is confirmed."""
+        """Whether a row equals this record. Never for a suspect, whose row is a confirmation."""
         return (
             self.state == row.state != MemberState.SUSPECT
             and self.generation == row.generation
@@ -201,7 +198,6 @@ class Members:
         return len(self._records)
 
     def get(self, node_id: str) -> Record | None:
-        """The record of a member, or None."""
         return self._records.get(node_id)
 
     def add(self, record: Record) -> None:
@@ -221,7 +217,6 @@ class Members:
         _update_index(self._suspects, record.id, belongs=record.state == MemberState.SUSPECT)
 
     def is_ephemeral(self, metadata: Iterable[tuple[str, bytes]]) -> bool:
-        """Whether a member with these keys and values is ephemeral."""
         says = self._says_ephemeral
         return says is not None and any(says(key, value) for key, value in metadata)
 
@@ -238,17 +233,15 @@ class Members:
         return len(self._records) - len(self._absent)
 
     def all(self) -> list[Record]:
-        """Every record, in the order in which they were learned."""
         return list(self._list)
 
     def present(self) -> list[Record]:
-        """All members that are ALIVE or SUSPECT."""
         return [record for record in self._list if record.is_present]
 
     def sample(
         self, count: int, fits: Callable[[Record], bool], rng: random.Random
     ) -> list[Record]:
-        """Up to `count` different members that fit, in random order.
+        """Choose up to `count` different members for which `fits` is true, in random order.
 
         In a large cluster a few random tries usually find them without a look at all members.
         """
@@ -275,7 +268,7 @@ class Members:
         return [self._records[node_id] for node_id in self._suspects]
 
     def sums(self) -> bytes:
-        """The checksums of all buckets (see `rosters.py`)."""
+        """The concatenated checksums of all buckets of members."""
         return b"".join(number.to_bytes(SUM_BYTES, "big") for number in self._sums.values())
 
 

@@ -38,7 +38,7 @@ class Channels(Protocol):
     """Encrypted datagrams, in channels."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
-        """Send; False if it was dropped."""
+        """Send a payload; returns False if it was dropped."""
 
     def subscribe(self, channel: int, handler: Callable[[str, Address, bytes], None]) -> None:
         """Receive a channel's payloads, with their authenticated senders."""
@@ -48,7 +48,7 @@ class Exchange(Protocol):
     """One request over TCP to the node at an address."""
 
     async def __call__(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """The response; raises OSError."""
+        """Send the request and return the response; raises OSError."""
 
 
 class Membership:
@@ -56,8 +56,8 @@ class Membership:
 
     Args:
         generation: How often this node has started, including this one.
-        advertise: The address (not a name) at which others reach it.
-        datagrams: The encrypted socket, of which this uses the gossip channel.
+        advertise: The IP address and port at which other nodes reach this node.
+        datagrams: The encrypted socket; only its gossip channel is used.
         exchange: Sends a request over TCP.
         rng: A random stream that is not shared.
         says_ephemeral: Recognises ephemeral members by their metadata; by default there are none.
@@ -112,20 +112,18 @@ class Membership:
         )
 
     def member(self, node_id: str) -> Member | None:
-        """One member, or None if it is unknown."""
         record = self._core.members.get(node_id)
         return record.snapshot() if record is not None else None
 
     def address_of(self, node: str) -> Address | None:
-        """The address of a member, or None if it is unknown."""
         record = self._core.members.get(node)
         return record.address if record is not None else None
 
     def resident(self, address: Address) -> str | None:
         """The id of the member at an address, once it has been alive there for a while.
 
-        Then open connections to it work: none is left from before a partition, which would only
-        time out.
+        By then no connection to the member is left from before a partition; such a connection would
+        only time out.
         """
         since = self._loop.time() - self._config.exchange_timeout_s
         return next(
@@ -170,7 +168,7 @@ class Membership:
         return self._core.duplicate
 
     def subscribe(self, callback: Subscriber) -> None:
-        """Call this for every change from now on; it must not block.
+        """Call the callback for every change of a member from now on; it must not block.
 
         Its exceptions are logged and counted. Other subscribers are called regardless.
         """
@@ -194,7 +192,6 @@ class Membership:
         self._perform(self._core.set_metadata(key, value))
 
     def move(self, address: Address) -> None:
-        """Announce a new address of this node."""
         self._perform(self._core.move(address))
 
     def suspect(self, node_id: str, reason: str) -> None:
@@ -213,7 +210,7 @@ class Membership:
         self._perform(self._core.suspect(node_id, self._loop.time()))
 
     async def join(self, addresses: Sequence[Address]) -> list[Member]:
-        """Exchange views with the first of these that responds, and return all members.
+        """Exchange views with the first address that responds, and return all members.
 
         If none does, raises OSError with the error of every address.
         """
@@ -255,7 +252,7 @@ class Membership:
         self._arm()
 
     async def serve_exchange(self, sender: str, request: bytes) -> bytes:
-        """The server's side of a push-pull. Raises BadMessage if the request is invalid."""
+        """Respond to a peer's push-pull request. Raises BadMessage if the request is invalid."""
         roster = decode_roster(request)
         if roster.sender != sender:
             raise BadMessage(f"{sender} sent the member list of {roster.sender}")
@@ -279,7 +276,7 @@ class Membership:
                 self._arm()
 
     def _arm(self) -> None:
-        """Set the timer to the core's deadline, while this runs."""
+        """Set the timer to the core's deadline, or cancel it if the protocol is not running."""
         is_running = self._tasks is not None and not self._broken.done()
         deadline = self._core.deadline if is_running else math.inf
         if deadline == self._armed_for:
@@ -290,7 +287,7 @@ class Membership:
         self._armed_for = deadline
 
     def _ring(self) -> None:
-        """The timer fired, perhaps a little early."""
+        """Tick the core if its deadline has passed: the timer may fire a little early."""
         self._alarm, self._armed_for = None, math.inf
         now = self._loop.time()
         try:
@@ -305,7 +302,6 @@ class Membership:
         self._ticked.set()
 
     def _take(self, sender: str, address: Address, payload: bytes) -> None:
-        """A datagram arrived."""
         if self._broken.done():
             self._stats["heard_too_late"] += 1
             return
@@ -318,7 +314,7 @@ class Membership:
             self._break(error)
 
     def _break(self, error: Exception) -> None:
-        """An exception in a callback ends `run`, as if `run` had made the call."""
+        """Make `run` raise an exception that occurred in a callback."""
         if not self._broken.done():
             self._broken.set_exception(error)
 

@@ -48,9 +48,9 @@ _HOSTS_CACHED_MAX = 16_384
 _UPDATES_CACHED_MAX = 2048
 
 
-@functools.lru_cache(_HOSTS_CACHED_MAX)  # each update of a member names the same few addresses
+@functools.lru_cache(_HOSTS_CACHED_MAX)  # updates repeat the same few addresses
 def _check_host(host: str) -> None:
-    # For a name the socket would query DNS, blocking the loop.
+    # For a host name the socket would query DNS, blocking the loop.
     if "%" in host:
         raise ValueError("a peer's address must not have a scope")
     ipaddress.ip_address(host)
@@ -72,7 +72,6 @@ class Alive(Message, frozen=True, array_like=True, tag=1):
     port: PortNumber
 
     def __post_init__(self) -> None:
-        """Refuse host names."""
         _check_host(self.host)
 
 
@@ -101,7 +100,6 @@ class Dead(Message, frozen=True, array_like=True, tag=3):
     back_in_s: float = 0.0
 
     def __post_init__(self) -> None:
-        """Bound the announced absence."""
         _check_seconds(self.back_in_s, BACK_IN_S_MAX)
 
 
@@ -128,7 +126,7 @@ Claim = Alive | Suspect | Dead | Left
 """An update about the state of a node; `state` is the value of a `MemberState`."""
 
 Update = Alive | Suspect | Dead | Left | Metadata
-"""What packets carry beside their body."""
+"""A claim or a metadata change, which packets carry beside their body."""
 
 
 class Ping(Message, frozen=True, array_like=True, tag=1):
@@ -169,7 +167,6 @@ class PingRequest(Message, frozen=True, array_like=True, tag=3):
     timeout_s: float
 
     def __post_init__(self) -> None:
-        """Refuse host names and long waits."""
         _check_host(self.host)
         _check_seconds(self.timeout_s, TIMEOUT_S_MAX)
 
@@ -206,8 +203,7 @@ class Entry(Message, frozen=True, array_like=True):
 class Row(Message, frozen=True, array_like=True):
     """One member within a roster; `state` is the value of a `MemberState`.
 
-    `absent_s` is the time since it died or left, so that nodes do not remind each other of it for
-    ever.
+    `absent_s` is the time since the member died or left, so that all nodes forget it in time.
     """
 
     id: NodeId
@@ -221,19 +217,18 @@ class Row(Message, frozen=True, array_like=True):
     absent_s: float = 0.0
 
     def __post_init__(self) -> None:
-        """Refuse host names and invalid durations, as the updates in a packet do."""
         _check_host(self.host)
         _check_seconds(self.back_in_s, BACK_IN_S_MAX)
         _check_seconds(self.absent_s, math.inf)
 
 
 class Start(Message, frozen=True, array_like=True):
-    """One start of the sender, for another node with the same id (see `duplicates.py`).
+    """A description of the sender's current run, for another node with the same id.
 
     Attributes:
         claim: The sender's address, generation and incarnation.
-        born: When it started, by its own clock. Lets a node detect that it contacted itself.
-        known_s: How long others have known it without interruption; 0 if it was just away.
+        born: When the sender started, by its own clock; shows a node that it contacted itself.
+        known_s: How long others have known the sender without interruption; 0 if it was just away.
     """
 
     claim: Alive
@@ -241,7 +236,6 @@ class Start(Message, frozen=True, array_like=True):
     known_s: float
 
     def __post_init__(self) -> None:
-        """Refuse invalid durations."""
         _check_seconds(self.known_s, math.inf)
 
 
@@ -249,9 +243,9 @@ class Roster(Message, frozen=True, array_like=True):
     """The sender's view of the members, itself included, or a part of it.
 
     Attributes:
-        sums: Checksums instead of rows ask which buckets differ (see `rosters.py`).
-        buckets: The rows are those of these buckets, and so must be the response's; None means all.
-            Without rows, in the response to checksums: the buckets that differ.
+        sums: The sender's checksums, sent instead of rows to ask which buckets differ.
+        buckets: The buckets that the rows belong to, and that the response must cover; None means
+            all. In the response to checksums, which has no rows, the buckets that differ.
         start: The sender's start, for a node with the same id.
     """
 
@@ -264,12 +258,12 @@ class Roster(Message, frozen=True, array_like=True):
 
 @functools.lru_cache(_UPDATES_CACHED_MAX)  # every update arrives several times
 def decode_update(data: bytes) -> Update:
-    """One update; raises BadMessage."""
+    """Decode one update; raises BadMessage."""
     return decode(data, Update)  # type: ignore[arg-type]  # mypy does not accept a union as type[T]
 
 
 def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
-    """The body and updates of a datagram; raises BadMessage even if only one update is bad."""
+    """Decode a datagram into body and updates; raises BadMessage even if one update is bad."""
     if len(data) > ACCEPTED_BYTES_MAX:
         raise BadMessage(f"packet too long: {len(data)} bytes")
     packet = decode(data, Packet)
@@ -279,7 +273,7 @@ def decode_packet(data: bytes) -> tuple[Body, tuple[Update, ...]]:
 
 
 def decode_roster(data: bytes) -> Roster:
-    """A roster; raises BadMessage. One that is too long is refused before decoding."""
+    """Decode a roster; raises BadMessage, without decoding if the data is too long."""
     if len(data) > EXCHANGE_BYTES_MAX:
         raise BadMessage(f"member list too long: {len(data)} bytes")
     return decode(data, Roster)

@@ -32,7 +32,6 @@ class PushPull:
 
 
 Effect = Send | PushPull | MemberChanged
-"""One action for the driver."""
 
 
 class Outbox:
@@ -63,14 +62,12 @@ class Outbox:
         self._effects.append(Send(address, Packet(body, tuple(updates))))
 
     def push_pull(self, address: Address) -> None:
-        """Compare views with the node at this address."""
         self._effects.append(PushPull(address))
 
     def changed(self, change: MemberChanged) -> None:
-        """Notify the subscribers."""
         self._effects.append(change)
 
     def drain(self) -> list[Effect]:
-        """All effects since the last call."""
+        """Remove and return the effects collected so far."""
         effects, self._effects = self._effects, []
         return effects

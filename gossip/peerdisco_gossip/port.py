@@ -86,7 +86,7 @@ class OpenPort(Protocol):
 
 
 async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Port:
-    """A port on asyncio alone. Raises OSError if it cannot be bound."""
+    """Open a UDP port with asyncio alone. Raises OSError if it cannot be bound."""
     opened = _AsyncioPort(on_datagram)
     transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: opened, local_addr=(_ANY_HOSTS.get(host, host), port)
@@ -96,7 +96,7 @@ async def open_asyncio_port(host: str, port: int, on_datagram: OnDatagram) -> Po
 
 
 async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Port:
-    """A port on aioudp. Raises OSError if it cannot be bound or does not receive."""
+    """Open a UDP port with aioudp. Raises OSError if it cannot be bound or does not receive."""
     host = _ANY_HOSTS.get(host, host)
     tries = 1 if port else PORT_TRIES
     while True:
@@ -115,7 +115,7 @@ async def open_aioudp_port(host: str, port: int, on_datagram: OnDatagram) -> Por
 
 
 class _Sender:
-    """The part that both ports share."""
+    """The socket's transport and counters, as both implementations of `Port` use them."""
 
     def __init__(self) -> None:
         self.transport: asyncio.DatagramTransport | None = None
@@ -129,7 +129,7 @@ class _Sender:
         host, port = transport.get_extra_info("sockname")[:2]
         self.local_address = (host, port)
         self._is_ipv6 = ":" in host
-        # Not every loop's transport has this.
+        # Not every loop's transport has `get_write_buffer_size`.
         self._buffered = getattr(transport, "get_write_buffer_size", int)
         bound = transport.get_extra_info("socket")
         try:
@@ -139,7 +139,7 @@ class _Sender:
         except (OSError, AttributeError):
             self.stats["socket_errors"] += 1  # the system's default has to suffice
         else:
-            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux limits it to net.core.rmem_max
+            if 0 < given < RECEIVE_BUFFER_BYTES:  # Linux caps the size at net.core.rmem_max
                 wanted = RECEIVE_BUFFER_BYTES
                 _log.info("receive_buffer_short bytes=%d wanted_bytes=%d", given, wanted)
 
@@ -164,7 +164,7 @@ class _Sender:
         return True
 
     def deliver(self, on_datagram: OnDatagram, address: Address, data: bytes) -> bool:
-        """Pass a datagram to the handler, and report its exceptions (5)."""
+        """Pass a datagram to the handler, and report its exceptions (aioudp limit 5)."""
         self.stats["received"] += 1
         try:
             genuine = on_datagram(address, data)
@@ -180,7 +180,7 @@ class _Sender:
 
 
 class _AsyncioPort(asyncio.DatagramProtocol):
-    """The port on asyncio alone: the protocol is the port."""
+    """A `Port` on asyncio alone."""
 
     def __init__(self, on_datagram: OnDatagram) -> None:
         self.sender = _Sender()
@@ -244,8 +244,8 @@ class _AioudpPort:
         return self._sender.send(address, data)
 
     async def open(self, host: str, port: int) -> None:
-        """Serve, and find the transport by a greeting to this port (7 and 8)."""
-        import aioudp  # here, so that a distribution may leave it out and use the other port
+        """Bind the socket, and find its transport by greeting it (aioudp limits 7 and 8)."""
+        import aioudp  # imported late: a distribution may omit aioudp and use asyncio's port
 
         await self._served.enter_async_context(aioudp.serve(host, port, self._handle))
         async with aioudp.connect(_LOOPBACK_OF.get(host, host), port) as greeter:
@@ -266,11 +266,11 @@ class _AioudpPort:
         if self._guard is not None:
             await asyncio.shield(self._guard.lost)
         await self._quiet.wait()
-        # aioudp removes a session in a callback after its handler: let those run (9).
+        # aioudp removes a session in a callback after its handler: let those run (limit 9).
         await asyncio.sleep(0)
 
     async def _handle(self, connection: aioudp.Connection) -> None:
-        """Serve one source."""
+        """Handle the datagrams of one source address, as aioudp's connection handler."""
         # These fields are typed as callables; only this function looks into them.
         send: Any = connection.send_func
         receive: Any = connection.recv_func
@@ -287,7 +287,7 @@ class _AioudpPort:
             if not self._handlers:
                 self._quiet.set()
             if not connection.is_closing():
-                # Runs just before aioudp's own callback (3).
+                # Deliver late datagrams just before aioudp drops the queue (limit 3).
                 asyncio.get_running_loop().call_soon(self._deliver_all, address, queue)
 
     async def _serve(self, address: Address, queue: asyncio.Queue[bytes | None]) -> None:
@@ -305,7 +305,7 @@ class _AioudpPort:
                 self._sessions.pop(address, None)
 
     def _authenticate(self, address: Address, queue: asyncio.Queue[bytes | None]) -> bool:
-        """Handle datagrams until one is authentic (2)."""
+        """Deliver queued datagrams until one is authentic; returns whether one was (limit 2)."""
         self._trim(queue)
         while not queue.empty():
             data = queue.get_nowait()
@@ -325,7 +325,7 @@ class _AioudpPort:
     def _open_session(
         self, address: Address, queue: asyncio.Queue[bytes | None]
     ) -> tuple[asyncio.Queue[bytes | None], float]:
-        """Remember a source. This is the only place where state grows, so it is bounded here."""
+        """Add a session for a source, after closing idle ones and those beyond `SESSIONS_MAX`."""
         now = asyncio.get_running_loop().time()
         while self._sessions:
             oldest, (_, heard) = next(iter(self._sessions.items()))
@@ -340,7 +340,7 @@ class _AioudpPort:
         return session
 
     def _trim(self, queue: asyncio.Queue[bytes | None]) -> None:
-        """Drop what one source sent beyond its limit in one turn of the loop (4)."""
+        """Drop the oldest datagrams of a source beyond `SESSION_QUEUE_MAX` (aioudp limit 4)."""
         while queue.qsize() > SESSION_QUEUE_MAX:
             if queue.get_nowait() is None:
                 queue.put_nowait(None)  # the end marker stays last
@@ -353,12 +353,12 @@ class _AioudpPort:
         try:
             transport.set_protocol(self._guard)
         except NotImplementedError:
-            # Such a transport has no socket, and so no socket errors.
+            # A transport without `set_protocol` has no socket, and so no socket errors.
             self._guard = None
 
 
 class _Guard(asyncio.DatagramProtocol):
-    """Catches the errors that aioudp's protocol would raise (6)."""
+    """Catches the errors that aioudp's protocol would raise (aioudp limit 6)."""
 
     def __init__(self, inner: asyncio.BaseProtocol, stats: dict[str, int]) -> None:
         assert isinstance(inner, asyncio.DatagramProtocol)
@@ -379,7 +379,7 @@ class _Guard(asyncio.DatagramProtocol):
 
 
 async def _free_port(host: str) -> int:
-    """A port that was free a moment ago (8)."""
+    """Find a port number that is free at this moment (aioudp limit 8)."""
     closed = asyncio.get_running_loop().create_future()
 
     class Closer(asyncio.DatagramProtocol):
@@ -401,9 +401,9 @@ def _plain(address: tuple[str, int] | tuple[str, int, int, int]) -> Address:
     return (host.removeprefix(_MAPPED) if "." in host else host, address[1])
 
 
-@functools.lru_cache(_ADDRESSES_CACHED_MAX)  # it is called for every packet
+@functools.lru_cache(_ADDRESSES_CACHED_MAX)  # called for every packet
 def _literal(address: Address, *, is_ipv6: bool) -> Address | None:
-    """The address for this socket, or None: a host name would block the loop for DNS."""
+    """Convert an address to the socket's family; None if impossible, as for a host name."""
     host, port = address
     if not 0 < port <= 65535:
         return None

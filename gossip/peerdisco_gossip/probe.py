@@ -17,11 +17,11 @@ class Probe:
     """A ping that awaits its response.
 
     Attributes:
-        life: The target's generation and incarnation at the ping; silence is about these only.
+        life: The target's generation and incarnation at the ping; a failure concerns only these.
         indirect_at: When to ask helpers; None afterwards, or if none will be asked.
         ends_at: When silence counts as failure.
-        is_hinted: Whether a failure hint started it: no helpers, and a short suspicion.
-        is_repeat: Whether it follows a failing one whose target responded over TCP.
+        is_hinted: Whether a failure hint started the probe: no helpers, and a short suspicion.
+        is_repeat: Whether the probe repeats a failing one whose target responded over TCP.
         helpers: The members that were asked to help, and whether each reported failure.
         is_stretched: Whether this node stalled meanwhile. Then a failure says nothing about this
             node's health beyond what the stall said.
@@ -38,17 +38,16 @@ class Probe:
 
     @property
     def deadline(self) -> float:
-        """When the next step is due."""
         return self.ends_at if self.indirect_at is None else min(self.indirect_at, self.ends_at)
 
     @property
     def may_repeat(self) -> bool:
-        """Whether the ping has timed out, for the first time."""
+        """Whether the direct ping has timed out, and the probe is neither hinted nor a repeat."""
         return self.indirect_at is None and not (self.is_hinted or self.is_repeat)
 
     @property
     def missing_nacks(self) -> int:
-        """Helpers that did not respond at all."""
+        """The number of helpers that did not respond at all."""
         return sum(1 for reported in self.helpers.values() if not reported)
 
     def accepts(self, sender: str, subject: str) -> bool:
@@ -56,7 +55,7 @@ class Probe:
         return subject == self.target and (sender == subject or sender in self.helpers)
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Extend it by a stall of this node."""
+        """Delay the probe's deadlines by `seconds`, to `earliest` at least, after a stall."""
         self.is_stretched = True
         if self.indirect_at is not None:
             self.indirect_at = max(self.indirect_at + seconds, earliest)

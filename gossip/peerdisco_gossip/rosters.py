@@ -23,7 +23,7 @@ _FINGERPRINTS_CACHED_MAX = 4096
 
 @functools.lru_cache(_FINGERPRINTS_CACHED_MAX)
 def fingerprint(facts: Facts) -> int:
-    """A number that differs if the views of a member differ."""
+    """Hash what is known of a member into a number, for the checksum of its bucket."""
     return int.from_bytes(blake2b(cbor2.dumps(facts), digest_size=SUM_BYTES).digest(), "big")
 
 

@@ -39,7 +39,7 @@ WINDOW_PACKETS: Final = 1024
 """A packet that arrives after this many later ones is still accepted."""
 
 SENDERS_MAX: Final = 16_384
-"""Starts of senders that are remembered; the least recently active is evicted first."""
+"""How many (sender, salt) pairs are remembered; the least recently active is evicted first."""
 
 _HEADER: Final = struct.Struct(">BB20s8sQ")
 _NONCE: Final = struct.Struct(">IQ")
@@ -56,7 +56,7 @@ class ReplayWindow:
     seen: int = 0
 
     def accept(self, counter: int) -> bool:
-        """Whether this counter is new; remembers it."""
+        """Remember a counter; returns False if it was seen before or is too old."""
         ahead = counter - self.highest
         if ahead > 0:
             shifted = self.seen << ahead if ahead < WINDOW_PACKETS else 0
@@ -98,7 +98,7 @@ class Seal:
         self.stats: dict[str, int] = {"malformed": 0, "forged": 0, "replayed": 0, "opened": 0}
 
     def seal(self, payload: bytes) -> bytes:
-        """The encrypted packet, at most `PACKET_BYTES_MAX` long."""
+        """Encrypt a payload into a packet of at most `PACKET_BYTES_MAX` bytes."""
         assert len(payload) <= PACKET_BYTES_MAX - HEADER_BYTES - TAG_BYTES
         key = self._ring.first
         if self._mine is None or self._mine[0] is not key:
@@ -109,7 +109,7 @@ class Seal:
         return header + self._mine[1].encrypt(_NONCE.pack(0, counter), payload, header)
 
     def open(self, packet: bytes) -> tuple[str, bytes] | None:
-        """Sender and payload, or None if the packet is not authentic or was seen before."""
+        """Decrypt a packet into sender and payload; None if it is not authentic or is a replay."""
         if not HEADER_BYTES + TAG_BYTES <= len(packet) <= ACCEPTED_BYTES_MAX:
             return self._refuse("malformed")
         version, check, sender, salt, counter = _HEADER.unpack_from(packet)
@@ -132,7 +132,7 @@ class Seal:
         return self._refuse("forged")
 
     def _remember(self, boot: bytes, key: GossipKey, cipher: AESGCM) -> _SenderState:
-        """The state of a sender that has just authenticated a packet with this key."""
+        """Create or update the state of a sender that has just authenticated a packet."""
         known = self._senders.use(boot)
         if known is None:
             known = self._senders[boot] = _SenderState(key, cipher)

@@ -18,11 +18,12 @@ class Suspicion:
 
     Attributes:
         shortest_s: Timeout after `wanted` confirmations.
-        longest_s: Timeout without any.
-        wanted: Confirmations that shorten it fully; 0 if no other node could confirm.
+        longest_s: Timeout without confirmations.
+        wanted: The number of confirmations that gives the shortest timeout; 0 if none can come.
         accusers: The accusing nodes. The first one does not count as a confirmation.
         due_by: An earlier end, because a failure hint supports the suspicion.
-        not_before: Until then the suspect can refute the latest confirmation.
+        not_before: The earliest end, which gives the suspect time to refute the latest
+            confirmation.
     """
 
     started: float
@@ -53,11 +54,10 @@ class Suspicion:
         return min(max(self.started + timeout, self.not_before), self.due_by)
 
     def hasten(self, due_by: float) -> None:
-        """Make it end by `due_by` at the latest."""
         self.due_by = min(self.due_by, due_by)
 
     def postpone(self, seconds: float, earliest: float) -> None:
-        """Extend it by the time in which no refutation could be heard here."""
+        """Extend the suspicion by the time in which this node could hear no refutation."""
         self.started = max(self.started + seconds, earliest - self.shortest_s)
         if self.due_by < math.inf:
             self.due_by = max(self.due_by + seconds, earliest)
