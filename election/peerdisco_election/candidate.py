@@ -30,7 +30,7 @@ URGENT_CAUSES = (Cause.FAILURE_HINT, Cause.DISOWNED)
 """Causes that show that the leader is gone, so that there is no reason to wait."""
 
 TIMEOUT_DOUBLINGS_MAX = 4
-"""Slow disks get up to half a minute, and an election after a partition waits no longer."""
+"""The vote timeout doubles at most this often: up to half a minute, enough for slow disks."""
 
 
 class Candidate:
@@ -61,13 +61,13 @@ class Candidate:
         pause = min(pause * 2.0 ** min(attempt, 10), core.config.election_timeout)
         self._resends = Backoff(pause, core.config.election_timeout)
         self._ask_again_at = now + self._resends.next()
-        # Then no other member can know of a vote that is lost in a crash, and one commit is saved.
+        # A lone first candidate need not wait for its vote to be durable, which saves a sync: no
+        # other member can know of a vote that is lost in a crash.
         self._first_and_alone = core.is_alone and core.log.last == 0 and core.term <= 1
         self.name = Role.PRE_CANDIDATE if pre else Role.CANDIDATE
 
     @property
     def deadline(self) -> float:
-        """When to ask again or to start over."""
         return min(self._give_up_at, self._ask_again_at)
 
     def open(self, now: float) -> None:
@@ -91,14 +91,13 @@ class Candidate:
             self._ask()
 
     def persisted(self, number: int, now: float) -> None:
-        """This node's own vote counts when it is durable."""
+        """Count this node's own vote, once it is durable."""
         if self._own_vote and number >= self._own_vote:
             self._own_vote = 0
             self._votes[self._core.me] = True
             self._count(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - part of a role's interface
-        """Never: a candidate believes that there is no leader."""
         return False
 
     def reconfigured(self, now: float) -> None:
@@ -110,7 +109,7 @@ class Candidate:
             self._core.become_follower(self._core.term, None, now)
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
-        """A message of this term, or a granted pre-vote for the next."""
+        """Handle a message of this term, or a granted pre-vote for the next term."""
         core = self._core
         match message:
             case Append() | Heartbeat() | SnapshotChunk():

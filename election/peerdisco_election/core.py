@@ -56,8 +56,8 @@ class Core:
     """A member of one group.
 
     Attributes:
-        salt: Differs between groups, so that different voters start their first elections.
-        vote: The candidate that it voted for in the current term.
+        salt: A number that differs between groups, so that different voters start elections first.
+        vote: The candidate that this member voted for in the current term.
         configuration: The latest committed configuration; a change takes effect when committed.
         snapshot: The latest snapshot, for followers that lag too far.
         refused: Number of dropped messages that no correct peer would have sent.
@@ -119,7 +119,7 @@ class Core:
         return self.finish(now)
 
     def step(self, sender: str, message: GroupMessage, now: float) -> list[Effect]:
-        """A message came from a peer: terms first (section 5.1), then the role's part."""
+        """Handle a peer's message: compare terms (section 5.1), then pass it to the role."""
         if not well_formed(message):
             self.refused += 1
         elif self._admit_term(sender, message, now):
@@ -166,7 +166,7 @@ class Core:
         return self.finish(now)
 
     def persisted(self, number: int, now: float) -> list[Effect]:
-        """The `Persist` of this number, and all before it, are durable. Stale ones are ignored."""
+        """Note that all persists up to this number are durable. Stale numbers are ignored."""
         if self._completed < number <= self._issued:
             self._completed = number
             while self._writing and self._writing[0].number <= number:
@@ -176,12 +176,12 @@ class Core:
         return self.finish(now)
 
     def writing(self, now: float) -> None:
-        """The driver starts to write all persists: the timeout for a slow disk starts now."""
+        """Restart the slow-disk timeout, as the driver begins to write the pending persists."""
         for writing in self._writing:
             writing.since = max(writing.since, now)
 
     def stalled(self, seconds: float) -> None:
-        """This node itself was stalled; do not count that time against the disk."""
+        """Extend the slow-disk timeout by the time for which this node was stalled."""
         for writing in self._writing:
             writing.since += seconds
 
@@ -192,7 +192,7 @@ class Core:
         return self.finish(now)
 
     def trust(self, now: float) -> list[Effect]:
-        """The leader is alive after all: trust it again."""
+        """Trust the leader again, after a suspicion proved wrong."""
         if isinstance(self.role, Follower) and self.leader is not None:
             self.role.relieve(now)
         return self.finish(now)
@@ -204,19 +204,19 @@ class Core:
         return self.finish(now)
 
     def unreachable(self, peer: str, now: float) -> list[Effect]:
-        """Messages to the peer were lost: only probe it until it responds."""
+        """Only probe a peer until it responds, because messages to it were lost."""
         if isinstance(self.role, Leader):
             self.role.unreachable(peer)
         return self.finish(now)
 
     def silent(self, peer: str, now: float) -> list[Effect]:
-        """The peer was not heard for an election timeout; without a quorum a leader steps down."""
+        """Stop counting a peer that has become silent; a leader without a quorum steps down."""
         if isinstance(self.role, Leader):
             self.role.silent(peer, now)
         return self.finish(now)
 
     def audible(self, peer: str, now: float) -> list[Effect]:
-        """The peer is heard again: resume sending where it stopped."""
+        """Resume sending to a peer that is heard again."""
         if isinstance(self.role, Leader):
             self.role.audible(peer, now)
         return self.finish(now)
@@ -305,7 +305,6 @@ class Core:
         self._deferred.append((to, message))
 
     def as_leader(self) -> Leader:
-        """The leader's role. Raises NotLeader."""
         if not isinstance(self.role, Leader):
             raise NotLeader(self.leader)
         return self.role
@@ -361,7 +360,7 @@ class Core:
         leader.open(now)
 
     def commit_to(self, index: int, now: float) -> int:
-        """Everything up to `index` is committed: apply it, configurations included.
+        """Commit and apply all entries up to `index`, configurations included.
 
         Returns the size of the applied entries in bytes.
         """
@@ -384,7 +383,7 @@ class Core:
         return self.log.committed, self.log.term(self.log.committed) or 0
 
     def learn_commit(self, index: int, term: int, now: float) -> None:
-        """A peer says that an entry is committed; if we have the same one, it is."""
+        """Commit up to an entry that a peer reports as committed, if this log has that entry."""
         leads = isinstance(self.role, Leader)
         if not leads and index > self.log.committed and self.log.term(index) == term:
             self.commit_to(index, now)
@@ -410,7 +409,7 @@ class Core:
     # The core's own parts.
 
     def _admit_term(self, sender: str, message: GroupMessage, now: float) -> bool:
-        """Apply the rules that compare terms; whether the message needs further handling."""
+        """Apply the rules that compare terms; return whether the message needs more handling."""
         if message.term > self.term:
             return self._meet_newer_term(sender, message, now)
         if message.term == self.term:
@@ -456,7 +455,6 @@ class Core:
             self.role.voted(now, pre=request.pre)
 
     def adopt(self, configuration: Configuration, now: float) -> None:
-        """Put a configuration into effect."""
         self.configuration = configuration
         self.role.reconfigured(now)
 

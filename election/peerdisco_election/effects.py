@@ -23,11 +23,11 @@ class Persist:
     """Make this durable, atomically, after all earlier ones.
 
     Attributes:
-        number: Counts from 1 for each core.
+        number: The number of this persist; each core counts from 1.
         hard_state: Term, vote and commit index; they are written every time.
         erase: First and last index of entries to delete, before `entries` are written.
-        entries: To be written under their index.
-        snapshot: Replaces the stored one when present.
+        entries: The entries to write, each under its index.
+        snapshot: A snapshot that replaces the stored one.
     """
 
     number: int
@@ -101,7 +101,7 @@ class LeaderChanged:
 
     Attributes:
         leader: None while none is known.
-        term: The term of that view.
+        term: The term in which `leader` leads, or in which none is known.
         group: The group's name, filled in by the driver.
     """
 
@@ -113,4 +113,3 @@ class LeaderChanged:
 Effect = (
     Persist | Send | Proposed | Apply | Restore | ReadReady | ReadFailed | Changed | LeaderChanged
 )
-"""Any action that a core may request."""

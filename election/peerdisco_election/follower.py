@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 SPREAD = 0.3
-"""Election timeouts over which elections are spread when heartbeats are missing."""
+"""When heartbeats are missing, the voters' elections are spread over this share of a timeout."""
 
 
 @dataclass(slots=True)
@@ -69,9 +69,9 @@ class Follower:
             self.deadline = now + core.election_timeout()
 
     def heard(self, now: float) -> None:
-        """A message of the leader arrived.
+        """Note a message from the leader, and trust the leader again.
 
-        Shortly after a failure hint this proves nothing: it may have been sent before the failure.
+        A message shortly after a failure hint restores no trust: it may predate the failure.
         """
         self._heard_at = now
         hold = self._core.config.evidence_delay_max
@@ -109,7 +109,7 @@ class Follower:
         return first + (last - first) / len(others) * (place + core.rng.random() / 4)
 
     def voted(self, now: float, *, pre: bool) -> None:
-        """A vote was granted: give that candidate time, in order not to split the vote."""
+        """Delay this node's own election after granting a vote, in order not to split the vote."""
         if self.deadline is None:
             return
         config = self._core.config
@@ -127,7 +127,6 @@ class Follower:
         return core.watched or now - self._heard_at < core.config.election_timeout
 
     def tick(self, now: float) -> None:
-        """Start an election when its time has come."""
         if self.deadline is not None and now >= self.deadline:
             self.deadline = None
             self._core.stand(self._suspicion or Cause.TIMEOUT, now)
@@ -146,7 +145,6 @@ class Follower:
             self.rest(now)
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
-        """A message of this term."""
         core = self._core
         if isinstance(message, Append | Heartbeat | SnapshotChunk):
             if core.leader not in (None, sender):
@@ -169,7 +167,7 @@ class Follower:
                 pass
 
     def _append(self, sender: str, message: Append, now: float) -> None:
-        """AppendEntries, receiver implementation (figure 2), with hints against slow back-off."""
+        """Handle AppendEntries (figure 2); a rejection has a hint where the logs may agree."""
         core, log = self._core, self._core.log
         if message.previous_index < log.committed:
             response = AppendResponse(core.term, log.committed, commit=log.committed)
@@ -186,7 +184,7 @@ class Follower:
         core.promise(sender, response)
 
     def _receive(self, sender: str, chunk: SnapshotChunk, now: float) -> None:
-        """InstallSnapshot, receiver implementation (figure 13), resuming where it stopped."""
+        """Handle a chunk of InstallSnapshot (figure 13), and install the snapshot once complete."""
         core, log = self._core, self._core.log
         if chunk.index > log.committed:
             if not self._collect(chunk):
@@ -204,7 +202,7 @@ class Follower:
         core.promise(sender, AppendResponse(core.term, log.committed, commit=log.committed))
 
     def _collect(self, chunk: SnapshotChunk) -> bool:
-        """Add a piece; whether the snapshot is whole."""
+        """Add a chunk to the incoming snapshot; return whether the snapshot is complete."""
         incoming = self._incoming
         if incoming is None or (incoming.index, incoming.term) != (chunk.index, chunk.index_term):
             incoming = self._incoming = IncomingSnapshot(chunk.index, chunk.index_term)

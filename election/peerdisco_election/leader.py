@@ -66,7 +66,7 @@ class Leader:
     def open(self, now: float) -> None:
         """Start with an empty entry: it commits what predecessors left (sections 5.4.2 and 8).
 
-        A group's first leader has none, so it waits a moment for a command instead.
+        A group's first leader has no predecessors, so it waits a moment for a command instead.
         """
         self._meet_members(now)
         if self._core.log.last == 0 and self._core.config.first_entry_delay:
@@ -75,12 +75,12 @@ class Leader:
             self._append_empty()
 
     def close(self) -> None:
-        """The leadership has ended: reads cannot be confirmed any more."""
+        """Fail the waiting reads, since the leadership has ended."""
         if self._reads.last:
             self._core.emit(ReadFailed(self._reads.last))
 
     def match(self) -> dict[str, int]:
-        """What each member, this one included, is known to hold durably."""
+        """The index up to which each member, this one included, is known to be durable."""
         matched = {peer: progress.match for peer, progress in self._progress.items()}
         return {self._core.me: self._core.log.stable, **matched}
 
@@ -134,7 +134,7 @@ class Leader:
             self._send(to, force=True)
 
     def read(self, token: int, now: float) -> None:  # noqa: ARG002 - as the others
-        """Start or postpone a read."""
+        """Ask a quorum to confirm a read, or postpone it until this term has a committed entry."""
         core = self._core
         if core.log.term(core.log.committed) != core.term:
             self._reads.postpone(token)
@@ -169,7 +169,6 @@ class Leader:
 
     @property
     def deadline(self) -> float | None:
-        """The nearest of the leader's timers."""
         times = [self._open_at, self._notify_at, self._remind_at, self._disk_deadline]
         if self._transferee is not None:
             times.append(self._transfer_until)
@@ -182,11 +181,11 @@ class Leader:
         self._advance(now)
 
     def protects_leader(self, now: float) -> bool:  # noqa: ARG002 - as the other roles
-        """Always: a leader has a quorum, or is about to notice that it has none."""
+        """Whether candidates are ignored: always, unless `check_quorum` is off."""
         return self._core.config.check_quorum
 
     def unreachable(self, peer: str) -> None:
-        """Messages may have been lost: do not wait for those in flight."""
+        """Go back to probing a peer, since the messages in flight to it may be lost."""
         progress = self._progress.get(peer)
         if progress is not None and progress.phase is Phase.REPLICATE:
             progress.become_probe()
@@ -200,7 +199,7 @@ class Leader:
             self._check_quorum(now)
 
     def audible(self, peer: str, now: float) -> None:
-        """The peer is heard again."""
+        """Resume sending to a peer that was silent."""
         progress = self._progress.get(peer)
         if progress is not None and not progress.active:
             self._heard(progress, now)
@@ -208,7 +207,7 @@ class Leader:
             self._send(peer, force=True)
 
     def reconfigured(self, now: float) -> None:
-        """Members were added or removed, or the quorum has changed."""
+        """Track the members of a new configuration, and start sending to the new ones."""
         self._left_joint = not self._core.configuration.outgoing
         for peer in self._meet_members(now):
             self._send(peer, force=True)
@@ -219,7 +218,8 @@ class Leader:
         if core.configuration.outgoing and self._change_index <= core.log.committed:
             self._propose_configuration(leave_joint(core.configuration), quiet=True)
         if self._left_joint:
-            # A member with this entry has written that the change is committed: see the README.
+            # Append an empty entry: a member that has it has also persisted that the change is
+            # committed (see "Membership" in the README).
             self._left_joint, self._settling = False, True
             self._change_index = core.log.last + 1
             self._append_empty()
@@ -233,7 +233,6 @@ class Leader:
             self._remind_at = now + core.config.heartbeat_interval
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
-        """A message of this term."""
         progress = self._progress.get(sender)
         if progress is None:
             return
@@ -261,7 +260,7 @@ class Leader:
     ) -> None:
         progress.commit = max(progress.commit, response.commit)
         if response.rejected:
-            # Up to hint_index the follower has no term above hint_term: skip our entries that do.
+            # Up to hint_index the follower has no term above hint_term: skip our newer entries.
             hint = response.hint_index
             if response.hint_term:
                 hint, _ = self._core.log.agree_below(response.hint_index, response.hint_term)
@@ -323,12 +322,12 @@ class Leader:
             self._notify_at = now + delay
 
     def _fill(self, peer: str, *, notify: bool) -> None:
-        """Use the whole window of a follower that streams."""
+        """Send Appends to a follower until its window is full or nothing is left to send."""
         while self._send(peer, notify=notify) and self._progress[peer].phase is Phase.REPLICATE:
             pass
 
     def _send(self, peer: str, *, force: bool = False, notify: bool = False) -> bool:
-        """Send the next Append; whether anything was sent.
+        """Send the next Append to a peer; return whether anything was sent.
 
         Without entries it is sent only to `notify` of a new commit index, or when forced.
         """
@@ -469,7 +468,7 @@ class Leader:
         members = [peer for peer in quorum.everyone(core.configuration) if peer != core.me]
         fresh = [peer for peer in members if peer not in self._progress]
         for peer in [peer for peer in self._progress if peer not in members]:
-            # Its last message: the commit index that removes it. Losing it is harmless.
+            # Tell the peer the commit index that removes it. Losing this message is harmless.
             self._send(peer, notify=True)
             del self._progress[peer]
             if self._transferee == peer:
@@ -510,7 +509,7 @@ class Phase(enum.Enum):
     REPLICATE = "replicate"
     """The logs are known to agree: Appends stream ahead of their acknowledgements."""
     SNAPSHOT = "snapshot"
-    """The entries that it needs are compacted: pieces of a snapshot, one at a time."""
+    """The entries that the follower needs are compacted: send a snapshot, chunk by chunk."""
 
 
 @dataclass(slots=True)
@@ -521,17 +520,17 @@ class Progress:
 
     Attributes:
         next: The next entry to send.
-        heard_at: When its last message arrived.
+        heard_at: When the follower's last message arrived.
         match: The last entry known to be durable there and equal to ours.
-        paused: A probe or a piece awaits its response.
+        paused: Whether a probe or a snapshot chunk awaits its response.
         active: Whether a message arrived within an election timeout.
         commit: The follower's commit index, as last reported.
         confirmed: The latest read context that it acknowledged.
         commit_sent: The commit index in the latest Append, as far as the follower could use it.
         snapshot: The snapshot being sent.
-        snapshot_offset: Bytes of it that arrived.
+        snapshot_offset: How many bytes of the snapshot have arrived.
         inflight: Last index and size of each unacknowledged Append.
-        inflight_bytes: Sum of those sizes.
+        inflight_bytes: The total size of the unacknowledged Appends.
     """
 
     next: int
@@ -560,7 +559,7 @@ class Progress:
         )
 
     def sent(self, last: int, size: int) -> None:
-        """An Append was sent; `last` is 0 when it carried no entries."""
+        """Record an Append that was sent; `last` is 0 when it carried no entries."""
         if self.phase is Phase.PROBE:
             self.paused = True
         elif last:
@@ -569,7 +568,7 @@ class Progress:
             self.inflight_bytes += size
 
     def acknowledge(self, index: int) -> bool:
-        """The follower agrees up to `index`. True when this advances `match`."""
+        """Record that the follower agrees up to `index`; return whether `match` advanced."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         news = index > self.match
@@ -580,7 +579,7 @@ class Progress:
         return news
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """The follower lacks entry `rejected`; True unless the response is stale."""
+        """Back off, as the follower lacks entry `rejected`; return False for a stale response."""
         if self.phase is Phase.REPLICATE:
             # Entries up to match are certainly there: an older response overtook a newer one.
             if rejected <= self.match:
@@ -590,7 +589,7 @@ class Progress:
         if self.phase is Phase.SNAPSHOT or self.next - 1 != rejected:
             return False
         if 0 < rejected == self.match:
-            # It has lost entries: its disk did not sync them, or its data are an old copy.
+            # The follower lost entries: its disk did not sync them, or its data is an old copy.
             self.match = min(hint, rejected - 1)
         self.next = max(min(rejected, hint + 1), self.match + 1)
         self.paused = False
@@ -602,7 +601,7 @@ class Progress:
         self.next = self.match + 1
 
     def become_replicate(self) -> None:
-        """The logs agree: stream."""
+        """Start streaming Appends, now that the logs agree."""
         self._reset(Phase.REPLICATE)
         self.next = self.match + 1
 
@@ -662,12 +661,11 @@ class Reads:
         return bool(begun)
 
     def add(self, token: int, commit: int) -> None:
-        """Add a read whose round starts now."""
         assert token > self.latest, "tokens grow"
         self._waiting.append((token, commit))
 
     def confirm(self, token: int) -> tuple[int, int] | None:
-        """A quorum has acknowledged `token`: the latest finished read and its index, if any."""
+        """Finish the reads up to `token`; return the last one's token and index, or None."""
         finished = None
         while self._waiting and self._waiting[0][0] <= token:
             finished = self._waiting.popleft()

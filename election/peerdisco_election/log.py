@@ -29,8 +29,8 @@ class Recovered:
     Attributes:
         start: Index and term of the entry before the first of `entries`.
         entries: The consecutive entries of the log.
-        snapshot: The latest, if any; its index is not beyond the last entry.
-        configuration: In effect after the snapshot, or before entry 1.
+        snapshot: The latest snapshot, if any; its index is not beyond the last entry.
+        configuration: The configuration in effect after the snapshot, or before entry 1.
         recoveries: How often the group was force-recovered.
         floor: Index and term of an entry that was committed when this node joined.
         recovery: The latest forced recovery that kept this member.
@@ -71,7 +71,6 @@ class Log:
 
     @property
     def last(self) -> int:
-        """Index of the newest entry."""
         return self._start_index + len(self._entries)
 
     @property
@@ -161,7 +160,7 @@ class Log:
         self.stable = 0
 
     def offer(self) -> tuple[tuple[int, int] | None, tuple[Entry, ...]]:
-        """Rows to erase, and entries to write, since the last offer."""
+        """Return the index range to erase and the entries to write, and mark them as offered."""
         erase, self._erase = self._erase, None
         fresh = tuple(self._entries[max(self.offered - self._start_index, 0) :])
         if self._marker is not None:

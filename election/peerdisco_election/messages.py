@@ -52,7 +52,7 @@ class Configuration(Message, frozen=True, array_like=True):
     """The members of a group (paper, section 6).
 
     Attributes:
-        voters: Members that vote and count. Sorted and distinct.
+        voters: Members that vote and count for the quorum. Sorted and distinct.
         outgoing: While joint, the voters that are being replaced; else empty.
         learners: Members that receive the log but never count.
     """
@@ -164,7 +164,7 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
 
     Attributes:
         previous_index: The entry before the first of `entries`.
-        entries: Consecutive; may be empty, to probe or to send `commit`.
+        entries: Consecutive entries; may be empty, to probe or to send `commit`.
     """
 
     term: Count
@@ -178,7 +178,7 @@ class AppendResponse(Message, frozen=True, array_like=True, tag="appended"):
     """How far the follower's durable log agrees with the leader's.
 
     Attributes:
-        index: Agreed up to here; when rejected, the `previous_index` that did not match.
+        index: The index up to which the logs agree; when rejected, the mismatched `previous_index`.
         rejected: The follower has no such previous entry.
         hint_index: When rejected: the two logs cannot agree beyond this index.
         hint_term: The follower's term at `hint_index`; 0 when unknown.
@@ -283,7 +283,7 @@ class NodeHeartbeat(Message, frozen=True, array_like=True, tag="pair?"):
 
 
 class NodeHeartbeatResponse(Message, frozen=True, array_like=True, tag="pair"):
-    """Responds to a `NodeHeartbeat`; unless `agreed`, the sender should send its `LedGroups`."""
+    """The response to a `NodeHeartbeat`; unless `agreed`, the leader sends its `LedGroups`."""
 
     number: Count
     agreed: bool

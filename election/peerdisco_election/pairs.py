@@ -32,7 +32,7 @@ def digest(groups: Iterable[tuple[str, int]]) -> int:
 
 def _hash(group: str, term: int) -> int:
     hashed = blake2b(f"{term} {group}".encode(), digest_size=8).digest()
-    # Within the bounds of every number on the wire.
+    # Keep 62 bits, the limit of every number on the wire.
     return int.from_bytes(hashed) >> 2
 
 
@@ -56,15 +56,15 @@ class Pair:
     """The liveness of one other node.
 
     Attributes:
-        heard_at: When its last message arrived.
-        heartbeat_at: When its last heartbeat with an equal digest arrived, or it became a leader.
+        heard_at: When the peer's last message arrived.
+        heartbeat_at: When the peer last sent a heartbeat with an equal digest, or became a leader.
         doubted_at: When the last failure hint came; None when it was withdrawn.
-        generation: The count of its starts, from its latest heartbeat.
-        led: Groups that this node leads: it sends heartbeats while there are any.
+        generation: How often the peer has started, according to its latest heartbeat.
+        led: Groups that this node leads; it sends heartbeats while there are any.
         followed: Groups that the other node leads: its heartbeats are expected while there are any.
-        silent: Whether it was reported as silent.
-        missed_at: When its heartbeats were last reported as missing; None when they are not.
-        awaits_response: Whether it has not responded to the latest heartbeat.
+        silent: Whether the peer was reported as silent.
+        missed_at: When the peer's heartbeats were last reported as missing; None if they arrive.
+        awaits_response: Whether the peer has not responded to the latest heartbeat.
     """
 
     heard_at: float
@@ -89,7 +89,7 @@ class View:
 
     Attributes:
         led: The other members, when this node leads.
-        followed: The leader, when another one is known to.
+        followed: The leader, when another node is known to lead.
     """
 
     term: int
@@ -99,7 +99,7 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """The result of `tick`.
+    """The heartbeats to send and the timeouts that expired, as `Pairs.tick` reports them.
 
     Attributes:
         heartbeats: Peers that need a heartbeat, and whether to send it over the link, too.
@@ -113,7 +113,7 @@ class Due:
 
 
 class Pairs:
-    """All pairs of this node."""
+    """The heartbeats and timeouts between this node and each peer with which it shares a group."""
 
     def __init__(self, generation: int, config: RaftConfig) -> None:
         self._generation = generation
@@ -126,7 +126,7 @@ class Pairs:
     def see(self, group: str, view: View | None, now: float) -> list[str]:
         """Update this node's role in a group; None when the group was removed.
 
-        Returns the silent ones among the peers that it leads now.
+        Returns the group's other members that are silent, if this node leads it.
         """
         old = self._views.get(group)
         if old == view:
@@ -180,7 +180,6 @@ class Pairs:
 
     @property
     def deadline(self) -> float | None:
-        """When `tick` is due."""
         timeout = self._config.election_timeout
         times = [] if self._heartbeat_at is None else [self._heartbeat_at]
         for pair in self._pairs.values():
@@ -205,25 +204,24 @@ class Pairs:
         return Due(self._due_heartbeats(now), tuple(silent), tuple(missing))
 
     def stalled(self, seconds: float) -> None:
-        """This node itself was stalled; do not count that time as silence of its peers."""
+        """Do not count the time for which this node was stalled as silence of its peers."""
         for pair in self._pairs.values():
             pair.heard_at += seconds
             pair.heartbeat_at += seconds
 
     def heartbeat(self, peer: str) -> NodeHeartbeat:
-        """The heartbeat for a peer."""
         pair = self._pairs[peer]
         return NodeHeartbeat(self._generation, self._number, pair.led.digest)
 
     def response_received(self, peer: str, response: NodeHeartbeatResponse) -> bool:
-        """A response to a heartbeat arrived; whether the two nodes agree."""
+        """Record the response to a heartbeat; return whether the two nodes' digests agree."""
         pair = self._pairs.get(peer)
         if pair is not None and response.number == self._number:
             pair.awaits_response = False
         return response.agreed
 
     def heard(self, peer: str, now: float) -> bool:
-        """A message of the peer arrived. True when it had been reported as silent."""
+        """Record a message from the peer; return whether it had been reported as silent."""
         pair = self._pairs.get(peer)
         if pair is None:
             return False
@@ -234,7 +232,7 @@ class Pairs:
     def heartbeat_received(
         self, peer: str, heartbeat: NodeHeartbeat, now: float
     ) -> tuple[NodeHeartbeatResponse, bool]:
-        """A heartbeat arrived: the response, and whether the peer is trusted again.
+        """Handle a heartbeat; return the response, and whether the peer is trusted again.
 
         Only an equal digest counts: a peer that no longer leads some of the groups must not be
         trusted, even though it is alive.
@@ -250,7 +248,7 @@ class Pairs:
         return NodeHeartbeatResponse(heartbeat.number, agreed), agreed and self._withdraw(pair, now)
 
     def listed(self, peer: str, generation: int, now: float) -> bool:
-        """The full list arrived: whether the peer is trusted again."""
+        """Record the arrival of a peer's `LedGroups`; return whether the peer is trusted again."""
         pair = self._pairs.get(peer)
         if pair is None:
             return False
@@ -258,13 +256,13 @@ class Pairs:
         return self._withdraw(pair, now)
 
     def doubt(self, peer: str, now: float) -> None:
-        """There is a failure hint about the peer."""
+        """Record a failure hint about the peer."""
         pair = self._pairs.get(peer)
         if pair is not None:
             pair.doubted_at = now
 
     def trust(self, peer: str, now: float) -> None:
-        """The failure hint was withdrawn: wait for heartbeats again."""
+        """Withdraw a failure hint about the peer, and wait for its heartbeats again."""
         pair = self._pairs.get(peer)
         if pair is not None:
             pair.heartbeat_at, pair.missed_at, pair.doubted_at = now, None, None

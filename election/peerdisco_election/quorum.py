@@ -33,12 +33,12 @@ def halves(configuration: Configuration) -> tuple[tuple[str, ...], ...]:
 
 
 def everyone(configuration: Configuration) -> tuple[str, ...]:
-    """All voters of both halves and all learners, sorted."""
+    """All voters, incoming and outgoing, and all learners, sorted."""
     return tuple(sorted({*electorate(configuration), *configuration.learners}))
 
 
 def electorate(configuration: Configuration) -> tuple[str, ...]:
-    """All voters of both halves, sorted."""
+    """All voters, incoming and outgoing, sorted."""
     return tuple(sorted({*configuration.voters, *configuration.outgoing}))
 
 

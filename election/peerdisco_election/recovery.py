@@ -51,7 +51,7 @@ def force(core: Core, now: float) -> list[Effect]:
 
     All its entries become committed, including those whose state was unknown.
     """
-    core.log.floor = (0, 0)  # what is missing is lost with the members that had it
+    core.log.floor = (0, 0)  # entries missing here are lost with the members that had them
     core.become_follower(core.term + 1, None, now)
     alone = configuration([core.me])
     core.write([configuration_entry(core.log.last + 1, core.term, alone)])

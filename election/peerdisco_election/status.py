@@ -55,7 +55,7 @@ class CoreStatus:
         commit: Newest committed entry.
         snapshot: Last entry in its snapshot.
         match: On a leader, what each peer is known to hold durably.
-        election: The latest election that it started.
+        election: The latest election that this member started.
         refused: Invalid messages that were dropped.
     """
 

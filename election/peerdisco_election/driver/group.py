@@ -66,10 +66,10 @@ class Hub(Protocol):
         """Send a message with the frame that closes this turn."""
 
     def rearm(self, group: Group) -> None:
-        """The group's deadline may have changed."""
+        """Update the group's timer, since its deadline may have changed."""
 
     def leadership_changed(self, group: Group) -> None:
-        """This node's role in the group may have changed."""
+        """Note that this node's role in the group may have changed."""
 
 
 class Group:
@@ -112,7 +112,6 @@ class Group:
 
     @property
     def term(self) -> int:
-        """The latest term that this node has seen."""
         return self.core.term
 
     @property
@@ -240,14 +239,12 @@ class Group:
     # What Groups calls.
 
     def start(self) -> None:
-        """Apply everything that this node knows to be committed."""
         self._perform(self.core.start(self._hub.now()))
 
     def campaign(self, cause: Cause) -> None:
         self._perform(self.core.campaign(self._hub.now(), cause))
 
     def tick(self, now: float) -> None:
-        """The deadline has passed."""
         self._perform(self.core.tick(now))
 
     def admits(self, recoveries: int) -> bool:
@@ -277,47 +274,39 @@ class Group:
         return recovery
 
     def step(self, sender: str, message: GroupMessage, now: float) -> None:
-        """A message arrived."""
         self._perform(self.core.step(sender, message, now))
 
     def suspect(self, cause: Cause, *, soon: bool) -> None:
-        """The leader's node is suspected."""
         self._perform(self.core.suspect(self._hub.now(), cause, soon=soon))
 
     def disown(self) -> None:
-        """The leader's node says that it does not lead this group."""
+        """Forget the leader and schedule an election: its node says that it does not lead."""
         now = self._hub.now()
         self._perform(self.core.forget_leader(now))
         self._perform(self.core.suspect(now, Cause.DISOWNED, soon=True))
 
     def trust(self) -> None:
-        """The leader's node is alive after all."""
         self._perform(self.core.trust(self._hub.now()))
 
     def unreachable(self, peer: str) -> None:
-        """Frames to the peer were lost."""
         self._perform(self.core.unreachable(peer, self._hub.now()))
 
     def silent(self, peer: str) -> None:
-        """The peer was not heard for an election timeout."""
         self._perform(self.core.silent(peer, self._hub.now()))
 
     def audible(self, peer: str) -> None:
-        """The peer is heard again."""
         self._perform(self.core.audible(peer, self._hub.now()))
 
     def writing(self) -> None:
-        """All pending persists are now being written."""
         self.core.writing(self._hub.now())
         self._hub.rearm(self)
 
     def stalled(self, seconds: float) -> None:
-        """This node was stalled for `seconds`."""
         self.core.stalled(seconds)
         self._hub.rearm(self)
 
     def persisted(self, number: int, now: float) -> None:
-        """All persists up to this number are durable: send the messages that waited for them."""
+        """Send the messages that waited for the persists up to this number, now durable."""
         self._durable = number
         while self._held and self._held[0].after <= number:
             send = self._held.popleft()
@@ -350,7 +339,7 @@ class Group:
         return len(queued)
 
     def close(self, reason: str) -> None:
-        """The group is removed from this node: fail everything that still waits."""
+        """Fail everything that still waits, because the group is closed on this node."""
         self.closed = reason
         fail([outcome for _, outcome in self._queued], Dropped(reason))
         fail([outcome for _, outcome in self._open.values()], Unknown(reason))
@@ -406,7 +395,7 @@ class Group:
         if len(data) <= core.config.snapshot_bytes_max:
             self._perform(core.compact(data, self._hub.now()))
             return
-        # Followers would refuse it: keep the long log until the state has shrunk.
+        # Followers would refuse so large a snapshot: keep the log until the state has shrunk.
         logger.warning("event=snapshot_too_large group=%s bytes=%d", self.name, len(data))
         self._applied_bytes = -len(data)
 
@@ -423,7 +412,7 @@ class Group:
             replaced = self._open.get(index)
             self._open[index] = (proposed.term, outcome)
             if replaced is not None:
-                # It was proposed during an earlier leadership of this node.
+                # The replaced entry was proposed during an earlier leadership of this node.
                 fail(
                     [replaced[1]],
                     Unknown("this node has lost the log entry; another node may still have it"),

@@ -56,7 +56,7 @@ logger = logging.getLogger(__name__)
 
 
 TURN_FRAME_BYTES = 1 << 20
-"""Frames taken in one turn; further ones wait for the next."""
+"""Bytes of frames handled in one turn; further frames wait for the next turn."""
 
 STALL_MIN = 0.02
 """A turn that takes longer, or a timer that fires later, in seconds, is a stall of this node."""
@@ -152,7 +152,7 @@ class Groups:
             raise Dropped(self._ended)
         group = self._groups.get(name)
         if group is None and storage.is_outdated(self._store, name, recoveries):
-            await self.dissolve(name)  # without reading it, as it may be damaged
+            await self.dissolve(name)  # the outdated copy is not read, as it may be damaged
             group = self._groups.get(name)
         if group is None and name in self._stored:
             group = self.open(name, machine)
@@ -219,7 +219,7 @@ class Groups:
         return recovery
 
     def receive(self, peer: str, frame: bytes) -> None:
-        """A frame arrived on the link of an authenticated peer."""
+        """Queue a frame from an authenticated peer for the next turn; drop it if too many wait."""
         if len(self._inbox) >= self._config.inbox_frames_max:
             self.counters.full_inbox += 1
             return
@@ -227,13 +227,13 @@ class Groups:
         self._wake_up.set()
 
     def link_lost(self, peer: str) -> None:
-        """The stream to the peer closed and the reconnect was refused: it is gone."""
+        """Treat a peer as gone, after its stream closed and the reconnect was refused."""
         self.failure_hint(peer, suspected=True)
         for group in self._led_with(peer):
             group.unreachable(peer)
 
     def failure_hint(self, peer: str, suspected: bool) -> None:
-        """Gossip suspects the peer, or no longer does."""
+        """Suspect the peer as a leader, or trust it again, as gossip does."""
         if self._ended:
             return
         self._count_pairs()
@@ -254,27 +254,22 @@ class Groups:
         return asyncio.get_running_loop().time()
 
     def wake(self, group: Group) -> None:
-        """Give the group a turn."""
         self._woken[group] = None
         self._wake_up.set()
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        """Commit the writes with the next batch."""
         self._writer.persist(group, number, writes)
 
     def post(self, to: str, group: str, message: GroupMessage) -> None:
-        """Send a message with the frame that closes this turn."""
         known = self._groups.get(group)
         self._outbox.add(to, Envelope(group, message, known.recoveries if known else 0))
         self._wake_up.set()
 
     def rearm(self, group: Group) -> None:
-        """The group's deadline may have changed."""
         if self._timers.set(group, None if group.closed else group.core.deadline):
             self._wake_up.set()
 
     def leadership_changed(self, group: Group) -> None:
-        """This node's role in the group may have changed."""
         self._changed[group] = None
         self._wake_up.set()
 
@@ -291,7 +286,7 @@ class Groups:
                 await asyncio.sleep(0)
 
     def _turn(self) -> None:
-        """Deadlines before messages, so that a flood cannot postpone an election."""
+        """Run one turn: deadlines before messages, so that a flood cannot postpone an election."""
         now = self.now()
         self._discount(now - self._timer_at)
         completed, self._completed = self._completed, []
@@ -401,7 +396,7 @@ class Groups:
         if self._pairs.heard(peer, now):
             for group in self._led_with(peer):
                 group.audible(peer)
-            self._wake_up.set()  # its silence has a deadline again
+            self._wake_up.set()  # the timer must watch for the peer's silence again
 
     def _on_pair(self, peer: str, message: PairMessage, now: float, *, link: bool) -> None:
         self._count_pairs()
@@ -419,7 +414,7 @@ class Groups:
             self._wake_up.set()
 
     def _on_leading(self, peer: str, leading: LedGroups, now: float) -> None:
-        """The full list: trust the leaders of the groups listed, and suspect those of others."""
+        """Trust the peer in the groups that it lists as led, and disown it in all others."""
         self._count_pairs()
         withdrawn = self._pairs.listed(peer, leading.generation, now)
         terms, recoveries = dict(leading.groups), dict(leading.recoveries)
@@ -508,8 +503,7 @@ class Groups:
 class Timers(Generic[G]):
     """At most one deadline for each group.
 
-    They share one heap. A deadline that was changed stays in it until its time, and is then
-    ignored.
+    All deadlines share one heap. A deadline that was changed stays in the heap, and is skipped.
     """
 
     def __init__(self) -> None:
@@ -518,7 +512,7 @@ class Timers(Generic[G]):
         self._numbers = itertools.count()
 
     def set(self, group: G, deadline: float | None) -> bool:
-        """Set or remove the group's deadline; whether there is a new one."""
+        """Set or remove the group's deadline; return whether a new one was set."""
         if deadline is None:
             self._armed.pop(group, None)
         elif self._armed.get(group) != deadline:
@@ -528,7 +522,6 @@ class Timers(Generic[G]):
         return False
 
     def armed(self) -> list[G]:
-        """All groups that have a deadline."""
         return [*self._armed]
 
     @property
@@ -548,7 +541,7 @@ class Timers(Generic[G]):
 
 
 class Outbox:
-    """Parts that wait for the end of the turn, by peer, in order.
+    """The parts of frames that wait for the end of the turn, by peer, in order.
 
     Each peer is sent as few frames as possible.
     """

@@ -34,7 +34,7 @@ SPARE_MAX = 99
 
 
 class RecoverResponse(Message, frozen=True, array_like=True):
-    """What is kept and lost (`Recovery`), or why it was refused."""
+    """What a forced recovery keeps and loses, or why it was refused."""
 
     refused: str
     recoveries: int = 0
@@ -80,7 +80,7 @@ class InspectRequest(Message, frozen=True, array_like=True):
 
 
 class InspectResponse(Message, frozen=True, array_like=True):
-    """The reports of a node. `damaged`: it has the requested group, but cannot read its log."""
+    """A node's reports; `damaged` if it has the requested group but cannot read its log."""
 
     reports: tuple[MemberReport, ...]
     damaged: bool = False
@@ -126,7 +126,7 @@ class Overview:
 
     @property
     def silent(self) -> tuple[list[str], bool]:
-        """The voters that are not alive, and whether too few are."""
+        """The voters that are unavailable, and whether the others are too few for a majority."""
         return _silent(self.newest, self.available)
 
     @property
@@ -183,8 +183,9 @@ class Inspector:
     def weakest(self) -> tuple[int, Sequence[str]]:
         """The groups that can lose the fewest voters, of those that this node is responsible for.
 
-        These are the groups that it leads, and its groups that are stuck without a leader. The
-        number is how many more voters they can lose, -1 when they have lost their majority.
+        This node is responsible for the groups that it leads, and for its groups that are stuck
+        without a leader. Returns how many more voters the weakest can lose (-1 when they have lost
+        their majority), and their names.
         """
         alive, now = tuple(self.alive()), asyncio.get_running_loop().time()
         found = [self._groups.get(name) for name in self._groups.names()]
@@ -196,7 +197,7 @@ class Inspector:
             if one.core.leader is not None:
                 spare[one.name] = _spare(one.core, alive)
                 continue
-            # With a majority it elects a leader, or has replaced this node, which finds out soon.
+            # A group with a majority elects a leader, or has replaced this node: it is not stuck.
             since = self._leaderless[one.name] = leaderless.get(one.name, now)
             if _silent(one.core.configuration, alive)[1] or now - since >= LEADERLESS_S_MAX:
                 spare[one.name] = -1
@@ -204,7 +205,7 @@ class Inspector:
         return least, [name for name, number in spare.items() if number == least]
 
     async def all(self) -> dict[str, Overview]:
-        """All groups of which a member responds, by name."""
+        """Ask all live nodes, and return an overview of each group that they report, by name."""
         alive = tuple(self.alive())
         found: dict[str, dict[str, MemberReport]] = {}
         for node, response in (await self._ask("", alive)).items():
@@ -213,7 +214,7 @@ class Inspector:
         return {name: Overview(found[name], alive) for name in sorted(found)}
 
     async def one(self, name: str) -> Overview:
-        """One group; without reports when none of its members responds."""
+        """Ask all live nodes about one group; the overview has no reports if no member responds."""
         alive = tuple(self.alive())
         responses = await self._ask(name, alive)
         damaged = [node for node, response in responses.items() if response.damaged]
@@ -239,7 +240,7 @@ class Inspector:
         return response.recovery
 
     async def _ask(self, name: str, alive: Sequence[str]) -> Mapping[str, InspectResponse]:
-        """The response of every node that responds, in the order of `alive`."""
+        """Ask the live nodes for their reports; return the responses in the order of `alive`."""
         request = encode(InspectRequest(name))
         responses: dict[str, InspectResponse] = {}
 
@@ -327,7 +328,7 @@ def _spare(core: CoreStatus, alive: Sequence[str]) -> int:
 
 
 def _silent(one: MemberReport | Configuration, alive: Sequence[str]) -> tuple[list[str], bool]:
-    """The voters that are not alive, and whether too few are."""
+    """The voters that are not alive, and whether the others are too few for a majority."""
     silent = [voter for voter in one.voters if voter not in alive]
     stuck = any(
         sum(voter in alive for voter in half) <= len(half) // 2

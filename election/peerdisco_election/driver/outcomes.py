@@ -11,7 +11,7 @@ from peerdisco_election.errors import RaftError, Unknown
 
 async def settled(outcome: asyncio.Future[object], timeout: float) -> object:
     """Wait for an outcome; raises Unknown after `timeout` seconds."""
-    # The timeout takes a quarter of a proposal's time; with `asyncio.timeout` it would be half.
+    # This timer takes a quarter of a proposal's time; `asyncio.timeout` would take half.
     timer = asyncio.get_running_loop().call_later(timeout, _expire, outcome, timeout)
     try:
         return await outcome

@@ -19,7 +19,7 @@ class StateMachine(Protocol):
         """Apply a committed command; the proposer gets the result."""
 
     def snapshot(self) -> bytes:
-        """The whole state."""
+        """Serialise the whole state."""
 
     def restore(self, data: bytes) -> None:
         """Replace the whole state by an earlier `snapshot`."""

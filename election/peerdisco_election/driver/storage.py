@@ -80,7 +80,7 @@ def note(group: str, recovery: Recovery) -> list[Write]:
 
 
 def rows(group: str, persist: Persist) -> list[Write]:
-    """What a `Persist` changes, in order: a later write of a key replaces an earlier one."""
+    """The writes for a `Persist`, in order: a later write of a key replaces an earlier one."""
     start = prefix(group)
     writes: list[Write] = []
     if persist.erase is not None:

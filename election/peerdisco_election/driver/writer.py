@@ -43,7 +43,6 @@ class Writer:
         self._timer: asyncio.TimerHandle | None = None
 
     def persist(self, group: Group, number: int, writes: Sequence[storage.Write]) -> None:
-        """Commit the writes with the next batch."""
         pending = self._pending.setdefault(group, _Pending())
         pending.writes += writes
         pending.number = number
@@ -79,7 +78,7 @@ class Writer:
                 if batch:
                     await self._store.commit(list(batch.items()))
             except BaseException:
-                # `end` notifies those that wait.
+                # Put the deletions back, so that `end` fails their waiters.
                 self._erasing = {**erasing, **self._erasing}
                 raise
             for group, part in pending.items():
@@ -88,7 +87,7 @@ class Writer:
             succeed(erasing.values(), None)
 
     def _take(self) -> dict[Group, _Pending]:
-        """What goes into the next batch; a long one ends at a group boundary."""
+        """Remove and return the writes for the next batch, never splitting those of one group."""
         taken: dict[Group, _Pending] = {}
         size = 0
         for group, part in self._pending.items():
