@@ -41,7 +41,7 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
                 await file.write(first)
                 await file.write_all(pieces)
             return file
-    return downloads.add_file(size, source, copy, block_bytes=len(first))
+    return downloads.add_file(size, source, copy, block_bytes=len(first))  # a block is a chunk
 
 
 async def open_document(

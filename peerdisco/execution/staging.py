@@ -336,6 +336,7 @@ def nearest_first(urls: tuple[str, ...], me: str = "") -> list[str]:
 def _remote(url: str, one: Input, opened: Stream | SpoolFile, staging: Staging) -> LocalInput:
     """Describe an input of the job that was opened as a stream or copied to the spool."""
     if not isinstance(opened, Stream):
+        # A blob gets the same size as on a node that has a replica.
         size = one.size if prefix_of(url) == BLOB else opened.size
         return LocalInput(url, InputKind.LINES, opened.path, size=size)
 

@@ -221,6 +221,7 @@ class Agent:
             except (JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
                 await asyncio.sleep(self._config.pause_max_s)  # heartbeats find out about the job
             if self._shares.has_others(name):
+                # Without a pause, the job's next task would take the slot again.
                 self._pause_job(job, self._config.inputs_wait_s)
                 break
             if not self._slot_queue.is_empty:

@@ -2,7 +2,9 @@
 
 `SlotQueue` guarantees that the attempts which run never take more slots, memory or GPUs than the
 node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
-BADSKIP
+In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
+all that it needs at once, so tasks cannot block each other with parts. While a nested job waits,
+other jobs hold nothing: they may be waiting for the end of the task that submitted it.
 
 Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
 free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
@@ -77,7 +79,7 @@ class SlotClaim:
 
     @property
     def tasks(self) -> int:
-        """How many tasks it runs or has asked for at a time; a half empty slot counts as free."""
+        """The tasks that run or are requested at a time; a half empty slot counts as free."""
         return (len(self.running) + self.asking + (self.width - 1) // 2) // self.width
 
     def for_need(self, need: Resources) -> SlotClaim:
