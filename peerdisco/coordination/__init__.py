@@ -44,7 +44,7 @@ __all__ = [
 ]
 
 _OF_NODES = {"Coordination": "service", "Ports": "ports", "owner_of": "job_records"}
-"""Imported on first use: inline jobs use `state/`, also where a node's libraries are missing."""
+"""Names that are imported lazily: inline jobs use `state/` without a node's libraries."""
 
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
 

@@ -58,7 +58,7 @@ AWAIT_LIST = Method("job/await_list", Nothing, JobSummaries)
 OFFER = Method("job/offer", Offer, Nothing)
 DISCARD = Method("job/discard", Discard, Response)
 FAULT = Method(FAULT_METHOD, Fault, Nothing)
-"""A task failed on the called node, and then succeeded on another one."""
+"""Tells the called node that a task failed there, and then succeeded on another node."""
 
 # Methods of a job's coordinator.
 START = Method("job/start", Start, Nothing)
@@ -85,7 +85,7 @@ def form_method(wire: int) -> Method[Form, Response]:
 
 
 async def call(rpc: Peers, node: str, method: Method[Q, A], request: Q, timeout_s: float) -> A:
-    """The response of a node. Raises OSError and BadMessage."""
+    """Call a method of a node, and return its response. Raises OSError and BadMessage."""
     body = await rpc.call(node, method.name, pack(request), timeout=timeout_s)
     return unpack(body, method.response)
 
@@ -108,10 +108,10 @@ def serve(rpc: Peers, method: Method[Q, A], handler: Callable[[str, Q], Awaitabl
 
 
 def pack_body(response: object) -> bytes:
-    """A coordinator's response as the body of a `Response`; bytes are sent as they are."""
+    """Encode a coordinator's response as the body of a `Response`; bytes are sent as they are."""
     return response if isinstance(response, bytes) else pack(response)
 
 
 def unpack_body(body: bytes, method: Method[Q, A]) -> A:
-    """A coordinator's response in the body of a `Response`. Raises BadMessage."""
+    """Decode a coordinator's response from the body of a `Response`. Raises BadMessage."""
     return cast("A", body) if method.response is bytes else unpack(body, method.response)

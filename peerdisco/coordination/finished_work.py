@@ -54,14 +54,14 @@ class FinishedWork:
             await self._job_records.add_keepers(job, tuple(some))
 
     async def _inherited(self, spec: JobSpec, stage: int) -> dict[bytes, StoredTask]:
-        """The entries of the job that this one has resumed: a second failure loses none."""
+        """Read the entries of the job that `spec` resumes, so that a second failure loses none."""
         if spec.reuse is None or not spec.reuse.resumes or stage >= spec.reuse.resumed_stages:
             return {}
         found = await self._ports.entries.read(resume_tag(spec.reuse.resumes, stage))
         return {key: _with_maker(one, spec.reuse.resumes) for key, one in found.items()}
 
     async def stages(self, job: JobStatus) -> list[str]:
-        """The names of the stages of which a job has left entries."""
+        """Return the names of the stages for which a job has left entries."""
         stages = enumerate(job.stages if job.resumable_until else ())
         exists = self._ports.tags.exists
         return [one.name for number, one in stages if await exists(resume_tag(job.name, number))]

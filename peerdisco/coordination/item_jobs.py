@@ -38,7 +38,7 @@ class ItemJobs:
         return is_taken
 
     async def done(self, request: DoneRequest) -> DoneBatches:
-        """Batches that are done, as soon as there are new ones, or at the timeout."""
+        """Wait for newly finished batches, and return them; also returns at the timeout."""
         config = self._config
         try:
             found = await self._leader_client.call(

@@ -109,7 +109,7 @@ class JobGroups:
         self.changes = RecentChanges()
         self._hosted: dict[str, _Hosted] = {}
         self._waiting: dict[str, None] = {}
-        """Groups in the store that are not reopened yet."""
+        """The stored groups that have not been reopened yet after a restart."""
         self._forming: dict[str, asyncio.Lock] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._spawn: Spawn | None = None
@@ -142,7 +142,7 @@ class JobGroups:
         job = request.job
         if job in self._over:
             return Response(ResponseCode.UNKNOWN)
-        if self._ports.is_ephemeral:  # a node of an earlier release does not know that
+        if self._ports.is_ephemeral:  # nodes of earlier releases may still ask an ephemeral node
             return Response(ResponseCode.DAMAGED, reason="an ephemeral node is never a voter")
         if request.wire > self._config.wire:
             return Response(
@@ -226,7 +226,7 @@ class JobGroups:
                 await asyncio.sleep(backoff.next())
 
     async def _reopened(self, name: str) -> bool:
-        """Whether a group of the store was handled: reopened or deleted."""
+        """Reopen or delete a stored group; return False if that has to be tried again later."""
         job = name.removeprefix(PREFIX)
         if job in self._hosted:
             return True
@@ -237,7 +237,7 @@ class JobGroups:
         if job in self._forming:
             return False
         if job in self._hosted or name not in self._ports.groups.names():
-            return True  # it was formed again meanwhile, and may be over already
+            return True  # the group was formed again meanwhile, and may be over already
         if record is not None and self._role(record) is _Role.VOTER:
             replica = JobReplica(on_change=lambda: self._state_changed(job))
             try:
@@ -259,7 +259,7 @@ class JobGroups:
     async def _sweep(self) -> None:
         """Delete groups whose jobs are over, or which moved to other nodes.
 
-        It checks those without a leader, and old ones (`JobGroup.doubtful_at`).
+        Only groups without a leader, and old ones (`JobGroup.doubtful_at`), are checked.
         """
         loop = asyncio.get_running_loop()
         while True:
@@ -371,7 +371,7 @@ class JobGroups:
             for node in others:
                 group.create_task(self._notify(node, calls.OVER, request))
             self.changes.add(hosted.job, asyncio.get_running_loop().time())
-            # Not before, or the other voters would elect a new leader meanwhile.
+            # Leave only after notifying, or the other voters would elect a new leader meanwhile.
             await self.over(hosted.job, may_keep=request.may_keep)
 
     async def _notify(self, node: str, method: Method[Q, A], request: Q) -> None:
@@ -439,7 +439,7 @@ class JobGroups:
         return JobSummaries((*jobs, *voterless.jobs), voterless.whole, changes)
 
     def _shown(self, hosted: _Hosted) -> JobStatus | None:
-        """The status of a job, if this node or no node coordinates it; others report the rest."""
+        """A job's status, unless another node leads its group and reports it instead."""
         if hosted.coordinator is not None:
             return hosted.coordinator.view()
         group = hosted.group

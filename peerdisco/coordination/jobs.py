@@ -112,7 +112,7 @@ class Jobs:
         except (ValueError, Unresolvable) as error:
             raise JobRefused(str(error)) from None
         if spec.reuse is not None and spec.reuse.resumed_stages:
-            with contextlib.suppress(NoSuchJob, JobUnreachable):  # it takes what there is then
+            with contextlib.suppress(NoSuchJob, JobUnreachable):  # resume with whatever is stored
                 await self._once_kept(spec.reuse.resumes)
         assert self._spawn is not None
         try:
@@ -120,8 +120,8 @@ class Jobs:
                 # A repeated submission is the same job, whatever has become of its nodes.
                 if (lack := self._lack(spec)) and not await self._job_records.read(spec.name):
                     raise NoNodeFits(lack)
-                # A job record without a group could never be removed, so the group is formed in any
-                # case.
+                # The group is formed even after a cancellation: a record without one is never
+                # removed.
                 form = partial(self._formed, spec, hashlib.sha256(pack).digest())
                 may_log = supports(common_wire(self._ports.members.wires()), Feature.SMALL_JOBS)
                 start, record = await both(
@@ -152,16 +152,16 @@ class Jobs:
         return refusal(spec, nodes, members.capacities(), members.name_of)
 
     async def _with_pack(self, spec: JobSpec, pack: bytes, *, may_log: bool) -> Start:
-        """The job for its coordinator: with its pack, or with the id of the blob that has it."""
+        """Build the `Start` request: a small pack is included, a large one stored as a blob."""
         blobs = self._ports.blobs
         if may_log and len(pack) < LOGGED_BYTES_MAX:
             return Start(spec.name, spec, LOGGED + await blobs.admit(pack), pack)
         return Start(spec.name, spec, (await blobs.put_bytes(pack, owner=spec.name)).id)
 
     async def _handle_of_ended(self, name: str) -> JobHandle:
-        """The handle of a job that has ended already, unless it was abandoned before acceptance.
+        """Return the handle of a job that has ended already; refuse a purged or abandoned one.
 
-        In that case its submission was never acknowledged.
+        The submission of an abandoned job was never acknowledged.
         """
         try:
             status = (await self.archived(name)).status
@@ -198,7 +198,7 @@ class Jobs:
         return record
 
     async def _new_record(self, spec: JobSpec, digest: bytes) -> JobRecord:
-        """The record of a new job: the voters of its group, and its wire version.
+        """Make the record of a new job: choose the voters of its group, and its wire version.
 
         Above wire version 1, a majority must have announced that it supports the version, or the
         group might never form: the first node after an upgrade or a power cut does not know yet
@@ -221,7 +221,7 @@ class Jobs:
             await asyncio.sleep(backoff.next())
 
     async def _form(self, name: str, voters: tuple[str, ...], wire: int) -> bool:
-        """Ask the voters to form the group; whether a majority has joined.
+        """Ask the voters to form the group; return whether a majority has joined.
 
         The first voter starts an election at once. If that is this node, all join at the same time,
         and the others vote for it in the same disk sync; else it joins last. If it does not
@@ -279,7 +279,7 @@ class Jobs:
         return await self.wait(name, since=-1, timeout_s=0.0)
 
     async def wait(self, name: str, *, since: int, timeout_s: float) -> JobStatus:
-        """The status once its version is above `since`, the job has ended, or on timeout.
+        """Return the status when its version exceeds `since`, the job ends, or on timeout.
 
         A change of coordinator in the meantime takes longer, by `status_timeout_s` at most.
         """
@@ -314,7 +314,7 @@ class Jobs:
             raise JobUnreachable(f"cannot read what job {name!r} has finished: {error}") from None
 
     async def _once_kept(self, name: str) -> JobStatus:
-        """The status of a job. If it can be resumed, its finished tasks are written by then."""
+        """Return a job's status, after waiting until any resumable tasks are stored."""
         status = await self.status(name)
         if status.resumable_until:
             with contextlib.suppress(JobOver):
@@ -378,7 +378,7 @@ class Jobs:
             record = await self._job_records.read(name)
             if record is None or record.state is not RecordState.ACTIVE:
                 return
-            if not self._leader_client.is_lost(record.voters):  # it has others by now
+            if not self._leader_client.is_lost(record.voters):  # the job has other voters by now
                 raise self._leader_client.unreachable(name, Route("", record.voters))
             await self._groups.voterless.kill(name, record)
         except STORAGE_ERRORS as error:
@@ -425,7 +425,7 @@ class Jobs:
         return job.spec, await self._ports.blobs.read(job.pack, limit_bytes=PACK_BYTES_MAX)
 
     async def _drop_finished(self, status: JobStatus) -> None:
-        """Delete the finished tasks of an archived job. Nodes that miss the notice have a sweep."""
+        """Delete an archived job's finished tasks. Nodes that miss the notice sweep later."""
         if not status.resumable_until:
             return
         await self._finished.drop(status)
@@ -436,7 +436,6 @@ class Jobs:
             self._spawn(calls.notify(rpc, node, calls.OVER, notice, timeout_s))
 
     async def _until_over(self, name: str) -> None:
-        """Wait until a job that has ended is archived."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.submit_timeout_s
         backoff = self._config.backoff()

@@ -65,7 +65,7 @@ class LeaderClient:
         timeout_s: float = 0.0,
         call_timeout_s: float = 0.0,
     ) -> A:
-        """The response of a job's coordinator.
+        """Call a method of a job's coordinator, and return its response.
 
         The nodes of `route` are tried first; without one, those in the job record. `timeout_s`
         covers all attempts, and defaults to `ask_timeout_s`. `call_timeout_s` covers one, and
@@ -170,7 +170,7 @@ class LeaderClient:
     async def _round(
         self, method: str, request: Callable[[], bytes], route: Route, timeout_s: float
     ) -> bytes | None:
-        """Call each node that may be the leader once."""
+        """Call each possible leader once; return the response's body, or None if none served."""
         alive = self._ports.members.alive()
         targets = sorted(route.targets(), key=lambda node: node not in alive)
         hops = 0

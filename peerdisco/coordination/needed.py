@@ -1,4 +1,4 @@
-"""`Needed`: which jobs must not be purged along with many, since something else still reads them.
+"""`Needed`: finds the jobs that a bulk purge must spare, since something still reads them.
 
 A purge keeps the blobs that other tags name, so saved results, outputs and cache entries need no
 care. What it would break are references that hold no blob: the inputs of a job that is not archived
@@ -78,7 +78,7 @@ class Needed:
         return needed
 
     async def by_jobs(self, names: Sequence[str]) -> dict[str, str]:
-        """The given jobs that another one reads or resumes, unless that is purged with them."""
+        """Find the given jobs that another job reads or resumes, unless that one is given too."""
         live, whole = await self._jobs.listing.live()
         if not whole:
             raise JobUnreachable("cannot list all active jobs, since not all nodes respond")
@@ -94,7 +94,7 @@ class Needed:
         return needed
 
     async def _read_by(self, readers: Sequence[str], names: Sequence[str]) -> Mapping[str, str]:
-        """For each of the jobs that one of the readers needs, that reader."""
+        """Map each of the named jobs that a reader needs to one such reader."""
         found: dict[str, str] = {}
         wanted = frozenset(names)
         for reader in readers:

@@ -69,7 +69,7 @@ class OutputFolders:
     async def clear(self, job: ArchivedJob) -> None:
         """Remove what only this job holds, once its entries are dropped. Raises storage failures.
 
-        That includes the parts of purged jobs which it has resumed.
+        That includes the parts written by purged jobs that this job has resumed.
         """
         spec = job.spec
         if spec is None or not is_folder(spec.output):
@@ -82,7 +82,7 @@ class OutputFolders:
             await self._ask(spec, Discard(spec.name, tuple(unneeded)))
 
     def ended(self, spec: JobSpec | None, phase: JobPhase) -> None:
-        """A job is archived: abort the uploads of its attempts, which a store would bill."""
+        """Abort an archived job's unfinished uploads, which an object store would bill."""
         if spec is None or self._spawn is None or phase is JobPhase.READY:
             return
         if is_folder(spec.output) and not spec.output.startswith(FILE):
@@ -110,8 +110,8 @@ class OutputFolders:
             spec, pack = await self._read_job(request.job)
             if spec is not None:
                 await self._ports.execution.discard(spec, pack, request.jobs)
-        except NoSuchJob:  # it was purged meanwhile
+        except NoSuchJob:  # the job was purged meanwhile
             pass
-        except Exception as error:  # of the storage, an environment or the worker
+        except Exception as error:  # any error of the storage, an environment or the worker
             logger.warning("event=discard_failed job=%s error=%r", request.job, error)
             has_failed.set()

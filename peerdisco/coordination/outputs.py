@@ -1,4 +1,4 @@
-"""`OutputReader`: lets attempts read what other jobs keep on the nodes that made it.
+"""`OutputReader`: lets attempts read the outputs that other jobs keep on their nodes.
 
 The URL of such an output identifies its version, but not its node: its job's coordinator knows the
 node, and recomputes a lost output. An attempt that misses one ends, to free its slot for the
@@ -65,7 +65,7 @@ class OutputReader:
         self._leader_client = LeaderClient(ports, config)
 
     async def run(self, assignment: Assignment, devices: tuple[int, ...] = ()) -> Outcome:
-        """Run an attempt on these GPUs, whatever its inputs are."""
+        """Run an attempt on these GPUs, first locating any inputs that other jobs keep."""
         if not any(map(_is_kept, assignment.inputs)):
             return await self._execution.run(assignment, devices)
         try:
@@ -94,9 +94,9 @@ class OutputReader:
         return RECOMPUTING
 
     async def locate(self, url: str, *, recomputes: bool = True) -> Input | None:
-        """Where an output is now; None while it is lost. Raises LookupError."""
+        """Find where an output is now; None while it is lost. Raises LookupError."""
         places = await self._places([url], recomputes=recomputes)
-        if places and len(places) > 1:  # of a job below wire version 3
+        if places and len(places) > 1:  # only jobs below wire version 3 have several
             raise LookupError(f"{url} stands for {len(places)} files, which only a job can read")
         return places[0][1] if places else None
 
@@ -122,7 +122,7 @@ class OutputReader:
                 listed[one.task] = _outputs_in(index, one)
             except OutputsMissing:
                 gone[one.task] = one.output.url
-            except OSError:  # it is recomputed when its node is known to be dead
+            except OSError:  # the output is recomputed once its node is known to be dead
                 unreached.append(one.task)
 
         unlisted = [one for one in found.outputs if one.output.count]
@@ -138,7 +138,7 @@ class OutputReader:
         return msgspec.structs.replace(found, outputs=outputs, complete=is_complete)
 
     async def bundle(self, job: str, stage: int, bundle: str) -> BundleContents | None:
-        """What a bundle on this node contains; None if its job's coordinator does not say."""
+        """Ask a job's coordinator what a bundle contains; None if it does not say."""
         with suppress(JobOver, NoSuchJob, JobUnreachable, JobRefused, BadMessage):
             request = BundleRequest(job, stage, bundle)
             if (contents := await self._leader_client.call(calls.BUNDLE, request)).members:
@@ -158,7 +158,7 @@ class OutputReader:
             raise LookupError(f"job {job} keeps no outputs of this stage") from None
 
     async def side_result(self, assignment: Assignment, key: str) -> bytes | None:
-        """The record stream of side results that has the last value `put` under a key.
+        """Read the record stream that has the last value `put` under a key.
 
         A task that runs again does not see what later stages have put meanwhile.
         """
@@ -175,7 +175,7 @@ class OutputReader:
     async def report(self, url: str, place: Input, *, is_gone: bool) -> None:
         """Report an unreadable output to its job. Raises LookupError unless it may come back.
 
-        One that is only unreachable is recomputed when its node is known to be dead.
+        An output that is only unreachable is recomputed once its node is known to be dead.
         """
         address = output_address(url)
         try:
@@ -183,7 +183,7 @@ class OutputReader:
                 address.job, address.stage, [address.task], place.urls if is_gone else ()
             )
         except JobUnreachable:
-            return  # the next try finds out
+            return  # the next attempt reports the output again
         is_kept = is_gone and any(one.output.url in place.urls for one in found.outputs)
         if found.ended_by or is_kept:
             what = "is lost or damaged" if is_gone else "is on a node that cannot be reached"
@@ -192,10 +192,10 @@ class OutputReader:
     async def _places(
         self, urls: Sequence[str], *, recomputes: bool = True
     ) -> list[tuple[str, Input]] | None:
-        """Where outputs can be read now, with their URLs; None while one is being recomputed.
+        """Locate outputs, and pair each place with its URL; None while one is being recomputed.
 
-        Each has its position as its producer number, so that an attempt can report which of them it
-        could not read. Raises LookupError.
+        A place's producer number is its position, so that an attempt can report which it could not
+        read. Raises LookupError.
         """
         wanted: dict[tuple[str, int], dict[str, OutputAddress]] = {}
         for url in urls:
@@ -232,7 +232,7 @@ class OutputReader:
         missing = next((url for url, address in addresses.items() if address not in kept), None)
         if missing is None:
             return [(url, one) for url, address in addresses.items() for one in kept[address]]
-        # A reader that learns of a change asks for new URLs, so these must exist by then.
+        # A reader that learns of a change asks for new URLs, so wait until those exist.
         if not found.ended_by and (found.is_unfinished or not found.complete):
             return None
         if not found.complete:
@@ -263,7 +263,7 @@ def changed(job: str) -> str:
 
 
 def _outputs_in(index: bytes, summary: KeptOutput) -> list[KeptOutput]:
-    """All outputs of a task, of which the log has only a summary."""
+    """List all outputs of a task from its index; the job's log has only a summary."""
     directory = summary.output.url.rpartition("/")[0]
     entries = (entry_at(index, position) for position in range(count_of(index)))
     outputs = (

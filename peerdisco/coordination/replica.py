@@ -38,12 +38,12 @@ ENTRY_BYTES_MAX = 4 << 20
 
 
 def command(events: Sequence[LogEvent]) -> bytes:
-    """The log entry of events that are committed together."""
+    """Encode events that are committed together as one log entry."""
     return encode(EventBatch(tuple(events)))
 
 
 def commands(events: Sequence[LogEvent]) -> list[bytes]:
-    """The log entries of events that are decided together: one, unless they are too large."""
+    """Encode events as one log entry, or as several if they are too large."""
     entry = command(events)
     if len(entry) <= ENTRY_BYTES_MAX or len(events) == 1:
         return [entry]
@@ -76,12 +76,12 @@ class JobReplica:
     def __init__(self, wire: int = WIRE, on_change: Callable[[], None] = lambda: None) -> None:
         self._wire = wire
         self._restarted_on = 0
-        """The wire version with which the job was restarted, if it was."""
+        """The wire version with which the job was restarted; 0 if it never was."""
         self.state = JobState()
         self._on_change = on_change
 
     def entries(self, events: Sequence[LogEvent]) -> list[bytes]:
-        """The log entries of events that follow this state."""
+        """Encode the next events as log entries, disguised for old voters after a restart."""
         restarts = (event.wire for event in events if isinstance(event, JobRestarted))
         wire = max(restarts, default=self._restarted_on)
         if not wire:

@@ -37,12 +37,12 @@ BATCH_MAX = 16
 """Jobs that are purged before the policy, the clocks and the active jobs are checked again."""
 PAUSE_SHARE = 50
 PAUSE_S_MAX = 1800.0
-"""After a long sweep the pause is PAUSE_SHARE times its duration, up to this."""
+"""The cap on the pause after a long sweep, which is PAUSE_SHARE times the sweep's duration."""
 GAP_S = 3600.0
-"""A longer gap since the last sweep may be a jump of all clocks, or of the only one."""
+"""A longer gap since the last sweep may mean that the clocks have jumped ahead."""
 DOUBT_SHARE = 10
 DOUBT_S_MAX = 86_400.0
-"""After a gap, sweeps wait 1/DOUBT_SHARE of it, up to this, so that a clock can be set."""
+"""After a suspicious gap, sweeps wait 1/DOUBT_SHARE of it, up to this, for clocks to be set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +78,10 @@ class RetentionState(Message, frozen=True, array_like=True):
     """The value of the register: the policy, and what the latest sweep did.
 
     Attributes:
-        seen_at: Wall time of that sweep, or of a later change of the policy.
-        swept_at: Wall time of that sweep; 0 if there was none under this policy.
-        spared: Jobs that it kept because they are needed.
-        problem: Why it ended early; empty if it did not.
+        seen_at: Wall time of the latest sweep, or of a later change of the policy.
+        swept_at: Wall time of the latest sweep; 0 if there was none under this policy.
+        spared: How many jobs the sweep kept because they are needed.
+        problem: Why the sweep ended early; empty if it did not.
         doubted_until: Wall time before which nothing is purged, after a gap.
     """
 
@@ -127,7 +127,6 @@ class Retention:
         self._config = config
 
     async def state(self) -> RetentionState:
-        """The policy, and what the latest sweep did."""
         return (await self._read())[1]
 
     async def set(self, limits: Limits) -> RetentionState:
@@ -181,7 +180,7 @@ class Retention:
         linked = await needed.by_tags(list(due))
         names = [name for name in due if name not in linked]
         tally.spared = len(linked)
-        # Newest first: a job that reads another is purged before that one is considered.
+        # Newest first: a job that reads another is purged before the one that it reads is checked.
         for start in range(0, len(names), BATCH_MAX):
             some = names[start : start + BATCH_MAX]
             if (await self.state()).limits != limits:
@@ -263,4 +262,5 @@ def _doubted_until(state: RetentionState, now: float, interval_s: float) -> floa
     gap_s = now - state.seen_at - interval_s
     if gap_s > GAP_S:
         return now + min(gap_s / DOUBT_SHARE, DOUBT_S_MAX)
-    return state.doubted_until if state.doubted_until <= now + DOUBT_S_MAX else 0.0  # set back
+    # A doubt that ends too far ahead means that the clock was set back, so it is dropped.
+    return state.doubted_until if state.doubted_until <= now + DOUBT_S_MAX else 0.0

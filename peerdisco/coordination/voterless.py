@@ -36,7 +36,7 @@ KILLED = "WARN: Job killed; its events and tasks were lost with the nodes that h
 
 
 class VoterlessJobs:
-    """Finds such jobs among the records on this node, and ends lost ones."""
+    """Finds voterless jobs among the records on this node, and ends lost ones."""
 
     def __init__(self, ports: Ports, config: CoordinationConfig) -> None:
         self._ports = ports
@@ -46,7 +46,7 @@ class VoterlessJobs:
         self._active = ports.registers.watch(PREFIX, active_record)
 
     async def run(self) -> None:
-        """Check the records of the reported jobs until cancelled: this node's may be outdated."""
+        """Refresh the local records of voterless jobs, which may be stale, until cancelled."""
         await self._active.load()
         changed = asyncio.Event()
         self._ports.members.subscribe(lambda _change: changed.set())
@@ -84,15 +84,15 @@ class VoterlessJobs:
         Voters that return after all read in the record that the job is over.
         """
         try:
-            await self._archive.read(job)  # it may have ended just before its voters were lost
+            await self._archive.read(job)  # the job may have ended just before its voters were lost
         except LookupError:
             await self._archive.write(ArchivedJob(self._killed(job, record), None, ""))
         await InputPins(job, self._ports, is_new=False).release()
         if not await self._job_records.finish(job, RecordState.DONE):
-            await self._archive.delete(job)  # it was purged meanwhile
+            await self._archive.delete(job)  # the job was purged meanwhile
         logger.info("event=lost_job_killed job=%s", job)
 
-        async def notify(node: str) -> None:  # one that misses it finds out by its sweep
+        async def notify(node: str) -> None:  # a node that misses the notice sweeps later
             timeout_s = self._config.call_timeout_s
             await calls.notify(self._ports.rpc, node, calls.OVER, Over(job), timeout_s)
 

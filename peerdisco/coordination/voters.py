@@ -30,10 +30,13 @@ from peerdisco_election import Group
 logger = logging.getLogger(__name__)
 
 FIRST_CALLS = (2, 4)
-"""The checks at which a new leader may call other nodes. Not the first: in a busy cluster the calls
-that form the group are often still in transit, and many jobs end before the second."""
+"""The numbers of the first checks at which a new leader may call other nodes.
+
+Check 1 is left out: the calls that form the group are often still in transit, and many jobs end
+before check 2.
+"""
 CALLS_EVERY = 8
-"""After those, the leader may call at every check whose number is a multiple of this."""
+"""After `FIRST_CALLS`, a leader may call at every check whose number is a multiple of this."""
 
 
 def choose_voters(
@@ -44,7 +47,7 @@ def choose_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...]:
-    """Voters for a new group, its first leader first: `size` of them, or 1 in a smaller cluster.
+    """Choose `size` voters for a new group, or 1 in a smaller cluster; the leader comes first.
 
     `zones` has the nodes that store data. This node leads, unless it stores none and others do.
     Ephemeral nodes are left out of `alive` and `known`, this one too.
@@ -93,7 +96,7 @@ def plan_voters(
 def _filled(
     voters: Sequence[str], candidates: Sequence[str], zones: Mapping[str, str], size: int
 ) -> list[str]:
-    """The voters, filled up to `size` with candidates; ties go to the earlier candidate.
+    """Fill the voters up to `size` with candidates; ties go to the earlier candidate.
 
     Nodes that store data are preferred, since others come and go, and then those in new zones.
     """
@@ -169,7 +172,7 @@ class VoterUpkeep:
         return is_full and not self._missing_since and not self._unfit
 
     async def _complete(self, alive: Sequence[str]) -> None:
-        """Ask living voters that do not follow to join: they lack the log, or cannot read it."""
+        """Ask the living voters that do not follow the leader to join the group."""
         known = (self._ports.me, *self._group.followers)
         for node in self._group.electorate:
             if node in known or node not in alive:
@@ -199,7 +202,7 @@ class VoterUpkeep:
         return not self._settled
 
     async def _change(self, voters: tuple[str, ...]) -> bool:
-        """Replace the voters; whether the group and the job record agree on them in the end.
+        """Replace the voters; return whether the group and the job record agree in the end.
 
         Meanwhile the record lists the old ones too: if one of them restarts before the change is
         committed, it must not delete the group, which still needs it. Those of an earlier change
@@ -223,7 +226,7 @@ class VoterUpkeep:
             return False
 
     async def _form(self, node: str, voters: tuple[str, ...] = ()) -> bool:
-        """Ask a node to join. It needs the voters only until these have changed."""
+        """Ask a node to join. `voters` is needed only while the group has its first voters."""
         group = self._group
         floor, wire = group.known_commit, self._wire
         form = Form(

@@ -38,20 +38,20 @@ from peerdisco_common.urls import (
 from peerdisco_dht import Blobs, Tags
 
 OOB = OOB_TAG.removeprefix(JOB_TAG)
-"""Goes before a job's name in the tag where `save_oob` of Disco's programs puts values."""
+"""The prefix of a job's name in the tag where Disco's `save_oob` puts values."""
 AMBIGUOUS = (OOB, DISCO_RESULTS_TAG.removeprefix(JOB_TAG))
 """A tag with one of these after `JOB_TAG` is a job's archive, or holds values beside a job."""
 RECORD_BYTES_MAX = 64 * 1024 * 1024
 TASKS_BYTES_MAX = 64 * 1024
 """Task details up to this size are part of the `ArchivedJob`; larger ones have their own blob."""
 NAMES_PER_PAGE = 12_500
-"""The size of a page of names, each of which costs a call to every node."""
+"""How many names of jobs are listed per page; each page costs a call to every node."""
 NAMES_MAX, NAME_PAGES_MAX = 100_000, 100
 """The most names and pages that are read; jobs beyond them are missing from lists."""
 KINDS_MAX = NAMES_MAX
 """Maximum number of ambiguous names whose kind is cached: enough for a whole list."""
 ORDERED_MAX = 16_384
-"""Sort keys of job names that stay cached."""
+"""How many sort keys of job names stay cached."""
 
 
 class Archive:
@@ -85,7 +85,7 @@ class Archive:
         urls = [(blob_url(stored.id),), *results, *side_results]
         if job.pack and not job.logged_pack:
             urls.insert(1, (blob_url(job.pack),))
-        if job.status.resumable_until and job.status.ranges:  # a job that resumes it has them too
+        if job.status.resumable_until and job.status.ranges:  # a resuming job needs the same ranges
             urls.append((job.status.ranges,))
         if job.tasks_blob:
             urls.append((blob_url(job.tasks_blob),))
@@ -155,7 +155,7 @@ class Archive:
             pushed = pushed if spec is None else spec.temporary_tag
         if pushed:
             await self._forget_tag(pushed, name)
-        with suppress(LookupError, PermissionError):  # it may have a token
+        with suppress(LookupError, PermissionError):  # the tag may be protected by a token
             if await self._owner(OOB + name) != OOB + name:
                 await self._tags.delete(OOB_TAG + name, now=True)
         await self._forget_tag(JOB_TAG + name, name, last=1)
@@ -176,7 +176,8 @@ class Archive:
             await self._release(urls[:last], owner)
         except LookupError:
             with suppress(LookupError):
-                await self._tags.delete(name, now=True)  # a deleted tag that could be restored, too
+                # Also drop a deleted tag that can be restored.
+                await self._tags.delete(name, now=True)
 
     async def _release(self, entries: Sequence[Sequence[str]], owner: str) -> None:
         async def release(url: str) -> None:

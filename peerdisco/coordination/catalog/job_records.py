@@ -33,7 +33,7 @@ CHANGES_MAX = 10
 KEEPERS_MAX = 64
 """The most keepers in a record; those that expire first are dropped."""
 CREATED_REMEMBERED_MAX = 1000
-"""Records whose first value is cached: the first change of such a record need not read it."""
+"""How many new records are cached, so that their first change need not read them."""
 
 
 class _Guarded(Message, frozen=True, array_like=True):
@@ -110,7 +110,7 @@ class JobRecords:
         return await self._change(job, released)
 
     async def add_keepers(self, job: str, keepers: Sequence[Keeper]) -> None:
-        """Let the segments of a job stay for these tags, also if it is purged."""
+        """Keep a job's segments for as long as these tags need them, even after a purge."""
 
         def kept(record: JobRecord) -> JobRecord:
             every = sorted(dict.fromkeys((*record.keepers, *keepers)), key=lambda one: -one.until)
@@ -160,7 +160,7 @@ class JobRecords:
 
 
 def owner_of(key: str, value: bytes) -> str | None:
-    """The job that a register keeps as an owner of blobs: one whose record is active.
+    """Return the job whose active record this register is; such a job still owns its blobs.
 
     A record that cannot be decoded counts as active: garbage collection must not guess.
     """

@@ -34,7 +34,7 @@ class RecentChanges:
         self._changes.append((now, JobChange(job, is_purged)))
 
     def report(self, now: float) -> tuple[JobChange, ...] | None:
-        """The changes; None if they are too many."""
+        """Return the recent changes; None if there are too many to report."""
         while self._changes and self._changes[0][0] < now - RECENT_S:
             self._changes.popleft()
         if len(self._changes) == RECENT_MAX:
@@ -46,9 +46,9 @@ class KnownNames:
     """All names in the archive, as far as this node can tell without listing them.
 
     Attributes:
-        ordered: Newest first.
+        ordered: The names, newest first.
         members: The names as a set.
-        is_whole: Whether all nodes had responded when they were listed.
+        is_whole: Whether all nodes responded when the names were listed.
     """
 
     def __init__(self) -> None:
@@ -60,13 +60,13 @@ class KnownNames:
         self._seen_at = self._until = float("-inf")
 
     def reset(self, ordered: list[str], live: Sequence[str], now: float, *, is_whole: bool) -> None:
-        """Begin with a list that was begun at `now`."""
+        """Start over from a full listing that began at `now`."""
         self.ordered, self.members, self._live = ordered, dict.fromkeys(ordered), list(live)
         self.is_whole = is_whole
         self._seen_at, self._until = now, now + (FOLLOWED_S if is_whole else UNFOLLOWED_S)
 
     def follow(self, responses: Sequence[JobSummaries], now: float) -> bool:
-        """Apply what all nodes report; whether the names can be used."""
+        """Apply the changes that the nodes report; return whether the names are still usable."""
         if now > min(self._until, self._seen_at + UNFOLLOWED_S):
             return False
         self._seen_at = now
@@ -85,7 +85,7 @@ class KnownNames:
         if any(
             not (job in live or job in self.members or job in self._purged) for job in self._live
         ):
-            self._until = float("-inf")  # nobody says what has become of it
+            self._until = float("-inf")  # a job has vanished without a report
         self._live = list(live)
         return now <= self._until
 

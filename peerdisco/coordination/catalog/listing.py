@@ -40,12 +40,12 @@ UNWATCHED_S = 10.0
 WANTED_MAX = 20_000
 """Jobs that wait to be read in the background; those of the latest request come first."""
 READ_AHEAD = 1000
-"""Jobs that a search has read beyond the one that it waits for."""
+"""How many jobs a search reads ahead of the one that it waits for."""
 RECORDS_TIMEOUT_S = 0.5
 SHARED_S = 0.3
 """How long periodic requests share what the nodes have reported."""
 SEARCHES_MAX = 8
-"""Periodic searches that remember which archived jobs they have rejected."""
+"""How many periodic searches remember which archived jobs they have rejected."""
 RETRY_S = 10.0
 """How long searches skip a job that could not be read, and say that they are incomplete."""
 
@@ -58,7 +58,7 @@ class JobList:
         jobs: Newest first.
         whole: Whether all nodes responded and the archive could be read; else jobs may be missing.
         next: The name of the job after which the next page begins; empty on the last one.
-        unsearched: How many jobs follow a page that ended early, since they are not read yet.
+        unsearched: How many jobs were not searched because the page ended early.
     """
 
     jobs: Sequence[JobSummary]
@@ -134,10 +134,10 @@ class Listing:
         wait_s: float,
         periodic_as: Hashable = None,
     ) -> JobList:
-        """A page of the jobs that match. After `wait_s` it ends at the first job not read yet.
+        """Return a page of matching jobs. After `wait_s` it ends at the first job not read yet.
 
-        So a page may be short, or empty, although others follow. A periodic search names what
-        `matches` selects by `periodic_as`.
+        So a page may be short, or empty, although others follow. A periodic search passes a key for
+        its `matches` as `periodic_as`.
         """
         loop, is_periodic = asyncio.get_running_loop(), periodic_as is not None
         names = await self._names(prefix, text, after, is_periodic=is_periodic)
@@ -153,7 +153,7 @@ class Listing:
                 if place >= asked_until or not self._reader.is_wanted(name):
                     asked_until = place + min(READ_AHEAD, self._summaries.maximum)
                     self._reader.want(await self._unread(names, place, asked_until))
-                if not place:  # a page must get somewhere, or there is nothing to continue after
+                if not place:  # the first job is always read, so that the next page can follow it
                     await self._read_first(name)
                 elif not await self._reader.progress(deadline - loop.time()):
                     unsearched = len(names.ordered) - place
@@ -214,7 +214,7 @@ class Listing:
             ended, members = known.ordered, known.members
         else:
             jobs, whole = await self.live()
-            # In this order: a job that ends meanwhile is in one of the two.
+            # Live jobs are listed first, so a job that ends meanwhile is in one of the two lists.
             ended, all_named = await self._archived_names(prefix)
             members, whole = dict.fromkeys(ended), whole and all_named
         live = {j.name: j for j in jobs if j.name.startswith(prefix) and j.name not in members}
@@ -256,7 +256,7 @@ class Listing:
         return [key[-1] for key in sorted(keys)], is_whole
 
     async def _drop_purged(self, live: dict[str, JobSummary]) -> None:
-        """A node may still report a purged job, until it has deleted its part of the group."""
+        """Remove purged jobs, which a node reports until it has deleted their groups."""
 
         async def check(name: str) -> None:
             with contextlib.suppress(*STORAGE_ERRORS):
@@ -294,7 +294,7 @@ class Listing:
         self, names: Sequence[str], live: Mapping[str, JobSummary]
     ) -> dict[str, JobSummary]:
         """The summaries of the archived jobs that can be read within `list_timeout_s`."""
-        # Kept here as well: new ones may evict others of the same list from the cache.
+        # A local copy is needed: new summaries may evict others of this list from the cache.
         known = {name: self._summaries[name] for name in names if name in self._summaries}
 
         async def summarise(name: str) -> None:
@@ -320,7 +320,7 @@ class Listing:
         return summary
 
     async def _measure(self, names: Sequence[str]) -> None:
-        """A size that is unknown, even in part, is not cached: the next request tries again."""
+        """Measure and cache the sizes of jobs; one that is partly unknown is not cached."""
         blobs: dict[str, Sequence[str]] = {}
 
         async def read(name: str) -> None:
@@ -338,7 +338,7 @@ class Listing:
 
 
 async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
-    """The ids of an archived job's record, pack, results and uploaded inputs; none of other jobs.
+    """The blob ids of an archived job's record, pack, results and uploads; empty if not archived.
 
     Raises storage failures.
     """
@@ -349,7 +349,7 @@ async def blobs_of(ports: Ports, job: str) -> Sequence[str]:
 
 
 class _Reader:
-    """Works off the names that requests want, a few at a time, while somebody asks."""
+    """Reads the jobs that requests want, a few at a time, as long as requests keep coming."""
 
     def __init__(self, read: Callable[[Sequence[str]], Awaitable[None]]) -> None:
         self._read = read
@@ -369,7 +369,7 @@ class _Reader:
         return name in self._wanted
 
     async def progress(self, timeout_s: float) -> bool:
-        """Whether some more were read before the timeout."""
+        """Wait for more jobs to be read; return whether that happened before the timeout."""
         progressed = self._progressed
         if timeout_s > 0:
             self._asked_at = asyncio.get_running_loop().time()
@@ -392,7 +392,7 @@ class _Reader:
 
 
 def _merged(responses: Sequence[JobSummaries]) -> tuple[Sequence[JobSummary], bool]:
-    """The best report of each job, and whether none can be missing."""
+    """Pick the best report of each job; also return whether the list is complete."""
     found = sorted((job for response in responses for job in response.jobs), key=_completeness)
     known = {job.name: job for job in found}.values()
     is_whole = all(response.whole for response in responses) and all(

@@ -30,7 +30,7 @@ UNWATCHED_S = 5.0
 
 
 class QuietNodes:
-    """The nodes whose calls wait."""
+    """The nodes without jobs to report, each watched by one waiting call."""
 
     def __init__(self, ports: Ports, timeout_s: float) -> None:
         self._ports = ports
@@ -53,7 +53,7 @@ class QuietNodes:
         return dict.fromkeys(self._quiet, QUIET)
 
     def watch(self, nodes: Iterable[str]) -> None:
-        """Wait for nodes that have just reported nothing."""
+        """Start a waiting call to each of these nodes, which have just reported nothing."""
         for node in nodes:
             if node not in self._quiet and self._spawn is not None:
                 self._quiet[node] = None
@@ -69,7 +69,7 @@ class QuietNodes:
 
 
 async def next_report(report: Callable[[], Awaitable[JobSummaries]]) -> JobSummaries:
-    """This node's report, once it is not quiet or after WAIT_S."""
+    """Return this node's report as soon as it is not quiet, or after WAIT_S."""
     for _ in range(round(WAIT_S / LOOK_S)):
         if (found := await report()) != QUIET:
             return found

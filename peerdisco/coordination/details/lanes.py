@@ -17,10 +17,10 @@ from peerdisco.coordination.details.messages import Span
 from peerdisco.coordination.state.messages import AttemptState
 
 SPANS_MAX = 3000
-"""Spans of all nodes together, as long as no node has more than a few lanes of them."""
+"""The most spans of all nodes together, unless nodes have very many lanes."""
 
 FOLDED_FROM = 4500
-"""A timeline with more spans, of thousands of slots, is `folded`."""
+"""Above this many spans, as with thousands of slots, a timeline is `folded`."""
 SEVERITY = (
     AttemptState.DONE,
     AttemptState.STOPPED,
@@ -32,7 +32,7 @@ SEVERITY = (
 
 
 class Lanes:
-    """For each node lists of spans that follow each other, in the order of their ends."""
+    """For each node, lanes of consecutive spans, sorted by the time at which they end."""
 
     def __init__(self) -> None:
         self._lanes: dict[str, list[list[Span]]] = {}
@@ -43,7 +43,7 @@ class Lanes:
         return (span for node in sorted(self._lanes) for lane in self._lanes[node] for span in lane)
 
     def add(self, spans: Iterable[Span], length_s: float) -> None:
-        """Add spans, best in the order of their ends, to a timeline of that length."""
+        """Add spans, ideally sorted by their ends, to a timeline of `length_s` seconds."""
         for span in spans:
             lanes = self._lanes.setdefault(span.node, [])
             free = bisect_right(lanes, span.since, key=_end)
@@ -52,12 +52,12 @@ class Lanes:
             insort(lanes, lane, key=_end)
         every = [lane for lanes in self._lanes.values() for lane in lanes]
         if sum(map(len, every)) > SPANS_MAX:
-            # Of two spans that follow each other in a lane, at least one is as long as this, or
-            # there is a gap between them: so no lane has more than its share.
+            # Two consecutive spans that stay apart cover at least this time, so no lane gets more
+            # than its share of spans.
             self._coarsen(every, 2 * length_s * len(every) / SPANS_MAX)
 
     def _coarsen(self, lanes: list[list[Span]], grain_s: float) -> None:
-        if grain_s <= 1.1 * self._grain_s:  # it would hardly merge any
+        if grain_s <= 1.1 * self._grain_s:  # a grain that is barely larger would merge few spans
             return
         self._grain_s = grain_s
         for lane in lanes:
@@ -73,9 +73,9 @@ class Lanes:
 
 
 def folded(spans: Iterable[Span]) -> Iterator[list[Span]]:
-    """For each node its share of SPANS_MAX, by merging spans that overlap too.
+    """Yield each node's spans, reduced to its share of SPANS_MAX by merging overlapping ones too.
 
-    Only those of one stage and state are merged, so a node may have a few more.
+    Only spans of the same stage and state are merged, so a node may have a few more.
     """
     nodes: dict[str, list[Span]] = {}
     for span in spans:

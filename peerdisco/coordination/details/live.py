@@ -26,7 +26,7 @@ ARCHIVED_BYTES_MAX = 48 << 20
 
 
 class LiveDetails:
-    """Costs nothing until it is asked, and then as much as has changed since the last time."""
+    """Computes the details of an active job on demand, looking only at what has changed."""
 
     def __init__(self) -> None:
         self._surveyor = Surveyor()
@@ -38,7 +38,7 @@ class LiveDetails:
             return await _in_steps(self._surveyor.survey(state, now))
 
     async def page(self, state: JobState, now: float, request: TasksRequest) -> TaskPage:
-        """A page of tasks of one stage; empty when it has not begun."""
+        """A page of the tasks of one stage; empty if the stage has not begun."""
         is_ranked = request.only in (TaskFilter.FAILED, TaskFilter.SLOWEST)
         found = await self.survey(state, now) if is_ranked else JobSurvey(now)
         stage = request.stage
@@ -52,7 +52,7 @@ class LiveDetails:
 
 
 async def archived_tasks(state: JobState) -> bytes:
-    """A `TaskArchive` of an ended job; if the tasks take too much space, it has only the survey."""
+    """Encode an ended job's `TaskArchive`; if the tasks are too large, with only the survey."""
     found = await _in_steps(Surveyor().survey(state, state.ended_at))
     blocks, bytes_left = [], ARCHIVED_BYTES_MAX
     for number, stage in enumerate(state.stages):
@@ -70,7 +70,7 @@ async def archived_tasks(state: JobState) -> bytes:
 
 
 async def _in_steps(steps: Generator[None, None, T]) -> T:
-    """The result of a long computation in steps, between which other tasks run."""
+    """Run a generator to its result, and let other tasks run between its steps."""
     while True:
         try:
             next(steps)

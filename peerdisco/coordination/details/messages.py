@@ -50,18 +50,18 @@ class TaskDetail(Message, frozen=True, array_like=True):
     """The details of one task.
 
     Attributes:
-        number: Within its stage.
-        input: A description of its inputs.
-        input_node: The node whose outputs it reads, if they are grouped by node.
-        inputs: How many it reads.
-        bytes_in: Their size; 0 until it is done.
-        tries: How many attempts it has had.
+        number: The task's number within its stage.
+        input: A description of the task's inputs.
+        input_node: The node whose outputs the task reads, if they are grouped by node.
+        inputs: How many inputs the task reads.
+        bytes_in: The size of the inputs; 0 until the task is done.
+        tries: How many attempts the task has had.
         attempts: The latest attempts; running ones come last.
-        results: URLs of its results in DDFS (the first ones).
-        outputs: How many outputs it has.
-        labels: The first and last label that it reads, in a job with automatic partitions.
-        key: Under which its outputs may be stored, once the job has ended (`task_keys.py`).
-        made_by: If it was reused, the job that has made its outputs.
+        results: The URLs of the task's first results in DDFS.
+        outputs: How many outputs the task has.
+        labels: The first and last label that the task reads, with automatic partitions.
+        key: The key of the task's stored outputs, once the job has ended (`task_keys.py`).
+        made_by: The job that made the outputs, if the task was reused.
     """
 
     number: int
@@ -94,9 +94,9 @@ class SlowTask(Message, frozen=True, array_like=True, gc=False):
     """A task that takes or took much longer, or read much more, than most of its stage.
 
     Attributes:
-        runs: Whether it still runs.
-        bytes_in: How much it read; 0 when unknown.
-        backup: Node that runs a second copy of it.
+        runs: Whether the task still runs.
+        bytes_in: The size of the task's inputs; 0 when unknown.
+        backup: The node that runs a second copy of the task.
     """
 
     stage: int
@@ -109,7 +109,7 @@ class SlowTask(Message, frozen=True, array_like=True, gc=False):
 
 
 class Spread(Message, frozen=True, array_like=True):
-    """A measure over some tasks: minimum, the quantiles of 25, 50, 75 and 95 %, and maximum."""
+    """The minimum, the quantiles of 25, 50, 75 and 95 %, and the maximum of tasks' measures."""
 
     tasks: int
     took_s: tuple[float, ...]
@@ -122,9 +122,9 @@ class StageSurvey(Message, frozen=True, array_like=True):
     """A summary of a stage's tasks.
 
     Attributes:
-        opened_at: Wall time.
+        opened_at: The wall time at which the stage began.
         median_s: The median duration of its tasks that were not reused; 0 when none is done.
-        median_bytes: The median size of their inputs.
+        median_bytes: The median input size of the tasks that were not reused.
         slowest: Numbers of the tasks that took longest (the first hundred).
         failed: Numbers of tasks of which an attempt failed or was lost (the first 10,000).
         spread: The quantiles of its done tasks that were not reused; None if there are none.
@@ -148,15 +148,14 @@ class Span(Message, frozen=True, array_like=True, gc=False):
     """Attempts that a node ran one after the other, mostly a single one.
 
     Attributes:
-        since: Wall time of the first one's beginning.
-        until: Wall time of the last one's end; 0 while it runs.
-        stage: Number of the first one's stage.
-        state: How they ended; of several, the worst.
-        attempts: How many they are.
-        bad: How many of them failed or were lost.
-        reason: The reason of the first failure.
-        backup: Whether the first is a second copy of a slow attempt.
-        retry: Whether it follows one that failed or was lost.
+        since: Wall time of the first attempt's start.
+        until: Wall time of the last attempt's end; 0 while it runs.
+        stage: The number of the first attempt's stage.
+        state: The worst state of the attempts.
+        attempts: How many attempts the span covers.
+        bad: How many of the attempts failed or were lost.
+        backup: Whether the first attempt is a second copy of a slow one.
+        retry: Whether an attempt follows one that failed or was lost.
     """
 
     node: str
@@ -176,7 +175,7 @@ class JobSurvey(Message, frozen=True, array_like=True):
     """A survey of a job's attempts.
 
     Attributes:
-        at: Wall time at which it was made.
+        at: The wall time of the survey.
         stages: The stages that have begun.
         spans: The attempts of each node; short ones are merged when there are many.
         coordinators: Wall time and node for each change of the coordinator.

@@ -30,7 +30,7 @@ SKEW_FACTOR = 3.0
 """A task that stands out takes, or reads, at least this multiple of its stage's median."""
 SLOW_S = 2.0
 LARGE_BYTES = 1_000_000
-"""By how many seconds, or bytes, a task that stands out exceeds the median at least."""
+"""The least margin, in seconds or bytes, by which an outlier exceeds its stage's median."""
 KNOWN_MIN = 3
 """Minimum number of successful tasks in a stage before any stands out."""
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 0.95, 1.0)
@@ -48,7 +48,7 @@ class _Success(NamedTuple):
 
 
 class Surveyor:
-    """Follows one job."""
+    """Surveys one job incrementally."""
 
     def __init__(self) -> None:
         self._forget()
@@ -60,7 +60,7 @@ class Surveyor:
 
     def survey(self, state: JobState, now: float) -> Generator[None, None, JobSurvey]:
         """Catch up with the state; returns the survey. `now` is wall time."""
-        opened = list(state.stages)  # it may change between two steps
+        opened = list(state.stages)  # the state may change between two steps
         names = [state.stage_name(number) for number in range(len(opened))]
         known = [(seen.name, seen.opened_at) for seen in self._stages]
         present = [(name, stage.opened_at) for name, stage in zip(names, opened, strict=True)]
@@ -96,7 +96,7 @@ class Surveyor:
 
 
 class _SeenStage:
-    """What the attempts of a stage's tasks add up to. Reused tasks tell nothing of the work."""
+    """The statistics of a stage's attempts so far. Reused tasks are left out of its measures."""
 
     def __init__(self, number: int, name: str, opened_at: float) -> None:
         self.name, self.opened_at = name, opened_at

@@ -21,7 +21,7 @@ from peerdisco.messages import Grouping
 from peerdisco_common.urls import SEGMENT
 
 RESULTS_SHOWN_MAX = 10
-"""URLs of results of one task."""
+"""How many result URLs are shown for one task."""
 
 
 def task_page(

@@ -28,7 +28,7 @@ from peerdisco.spec.wire_versions import Feature, supports
 logger = logging.getLogger(__name__)
 
 PIECES_AT_A_TIME = 20
-"""Pieces of a job's inputs that may wait for their commit while others are encoded."""
+"""How many pieces of a job's input list may wait for their commit while more are encoded."""
 
 
 class InputLister:

@@ -50,7 +50,7 @@ class InputPins:
                 if state.inputs is not None and not state.lacks_inputs:
                     await self._name_blobs(state.inputs, await self._owner(state.spec))
                     return
-            except LookupError as error:  # an attempt that reads it reports the error
+            except LookupError as error:  # the attempt that reads the missing input reports it
                 logger.warning("event=input_missing job=%s error=%s", self._job, error)
                 return
             except STORAGE_ERRORS as error:
@@ -73,7 +73,7 @@ class InputPins:
                 await self._tags.replace(self._name, entries, owner=owner)
 
     async def release(self) -> None:
-        """The job has ended: delete the tag. Raises storage failures, and can be repeated."""
+        """Delete the tag after the job's end. Raises storage failures, and can be repeated."""
         self._is_over = True
         async with self._turn:
             if self._may_exist:

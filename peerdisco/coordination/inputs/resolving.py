@@ -28,9 +28,9 @@ TAG_READS_MAX = 16
 LISTED_AT_A_TIME = 50_000
 GetTag = Callable[[str], Awaitable[Tag]]
 _Contents = Mapping[str, Sequence[Sequence[str]]]
-"""What each of some tags lists."""
+"""The entries of some tags, by each tag's URL."""
 _Level = Mapping[tuple[str, str], Sequence[Sequence[str]]]
-"""What each tag lists, by the name of its input and its own name."""
+"""The entries of the tags at one depth, by the name of the input and the tag's URL."""
 
 
 class Unresolvable(Exception):
@@ -52,7 +52,7 @@ def named_inputs(spec: JobSpec) -> list[Input]:
 
 
 async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
-    """The inputs with all tags expanded, in the order of the inputs and of each tag.
+    """Expand all tags among the inputs, keeping the order of the inputs and of each tag.
 
     The tags are read before this returns, level by level. The origin of what a tag lists is the
     file, or else the tag, so that users recognise it. Raises Unresolvable when a tag is missing or
@@ -83,9 +83,9 @@ async def resolve(inputs: Sequence[Input], get_tag: GetTag) -> Iterator[Input]:
 
 
 def _expanded(inputs: Iterable[Input], contents: Sequence[_Level]) -> Iterator[Input]:
-    """Inputs with what their tags list; `contents` has the tags of this level and the deeper ones.
+    """Replace tags by their entries; `contents` has the tags of this level and the deeper ones.
 
-    The second mention of a tag on one level counts; a deeper one is a repetition.
+    A tag that is named twice on one level is expanded twice; on a deeper level it is skipped.
     """
     for one in inputs:
         if names_tag(one.urls):
@@ -103,14 +103,14 @@ def _listed(urls: Sequence[str], tag: str, name: str) -> Input:
 
 
 def in_one_entry(inputs: Sequence[Input]) -> list[Input]:
-    """The inputs of a job of wire 1, which go into one log entry. Raises Unresolvable."""
+    """Check that inputs fit into one log entry, as wire version 1 needs. Raises Unresolvable."""
     limited = _within_size_limit(list(inputs))
     check_limits(limited)
     return limited
 
 
 def _within_size_limit(inputs: list[Input]) -> list[Input]:
-    """The inputs, without origins if these are too long: they are only for display."""
+    """Drop the inputs' origins if the list is too large with them; they are only for display."""
     return (
         inputs
         if _size(inputs) <= INPUTS_BYTES_MAX
@@ -142,7 +142,7 @@ async def _read(urls: Sequence[str], get_tag: GetTag) -> _Contents:
     failed: dict[str, Exception] = {}
 
     async def read(url: str) -> None:
-        shown, _ = split_token(url)  # an entry of a tag may have one, and errors are public
+        shown, _ = split_token(url)  # a tag's entry may have a token, and errors are public
         name = tag_name(shown)
         async with semaphore:
             try:
@@ -195,7 +195,7 @@ def locator(replica_set: Callable[[str], Sequence[str]]) -> Callable[[Input], Se
 
 
 def places(inputs: Sequence[Input], locate: Callable[[Input], Sequence[str]]) -> list[str]:
-    """For each input the node that it belongs to when a stage groups by node.
+    """Choose for each input the node that it belongs to when a stage groups by node.
 
     Replicas take turns, so that such stages use all nodes. An input outside the cluster belongs to
     the host in its URL, as in Disco.

@@ -66,13 +66,13 @@ logger = logging.getLogger(__name__)
 
 FIRST_TERM = 1
 PACED_TASKS = 10_000
-"""The status of a larger job is sent less often in proportion, since it takes longer to make."""
+"""The status of a job with more tasks is sent proportionally less often: it costs more."""
 PACED_ATTEMPTS = 20
-"""When more attempts run, those that wait for inputs get them less often in proportion."""
+"""With more running attempts, those that wait for inputs get them proportionally less often."""
 OWN_STEPS_MAX = 50
-"""Steps of the event loop in which this node may request work of a new job."""
+"""How many steps of the event loop a new job waits for this node to request work."""
 FAILED = float("-inf")
-"""What `_turn` returns if its events may or may not be committed, so that the draft is invalid."""
+"""What `_turn` returns after a failed commit, which may still take effect."""
 
 
 class Deposed(Exception):
@@ -130,7 +130,7 @@ class Coordinator:
         self._is_new = False
         self._summing: asyncio.Future[None] | None = None
         self._summed: tuple[int, int] | None = None
-        """The stage that is being summed, and its `changes`."""
+        """The number and the `changes` of the stage whose outputs are being summed."""
 
     # Calls.
 
@@ -150,7 +150,7 @@ class Coordinator:
                 self._lister.list_some(core, named_inputs(spec), is_last=True)
             self._changed.ring()
             await self._offer_own(core)
-            await self._ready()  # it may have been deposed meanwhile
+            await self._ready()  # raises if this node was deposed meanwhile
         await self._committed()
         return NOTHING
 
@@ -161,7 +161,7 @@ class Coordinator:
         """
         me = self._ports.me
         await self._offer(me, self._group.voters, core)
-        if core.readiness.applies:  # the node looks at its disk first
+        if core.readiness.applies:  # the node first checks its libraries, which takes a moment
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._config.run_ahead_s):
                     await self._has_heard.wait()
@@ -185,7 +185,7 @@ class Coordinator:
         if core.delays_kill(self._ports.wall_time()):
             deadline = asyncio.get_running_loop().time() + self._config.settle_s
             await self._until(lambda: core.ended, deadline)
-            await self._ready()  # it may have been deposed meanwhile
+            await self._ready()  # raises if this node was deposed meanwhile
             if not core.ended:
                 raise Deposed("it is committing its output")
         core.end(JobPhase.KILLED, None, self._ports.wall_time())
@@ -196,7 +196,7 @@ class Coordinator:
             raise Deposed from None
         deadline = asyncio.get_running_loop().time() + self._config.settle_s
         await self._until(self._has_visibly_ended, deadline)
-        if not self._has_visibly_ended():  # it was ready before, and still looks active
+        if not self._has_visibly_ended():  # the job was ready before, and still looks active
             raise Deposed(self._finalizer.stall_reason)
         return NOTHING
 
@@ -236,21 +236,21 @@ class Coordinator:
         return state.kept_outputs(request.stage, request.tasks)
 
     async def bundle(self, request: BundleRequest) -> BundleContents:
-        """What a bundle contains. Its id is a hash, so the draft will do. Raises Deposed."""
+        """Return a bundle's contents, even from the draft: its id is a hash. Raises Deposed."""
         return (await self._ready()).bundle(request.stage, request.bundle)
 
     async def more_inputs(self, node: str, request: InputsRequest) -> MoreInputs:
-        """The inputs that an attempt on a node waits for, once there are any. Raises Deposed."""
+        """Wait for more inputs of an attempt on a node, and return them. Raises Deposed."""
         core = await self._ready()
         state, now = self._replica.state, asyncio.get_running_loop().time()
         wait_s = self._config.inputs_wait_s
-        # Collect some, so that a thousand attempts do not ask at every commit.
+        # Let some inputs accumulate, so that a thousand attempts do not ask at every commit.
         pace_s = min(wait_s, self._config.status_pace_s * len(state.attempts) / PACED_ATTEMPTS)
         await self._until(lambda: not state.unfinished_producers(request), now + pace_s)
         await self._until(
             lambda: state.unfinished_producers(request) < len(request.missing), now + wait_s
         )
-        await self._ready()  # it may have been deposed meanwhile
+        await self._ready()  # raises if this node was deposed meanwhile
         found = state.more_inputs(request)
         if found.missing != request.missing:
             return found
@@ -264,13 +264,13 @@ class Coordinator:
         await self._committed()
         state = self._replica.state
         if state.items is None or state.items.total <= request.first:
-            await self._confirm()  # a newer leader may have taken them
+            await self._confirm()  # a newer leader may have taken the items
         return self._done_batches(
             DoneRequest(request.job, len(state.items.done) if state.items else 0)
         )
 
     async def done_batches(self, request: DoneRequest) -> DoneBatches:
-        """The batches that are done, once there are new ones, or on timeout. Raises Deposed."""
+        """Wait for newly finished batches or the timeout, and return them. Raises Deposed."""
 
         def has_news() -> bool:
             state = self._replica.state
@@ -284,7 +284,7 @@ class Coordinator:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         await self._until(lambda: has_news() or bool(self._replica.state.lacks), deadline)
-        # The client is to hear soon that no node fits, but not in a busy loop.
+        # The client should hear soon that no node fits, but must not poll in a busy loop.
         await self._until(has_news, min(deadline, loop.time() + self._config.settle_s))
         if not has_news():
             await self._confirm()
@@ -307,7 +307,7 @@ class Coordinator:
         return msgspec.structs.replace(page, warnings=(*page.warnings, *lacks))
 
     async def status(self, request: StatusRequest) -> JobStatus:
-        """The committed status, once it is newer than the request's, or after its timeout.
+        """Return the committed status once it is newer than the request's, or at its timeout.
 
         Raises Deposed.
         """
@@ -346,7 +346,7 @@ class Coordinator:
     def _may_replace_results(self) -> bool:
         """Whether temporary results of an older release lack a part, so that the job may restart.
 
-        It does not count as ready meanwhile: the URLs of these results would be of no use.
+        The job does not count as ready meanwhile: the URLs of these results would be of no use.
         """
         state = self._replica.state
         return state.keeps_results and not state.complete and state.wire < self._config.wire
@@ -389,16 +389,15 @@ class Coordinator:
     # Notifications.
 
     def state_changed(self) -> None:
-        """The replica applied an entry."""
         self._changed.ring()
 
     def members_changed(self) -> None:
-        """A node joined, is suspected, died or left."""
+        """Take a turn after a node has joined, been suspected, died or left."""
         self._fitness_until = float("-inf")
         self._work.set()
 
     def depose(self) -> None:
-        """The group has another leader, or none."""
+        """Stop coordinating, since the group has another leader or none."""
         self._over.set()
         self._work.set()
         self._changed.ring()
@@ -417,7 +416,7 @@ class Coordinator:
         """Coordinate until the job is archived; False when another node leads now."""
         # Before the leader of the first term, no node can have proposed anything.
         is_new = self._is_new = self._is_first and self._group.term == FIRST_TERM
-        # First: until this has asked missing voters to join, there may be no majority to commit.
+        # Upkeep starts first: until missing voters have joined, there may be no majority to commit.
         upkeep = VoterUpkeep(
             self._job, self._ports, self._group, self._config, self._wire, is_new=is_new
         )
@@ -481,7 +480,7 @@ class Coordinator:
         return self._closed
 
     async def _turn(self, core: CoordinatorCore, spawn: Spawn) -> float | None:
-        """Decide, offer, commit, respond. When the next turn is due; FAILED if a commit failed."""
+        """Decide, offer, commit, respond; return when the next turn is due, or FAILED."""
         commits, self._commits = self._commits, []
         now = asyncio.get_running_loop().time()
         alive, wall = self._ports.members.alive(), self._ports.wall_time()
@@ -492,7 +491,7 @@ class Coordinator:
         turn = core.turn(alive, now, wall, self._fitness)
         self._sum(core, spawn)
         for node in turn.offers:
-            # Before the commit: a response to an offer is processed by the next turn anyway.
+            # Offers need not wait for the commit: the next turn processes their responses anyway.
             spawn(self._offer(node, self._group.voters, core))
         for node in turn.faulty:
             spawn(self._report_fault(node))
@@ -511,7 +510,7 @@ class Coordinator:
         return turn.again_at
 
     def _sum(self, core: CoordinatorCore, spawn: Spawn) -> None:
-        """Have the nodes sum a stage that lacks it; stop if it has lost outputs meanwhile."""
+        """Start summing the outputs of a stage that needs it; cancel a sum that is outdated."""
 
         async def ask(number: int, stage: StageState, changes: int) -> None:
             summing = Summing(self._ports, self._config)
@@ -599,7 +598,7 @@ class Coordinator:
             pending.response.set_result(response.response)
 
     async def _ready(self) -> CoordinatorCore:
-        """The core, once the log is known to be applied. Raises Deposed."""
+        """Wait until the log is known to be applied, and return the core. Raises Deposed."""
         while self._core is None and not self._over.is_set():
             await self._changed.wait(self._config.commit_timeout_s)
         if self._core is None or self._over.is_set():
@@ -638,7 +637,7 @@ class Coordinator:
             self._dead(core, error)
 
     async def _reuse(self, core: CoordinatorCore, stored: StoredOutputs) -> None:
-        """Read the stored outputs that the job may take, as soon as it is known."""
+        """Read the stored outputs that the job may reuse, as soon as the job is known."""
         while core.spec is None:
             await self._changed.wait(self._config.upkeep_interval_s)
         if core.reusable.is_awaited and core.spec.reuse is not None and not core.ended:

@@ -48,9 +48,9 @@ class Finalizer:
     """Finalizes one job. `on_saved` is called when more of its results can be read.
 
     Attributes:
-        released: Set it when the job is killed or purged: its kept outputs can be deleted.
+        released: Set when the job is killed or purged, so that its kept outputs can be deleted.
         stall_reason: Why the results are not stored yet, once that has failed.
-        has_kept: Whether its finished tasks are written, or never will be.
+        has_kept: Whether the job's finished tasks are written, or never will be.
     """
 
     def __init__(
@@ -116,7 +116,7 @@ class Finalizer:
         """Continue what earlier coordinators have begun."""
         state = self._replica.state
         self._was_ready = self.is_saving and not state.is_withheld
-        if state.keeps_stages or not state.ended:  # else it may be purged, which `close` finds out
+        if state.keeps_stages or not state.ended:  # an ended job may be purged; `close` checks
             self.begin_to_store(state.logged_results, spawn)
 
     def begin_to_store(self, results: Iterable[bytes], spawn: Spawn) -> None:
@@ -126,7 +126,7 @@ class Finalizer:
                 self._begun[data] = spawn(self._keep_storing(data))
 
     async def are_stored(self) -> bool:
-        """Whether all results in the log are blobs; it waits a moment for that."""
+        """Wait a moment for the results in the log to become blobs; return whether all are."""
         if self._begun:
             await asyncio.wait(self._begun.values(), timeout=self._config.settle_s)
         return self._has_stored()
@@ -172,7 +172,7 @@ class Finalizer:
             try:
                 if (is_new and not self._may_be_killed) or await self._is_active():
                     await self._save(record())
-                    await self._keep_finished()  # it may have failed only now
+                    await self._keep_finished()  # saving may have made the job fail
                     await self._leave(record(), pins)
                 return True
             except RAFT_OR_STORAGE_ERRORS as error:
@@ -184,7 +184,7 @@ class Finalizer:
             await asyncio.sleep(self._config.archive_pause_s)
 
     async def _keep_finished(self) -> None:
-        """Write the finished tasks, if it can be resumed. Only an outage is a reason to retry."""
+        """Write the finished tasks of a job that can be resumed. Only outages are retried."""
         state, loop = self._replica.state, asyncio.get_running_loop()
         deadline = loop.time() + self._config.give_up_s
         while state.resumable_until and not self.has_kept:
@@ -229,14 +229,14 @@ class Finalizer:
         await self._archive.write(record)
         await pins.release()
         if not await self._job_records.finish(self._job, RecordState.DONE):
-            await self._finished.drop(record.status)  # it was purged meanwhile
+            await self._finished.drop(record.status)  # the job was purged meanwhile
             await self._archive.delete(self._job)
 
     async def _withhold(self) -> bool:
         """Commit that no client has seen the job ready, if that is so; False when that failed."""
         state = self._replica.state
         is_unseen = self.is_saving and not self.is_unknown and not state.ready_at
-        # Its output may be in place, whatever the response was, so it must not be killed.
+        # The job's output may be in place despite an error, so such a job must not be killed.
         is_unseen = is_unseen and not (state.spec is not None and state.spec.output)
         if is_unseen and not state.is_withheld and supports(state.wire, Feature.WITHHELD_RESULTS):
             try:
@@ -262,7 +262,7 @@ class Finalizer:
 
     async def _store(self, data: bytes) -> None:
         if data not in self._stored:
-            # Vital: the node that made it had free space, and the job cannot end without it.
+            # The blob is vital: its node had free space, and the job cannot end without it.
             await self._ports.blobs.put_bytes(data, owner=self._job, vital=True)
             self._stored[data] = None
             self._on_saved()

@@ -13,7 +13,7 @@ from peerdisco_dht.errors import BadName, Denied, Limit, NoSuchBlob
 
 
 async def replace_output_tag(state: JobState, tags: Tags) -> TaskError | None:
-    """Change the tag in one step; why not, if it never can. Raises the errors of storage.
+    """Replace the tag in one step; return a permanent error, if any. Raises storage errors.
 
     Every coordinator of the job sends the same operation, which the tag applies or refuses once. So
     a repetition does not undo what others have written since.

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class StoredOutputs:
-    """The part of one coordinator that uses the tags of entries."""
+    """Reads and renews the entries that one coordinator's job may reuse."""
 
     def __init__(self, core: CoordinatorCore, ports: Ports, config: CoordinationConfig) -> None:
         self._core = core
@@ -39,7 +39,7 @@ class StoredOutputs:
         self._entries = ports.entries
 
     async def read(self, spec: JobSpec, reuse: Reuse, *, is_open: bool) -> None:
-        """Give the core its entries. `is_open`: an earlier coordinator has opened the cache."""
+        """Read the entries for the core. With `is_open`, the cache was opened before."""
         core, stages = self._core, range(reuse.resumed_stages if reuse.resumes else 0)
         try:
             resumed = [await self._read(resume_tag(reuse.resumes, stage)) for stage in stages]
@@ -66,7 +66,7 @@ class StoredOutputs:
         core.reusable.found(cached, resumed)
 
     async def renew(self) -> None:
-        """Let the entries that were used stay longer. Without that they only expire earlier."""
+        """Extend the life of the entries that were used. A failure only lets them expire sooner."""
 
         async def renew(tag: str) -> None:
             with suppress(*STORAGE_ERRORS):
@@ -95,7 +95,7 @@ async def _partitioned_into(entries: Iterable[StoredTask]) -> int:
     """The one number that these tasks have passed to `partitioned_output`; else 0."""
     found = 0
     async for one in in_steps(entries):
-        with suppress(BadMessage):  # its node treats it as a miss
+        with suppress(BadMessage):  # the node that gets a bad stamp treats it as a miss
             if number := Stamp.decoded(one.outcome.stamp).partitioned_into:
                 found = number if found in (0, number) else -1
     return max(0, found)

@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 class Summing:
-    """One round of asking.
+    """One round of asking all nodes for the sums of a stage's outputs.
 
     Attributes:
         lost: Tasks whose node does not have their index, or has not responded for too long.
@@ -39,7 +39,7 @@ class Summing:
         self.lost: list[int] = []
 
     async def run(self, stage: StageState) -> Sums:
-        """The sums of a stage whose tasks are done; they are incomplete if any is lost."""
+        """Collect the sums of a finished stage; they are incomplete if any task is lost."""
         async with asyncio.TaskGroup() as group:
             for (node, _), tasks in by_holder(stage).items():
                 group.create_task(self._ask(node, tasks))

@@ -41,9 +41,9 @@ class Absences:
         return all(task.done or (last, number) in left for number, task in enumerate(tasks))
 
     def take_back(self, present: Collection[str], wall: float) -> Iterator[LogEvent]:
-        """Events for what nodes have returned with; record each before taking the next.
+        """Yield events that restore the tasks of returned nodes; record each before the next.
 
-        Should the files be gone, their first reader reports that.
+        If the files are gone after all, their first reader reports that.
         """
         for key, task in sorted(self._left_behind().items()):
             if task.holder in present:
