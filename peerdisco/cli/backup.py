@@ -64,7 +64,7 @@ _tokens = click.option(
 
 
 def _without_cluster(function: Callable[..., None]) -> Callable[..., None]:
-    """Adds `--json`; the function gets `output` instead."""
+    """Add `--json` to a command, and pass its function a Printer as `output`."""
 
     @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
     @wraps(function)
@@ -87,7 +87,7 @@ _MEANT = {
 
 class _CreatesByDefault(Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take anything but a command for the arguments of `create`."""
+        """Treat arguments that do not begin with a subcommand as those of `create`."""
         if args and args[0] in _MEANT and not ctx.resilient_parsing:
             raise click.UsageError(
                 f"No such command {args[0]!r}. Use `peerdisco {_MEANT[args[0]]}`; to back up into "
@@ -186,7 +186,8 @@ def list_backups(backups: Backups, chosen: str | None, output: Printer) -> None:
         for one in found
     ]
     head = ("Backup", "Tags", "Size", "State", "Patterns", "Cluster")
-    end = None if len({one.cluster for one in found}) > 1 else -1  # only if it tells them apart
+    # The column of clusters is shown only if they differ.
+    end = None if len({one.cluster for one in found}) > 1 else -1
     output.table(head[:end], [row[:end] for row in rows], found)
     if not found and not output.json:
         click.echo("no backups are there", err=True)
@@ -247,7 +248,7 @@ def prune(backups: Backups, ids: tuple[str, ...], output: Printer, **options: An
 
 @contextmanager
 def _reporting(output: Printer, verb: str) -> Iterator[Progress]:
-    """Show progress and warnings, and if some tags fail, what was done nevertheless."""
+    """Show progress and warnings; if some tags fail, print what was done before raising."""
     from peerdisco.client.errors import Incomplete
 
     try:

@@ -65,7 +65,7 @@ def list_stages(name: str | None, owner: str | None, cluster: Cluster, output: P
 
 
 def _purposes(stages: Sequence[CachedStage]) -> Iterator[str]:
-    """What each stage is kept for. The stages must be sorted by last use, the latest first."""
+    """Yield what each stage is kept for. The stages must be sorted by last use, latest first."""
     seen: set[tuple[str, str, str]] = set()
     for one in stages:
         users = {(one.owner, job, one.stage) for job in one.jobs}
@@ -122,12 +122,12 @@ def drop(
 
 
 def _job(cluster: Cluster, name: str) -> str:
-    """Resolve a job's name. A plain one stays, since it stands for all its jobs, even purged."""
+    """Resolve a job's name. A plain name is kept: it stands for all its jobs, even purged ones."""
     return resolve_job(cluster, name) if "@" in name else name
 
 
 def _newest(cluster: Cluster, name: str, owner: str | None) -> str:
-    """The full name of a job; for a plain name, of the newest one."""
+    """Return a job's full name; a plain name means the newest job that has it."""
     from peerdisco.client.errors import NotFound, Unavailable
 
     if "@" in name:

@@ -74,13 +74,13 @@ def list_nodes(cluster: Cluster, output: Printer) -> None:
         output.table((*more_headers, "Id"), with_ids, members)  # nodes may have the same name
         click.echo()
         click.echo(_builds(members))
-    else:  # scripts count columns, from either end
+    else:  # scripts count columns from either end
         joined = [(*row, *more[1:]) for row, more in zip(rows, more_rows, strict=True)]
         output.table((*headers, *more_headers[1:]), joined, members)
 
 
 def _builds(members: Sequence[MemberView]) -> str:
-    """List each build with its nodes. Usually all run the same, so it gets no column."""
+    """List each build with its nodes; builds rarely differ, so the table has no such column."""
     from peerdisco_common.display import few, release
     from peerdisco_common.terminal import escape_line
 

@@ -19,7 +19,7 @@ from peerdisco.client.errors import BadInput
 
 ARGUMENTS, FILES = ":::", "::::"
 LINE_BYTES_MAX = (128 << 10) - 1
-"""Linux passes no longer argument to the shell."""
+"""Linux does not pass a longer argument to the shell."""
 
 _REPLACEMENT = re.compile(r"\{(?:#|(?P<source>-?[0-9]+)?(?P<part>|\.|/|//|/\.))\}")
 _UNSUPPORTED = re.compile(r"\{%\}|\{-?[0-9]*=.*=\}")
@@ -34,9 +34,9 @@ _OPENERS = {
     "'": re.compile("(?!)"),
     "`": re.compile(r"\\.", re.DOTALL),
 }
-"""What has a meaning to the shell at first, within brackets, and within each kind of quotes."""
+"""The tokens that are special to the shell: at the top level, in brackets and in quotes."""
 _CLOSERS = {"'": "'", '"': '"', "`": "`", "(": ")", "$(": ")", "$((": "))", "${": "}"}
-"""The end of any other construct takes a whole parser to find, so it counts as never ending."""
+"""The token that ends each shell construct. Others would need a parser, so they never end."""
 _QUOTABLE = {"'", '"', "(", "$("}
 
 
@@ -62,15 +62,16 @@ _PARTS: dict[str, Callable[[str], str]] = {
 def command_lines(
     words: Sequence[str], files: Sequence[str], *, null: bool, quote: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """For each combination of arguments, a line for `sh -c` and a label that identifies it.
+    """Yield a line for `sh -c` and a label that identifies it, for each combination of arguments.
 
-    Raises BadInput, also when iterated.
+    Raises BadInput, both when called and during iteration.
 
     Args:
         words: The command, then its sources of arguments.
-        files: Further sources, which come first; with no source at all, standard input is one.
+        files: Files of arguments, which precede the sources in `words`. Without any source,
+            standard input is read.
         null: Whether the arguments in files end with NUL.
-        quote: Whether the command's words are text, too.
+        quote: Whether to quote the words of the command, too.
     """
     groups: list[list[str]] = [[]]
     for word in words:
@@ -103,7 +104,7 @@ def command_lines(
 
 
 def _read(file: str, *, null: bool) -> list[str]:
-    """The arguments in a file, with the exact bytes that it has."""
+    """Read the arguments in a file; bytes that cannot be decoded are preserved."""
     data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     if not null:
         if b"\0" in data:
@@ -115,17 +116,16 @@ def _read(file: str, *, null: bool) -> list[str]:
 
 
 class _Replacement(NamedTuple):
-    """A replacement string in a command.
+    """A replacement string, such as `{}` or `{1.}`, in a command.
 
     Attributes:
-        within: The constructs of the shell that are open there, outermost first.
+        within: The quotes and brackets that are open at its position, outermost first.
     """
 
     found: re.Match[str]
     within: tuple[str, ...]
 
     def text(self, number: int, arguments: Sequence[str]) -> str:
-        """The text that replaces it for these arguments."""
         if self.found[0] == "{#}":
             return str(number)
         if source := int(self.found["source"] or 0):
@@ -146,7 +146,7 @@ class _Replacement(NamedTuple):
 
 
 def _parse(command: str, sources: int) -> list[str | _Replacement]:
-    """Split a command at its replacement strings; one that has none gets the arguments last."""
+    """Split a command at its replacement strings; if it has none, append `{}`."""
     if unsupported := _UNSUPPORTED.search(command):
         raise BadInput(f"{unsupported[0]} of GNU parallel is not supported")
     pieces: list[str | _Replacement] = []

@@ -27,7 +27,7 @@ class ConfiguredGroup(LazyGroup):
             option.envvar = f"PEERDISCO_{name.replace('-', '_').upper()}"
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Use the files for what neither an option nor a variable sets."""
+        """Take the options' defaults from the configuration files, then parse the arguments."""
         options = options_of(self)
         try:
             entries = _entries(options)
@@ -52,9 +52,9 @@ class ConfiguredGroup(LazyGroup):
 
 
 def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, ...]:
-    """All values of `--set`: those from files first, so that later ones win.
+    """Return all values of `--set`, those from files first, so that the command line wins.
 
-    Raises ConfigurationError for an invalid one in a file, and names the file.
+    Raises ConfigurationError, with the name of the file, if a file has an invalid setting.
     """
     from peerdisco.daemon.settings import known_settings, parse_setting
 
@@ -72,12 +72,12 @@ def chosen_overrides(ctx: click.Context, given: tuple[str, ...]) -> tuple[str, .
 
 
 def _as_typed(value: str | float) -> str:
-    """A value of a file as on the command line: click checks only texts against their type."""
+    """Convert a value from a file to text, since click checks only text against its type."""
     return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 
 def _entries(options: Mapping[str, click.Option]) -> Mapping[str, FileSetting]:
-    """The entries of the files; raises ConfigurationError for an unknown key."""
+    """Read the configuration files; raises ConfigurationError for an unknown key."""
     entries = read_configuration()
     for name, entry in entries.items():
         if not name.startswith(f"{SET}.") and name not in (*options, PEER):

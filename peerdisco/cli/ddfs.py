@@ -90,7 +90,7 @@ def ls(
 
 
 def _read_all(files: DDFS, names: list[str]) -> tuple[dict[str, list[list[str]]], list[str]]:
-    """The entries of each tag that may be read, and why the others may not."""
+    """Return the entries of each readable tag, and the errors for tags that need a token."""
     from peerdisco.client.errors import NotFound, TokenNeeded
 
     tree, denied = {}, []
@@ -241,7 +241,7 @@ def find(
 def rm(tags: tuple[str, ...], prefix: bool, now: bool, files: DDFS, output: Printer) -> None:
     """Delete tags. `undelete` can restore them for a week, and they use space until then."""
     if prefix and "" in tags:
-        # What `rm -p "$UNSET"` becomes in a script.
+        # A script that runs `rm -p "$UNSET"` must not delete every tag.
         raise click.UsageError(
             "an empty prefix matches every tag of the cluster; specify which tags to delete"
         )
@@ -409,7 +409,7 @@ for _command in (*transfer.COMMANDS, *upkeep.COMMANDS):
 
 
 def _indented(entries: list[list[str]], output: Printer) -> str:
-    """Entries, indented below their tag; on a terminal, files are shown by name."""
+    """Format entries to be indented below their tag; on a terminal, show files by name."""
     from peerdisco_common.rest.file_names import file_name
 
     names = [file_name(entry) if output.fancy else None for entry in entries]
@@ -418,7 +418,7 @@ def _indented(entries: list[list[str]], output: Printer) -> str:
 
 
 def _summary(tag: TagView) -> str:
-    """A summary of a changed tag. Nodes of earlier releases do not report its number of entries.
+    """Summarize a changed tag. Nodes of earlier releases do not report its number of entries.
 
     Only the version is known if the caller may write the tag but cannot read it at the moment.
     """

@@ -172,7 +172,7 @@ def deploy(words: Sequence[str], peer: str | None, output: Printer, **asked: Any
 
 
 class _Dialogue:
-    """Progress and questions on standard error, or steps as JSON, from several threads."""
+    """Shows a deployment's steps, as text or JSON, and asks about host keys. Thread-safe."""
 
     def __init__(self, output: Printer, hosts: Sequence[Host], accepted: Sequence[str]) -> None:
         self._output, self._accepted = output, accepted
@@ -238,7 +238,7 @@ def _extras(text: str | None) -> tuple[str, ...] | None:
 
 
 def _packages(given: Sequence[str], option: str) -> tuple[str, ...]:
-    """Check `--with`: only package names, since a kept path goes stale and a URL leaks logins."""
+    """Accept only package names: a stored path would go stale, and a URL might leak a login."""
     from peerdisco.deploy.build import package_name
 
     lines = tuple(re.sub(r" *([<>=!~,]+) *", r"\1", one.strip()) for one in given)
@@ -277,7 +277,7 @@ def _private_key(file: str) -> str:
 
 
 def _summarize(rollout: Rollout, failed: Sequence[str], output: Printer) -> None:
-    """The verdict, and how to use the cluster. No token is printed: this may go to a log."""
+    """Print the cluster's health and how to use it, but no token: the output may go to a log."""
     from peerdisco.deploy import default_cluster
 
     summary: dict[str, object] = {"failed": failed}

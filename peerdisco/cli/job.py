@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _GIVEN = click.core.ParameterSource.COMMANDLINE
 _PARAMETER = "job_"
-"""Goes before the name of a job option among the parameters of `submit`, which has an `output`."""
+"""Prefixes job options among a command's parameters, since `output` would clash otherwise."""
 
 
 @click.group(cls=Group)
@@ -54,7 +54,7 @@ def _function(_context: click.Context, _option: click.Parameter, text: str | Non
 
 
 def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Adds the flags that these job options have in their table to a command."""
+    """Return a decorator that adds the flags of the named job options to a command."""
 
     def add(command: Callable[..., None]) -> Callable[..., None]:
         for option in reversed(OPTIONS.values()):
@@ -75,7 +75,7 @@ def job_flags(names: Container[str]) -> Callable[[Callable[..., None]], Callable
 
 
 def given_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
-    """The job options among a command's parameters whose flags were given."""
+    """Return the job options that were given on the command line."""
     return {
         key.removeprefix(_PARAMETER): value
         for key, value in parameters.items()
@@ -132,13 +132,14 @@ def submit(
         return
     given = given_options(options)
     new, arguments = load(program, name, cluster, {*given, *dict(settings)})
-    if limit := dict(options.pop("scheduler")).get("max_cores"):  # its only effective key
+    # Disco's other scheduler keys have no effect.
+    if limit := dict(options.pop("scheduler")).get("max_cores"):
         arguments["max_cores"] = _value("max_cores", limit)
     arguments |= {key: _value(key, text) for key, text in settings}
     arguments |= given
     if isinstance(resumed := arguments.get("resume"), str) and resumed:
         arguments["resume"] = _resumed(cluster, resumed, new.name, arguments.get("owner"))
-    if arguments.get("packages") == SCRIPT:  # the running program is peerdisco
+    if arguments.get("packages") == SCRIPT:  # the running script is peerdisco, not PROGRAM
         arguments["packages"] = file_of(program)
     has_input = arguments.keys() & {"input", "inputs"} or hasattr(new, "input")
     if inputs == ("-",) or not (inputs or has_input):
@@ -149,7 +150,7 @@ def submit(
         arguments["input"] = list(inputs)
     with warnings_printed():
         new.run(**arguments)
-    if wait and arguments.get("runner") == "inline":  # its files are deleted when this ends
+    if wait and arguments.get("runner") == "inline":  # its result files vanish at exit
         if target := arguments.get("output"):
             _print_urls([[target]], output)
         else:
@@ -216,7 +217,8 @@ def show(name: str, cluster: Cluster, output: Printer) -> None:
         click.echo(str(JobError(view.name, view.error.message, view.error)))
     if hint := resume_hint(view, time.time_ns() / 1e9, in_shell=True):
         with suppress(Unavailable):
-            hint = hint if cluster.resumable_stages(view.name) else ""  # they may have been dropped
+            # The outputs may have been dropped.
+            hint = hint if cluster.resumable_stages(view.name) else ""
     if hint:
         click.echo(hint)
 
@@ -422,7 +424,7 @@ def deref(
     _print_urls([resolved(cluster, urls) if resolve else urls for urls in entries], output)
 
 
-@job.command(hidden=True)  # for Disco's users; `show` has more
+@job.command(hidden=True)  # for Disco's users; `job show` prints more
 @click.argument("name")
 @client_command
 def jobdict(name: str, cluster: Cluster, output: Printer) -> None:
@@ -511,7 +513,7 @@ def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
         return _by_plain_name(cluster, name, only_reads=only_reads)
     if not name.startswith("@"):
         return name
-    if name == "@?":  # what `job purge "@?$UNSET"` becomes: it would purge the newest job
+    if name == "@?":  # `job purge "@?$UNSET"` must not purge the newest job
         raise click.UsageError(
             "add a part of the job's name, as in @?TEXT; @ alone is the newest job"
         )
@@ -531,12 +533,12 @@ def resolve_job(cluster: Cluster, name: str, *, only_reads: bool = True) -> str:
 
 
 def _check_named(*names: str) -> None:
-    if not all(names):  # as from an unset variable
+    if not all(names):  # as when a shell variable is unset
         raise click.UsageError("the name of a job is empty; `peerdisco job list` has the names")
 
 
 def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
-    """Resolve a plain name if one job has it. Commands that change a job refuse it."""
+    """Resolve a name without `@` if exactly one job has it and the command only reads."""
     from peerdisco.client.errors import NotFound, Refused, Unavailable
     from peerdisco.client.jobs.plain_names import ask_for_full_name
 
@@ -546,7 +548,7 @@ def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
     if not (jobs := [one for page in pages for one in page.jobs]):
         return name
     with suppress(NotFound):
-        return cluster.job(name).name  # a job pack may have it as its full name
+        return cluster.job(name).name  # a job pack may give its job a name without `@`
     if only_reads and len(jobs) == 1 and not any(page.incomplete for page in pages):
         return jobs[0].name
     raise NotFound(404, f"unknown job {name!r}, but {ask_for_full_name(name, jobs)}")

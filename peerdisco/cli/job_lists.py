@@ -112,7 +112,7 @@ def find_jobs(
     limit: int = sys.maxsize,
     with_sizes: bool = True,
 ) -> JobPage:
-    """The newest jobs that match, from as many pages as that takes."""
+    """Fetch the newest jobs that match, from as many pages as needed."""
     from peerdisco_common.rest.jobs import JobPage
 
     jobs: list[JobSummary] = []
@@ -143,7 +143,6 @@ def _short(reason: str) -> str:
 
 
 def _done(job: JobSummary) -> str:
-    """The progress of a job: in items if it has any, else in tasks."""
     if not job.items:
         return f"{job.tasks_done}/{job.tasks}"
     count = job.items_failed + job.commands_failed

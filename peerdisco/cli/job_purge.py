@@ -32,7 +32,7 @@ _WILDCARD = re.compile(r"[*?\[]")
 
 @dataclass(frozen=True, slots=True)
 class JobFilter:
-    """Jobs that match any of the patterns, and everything else that is given."""
+    """Selects jobs that match any of the patterns and all of the other given criteria."""
 
     patterns: Sequence[str]
     states: Sequence[str]
@@ -40,7 +40,7 @@ class JobFilter:
     older_than_s: float | None
 
     def has(self, job: JobSummary, now: float) -> bool:
-        """Whether name and age match."""
+        """Whether the job's name and age match; state and owner are not checked here."""
         since = max(job.finished_at, job.submitted_at)
         if self.older_than_s is not None and not 0 < since < now - self.older_than_s:
             return False
@@ -48,7 +48,7 @@ class JobFilter:
 
 
 def _matches(name: str, pattern: str) -> bool:
-    """Match a name. Its part from `@` on is random, so only a pattern with `@` sees that."""
+    """Match a job's name; its random part from `@` on counts only if the pattern has an `@`."""
     return fnmatchcase(name if "@" in pattern else name.partition("@")[0], pattern)
 
 

@@ -41,13 +41,13 @@ class Group(click.Group):
     """A group of commands, whose LEADING options may precede the command, as in Disco."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Move the leading options after the command and its arguments."""
+        """Move the LEADING options from before the subcommand to after it."""
         rest = args
         while len(rest) > 2 and rest[0] in LEADING:
             rest = rest[2:]
         leading = args[: len(args) - len(rest)]
         command = self.get_command(ctx, rest[0]) if leading else None
-        # After the first argument of such a command, they would be taken for further arguments.
+        # Some commands take all words after their first argument verbatim, so options go first.
         is_verbatim = command and command.context_settings.get("allow_interspersed_args") is False
         place = 1 if is_verbatim else len(rest)
         return super().parse_args(ctx, [*rest[:place], *leading, *rest[place:]])
@@ -114,11 +114,10 @@ class LazyGroup(Group):
             raise
 
     def _group(self, ctx: click.Context, name: str) -> Mapping[str, click.Command]:
-        """The subcommands of a command; empty if it is not a group."""
         return getattr(self.get_command(ctx, name), "commands", {})
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """The list in `--help`, without importing commands; plugins use their package docstring."""
+        """List the commands in `--help` without importing them; plugins show their docstring."""
         del ctx
         rows = [(name, text) for name, (_, text) in self._lazy.items()]
         for name, point in sorted(self._plugins().items()):
@@ -142,7 +141,7 @@ class LazyGroup(Group):
             raise  # the reader closed our output; click handles that
         except OSError as error:
             raise CommandError.of(error) from error
-        except UnicodeEncodeError as error:  # an argument, or what the terminal cannot show
+        except UnicodeEncodeError as error:  # from an argument, or from text for the terminal
             reason = f"{error.object!a:.100} cannot be encoded in {error.encoding}"
             raise CommandError(PeerdiscoError(reason)) from error
 
@@ -155,7 +154,7 @@ class LazyGroup(Group):
 
 
 def _describe(error: OSError) -> str:
-    """The system's message, with the file name if there is one."""
+    """Return the system's message, with the file name if there is one."""
     reason = error.strerror or str(error) or type(error).__name__
     if reason.startswith("No usable temporary directory"):
         reason += "; set TMPDIR to one"

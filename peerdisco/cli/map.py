@@ -1,6 +1,6 @@
 """`peerdisco map`: one shell command for each argument, as with GNU parallel.
 
-It is `peerdisco.map` of a `Shell` over the lines of `command_lines.py`.
+It calls `peerdisco.map` with a `Shell` on the lines that `command_lines.py` makes.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ if TYPE_CHECKING:
 
 FAILURES_COUNTED_MAX = 101
 OWN_ERROR = 255
-"""With the number of failed commands, these are the exit codes of GNU parallel."""
+"""The exit code for errors of the map itself, as in GNU parallel; 1 to 101 count failures."""
 LINE_SHOWN_MAX = 300
 """A longer command line is abridged where the summary says how to resume it."""
 SET_FOR_TASKS = ("PYTHONPATH", "PYTHONHASHSEED", VARIABLE, PACK_VARIABLE)
-"""An embedded node changes these variables for its tasks; commands get the user's.
+"""Variables that an embedded node changes for its tasks; commands get the user's values.
 
-So a command that calls peerdisco does not wait for slots that the map itself has taken.
+Thus a command that calls peerdisco does not wait for slots that the map itself has taken.
 """
 _WORDS = "peerdisco.map.words"
 
@@ -68,7 +68,7 @@ class _Command(click.Command):
 
 
 def _shown_again(given: list[str], words: int) -> str:
-    """The command line that resumes a map. It has no `--peer`, which may be a secret."""
+    """Return the arguments to print for resuming a map, without the secret `--peer` value."""
     options, kept = iter(given[: len(given) - words]), []
     for option in options:
         if option in ("--resume", "--peer"):
@@ -236,7 +236,7 @@ def map_command(
             sys.stdout.buffer.write((as_json(shown) if output.json else line) + b"\n")
         sys.stdout.buffer.flush()
         return
-    # An embedded node would end with us, and has no earlier map.
+    # An embedded node would end with this process, and has no earlier map to resume.
     cluster = find(peer) if detach or settings["resume"] is not None else connect(peer)
     shell = _shell(settings, is_embedded=cluster.ends_with_us)
     options = given_options(settings)
@@ -245,7 +245,7 @@ def map_command(
     options |= {"name": settings["name"], "required_files": contents(settings["files"])}
     if settings["resume"] is not None:
         options["resume"] = settings["resume"]
-        with suppress(NotFound):  # the map explains that
+        with suppress(NotFound):  # `mapping.map` reports a missing job better
             _check_commands(cluster, options["resume"])
     options["show_output"] = False  # the commands' own output is in their results
     both = [map(itemgetter(number), copy) for number, copy in enumerate(tee(lines))]
@@ -269,7 +269,6 @@ def _check_commands(cluster: Cluster, name: str) -> None:
 
 
 def _shell(settings: dict[str, Any], *, is_embedded: bool) -> Shell:
-    """Where and how the commands run."""
     is_scratch = settings["scratch"] or settings["files"]
     if is_scratch and settings["workdir"] is not None:
         raise click.UsageError("with --scratch or --file, commands cannot have a --workdir")
@@ -299,7 +298,7 @@ def _stopped_with_us(commands: mapping.Map[Outcome], *, is_embedded: bool) -> It
             if isinstance(reason, KeyboardInterrupt) and not is_embedded:
                 click.echo(f"\npeerdisco: stopped; {again} prints what has finished", err=True)
         raise
-    except OSError:  # its output cannot be written
+    except OSError:  # standard output cannot be written
         if not is_embedded:
             with suppress(OSError):
                 click.echo(f"peerdisco: the commands go on; {again} prints their output", err=True)
@@ -332,7 +331,7 @@ def _purge(commands: mapping.Map[Outcome]) -> None:
 
 
 def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_order: bool) -> int:
-    """Print what each command has written, whole; returns the exit code."""
+    """Print each command's output in one piece, and return the exit code of the map."""
     failures, first = 0, ""
     for index, value in enumerate(commands) if keep_order else commands.as_completed():
         outcome = _outcome(value, commands.name)
@@ -356,13 +355,13 @@ def _print_outcomes(commands: mapping.Map[Outcome], output: Printer, *, keep_ord
 
 
 def _outcome(value: Any, name: str) -> Outcome:
-    """The result of an item. Raises BadInput for an error that all commands would share."""
+    """Convert an item's result. Raises BadInput for an error that all commands would share."""
     if isinstance(value, NotADirectoryError):
         raise BadInput(
             f"{value}: name a directory that all nodes have with --workdir, or pass --scratch for "
             "a temporary one"
         )
-    if isinstance(value, BaseException):  # it could not start, or its task's process died
+    if isinstance(value, BaseException):  # the command did not start, or its worker died
         return Outcome(
             command=b"",
             exit_code=None,

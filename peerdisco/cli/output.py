@@ -46,7 +46,7 @@ class Printer:
     def records(
         self, urls: Iterable[Sequence[str]], reader: Reader | None = None, peer: Peer = None
     ) -> None:
-        """The records in results or blobs, each on a line; the lines of a text as they are."""
+        """Print the records of results or blobs, one per line; lines of text stay as they are."""
         from peerdisco.client.results import (
             ExactLine,
             exact_records_or_lines,
@@ -69,7 +69,7 @@ class Printer:
             target.flush()
 
     def results(self, job: Job, *, detach: bool) -> None:
-        """The records or lines of a job's results when it is ready; or only its name."""
+        """Wait for a job and print its results; with `detach`, only print its name."""
         if detach:
             self.value({"name": job.name}, job.name)
         else:
@@ -78,7 +78,7 @@ class Printer:
     def table(
         self, headers: Sequence[str], rows: Iterable[Sequence[object]], value: object
     ) -> None:
-        """Rows under headers on a terminal, tab-separated without headers elsewhere."""
+        """Print a table on a terminal, tab-separated rows in a pipe, or `value` as JSON."""
         if self.json:
             click.echo(msgspec.json.encode(value))
         elif self.fancy:
@@ -99,9 +99,10 @@ def warnings_printed() -> Iterator[None]:
 
 @contextmanager
 def progress_line() -> Iterator[Callable[[str], None]]:
-    """A function that shows a line of progress, if standard error is a terminal; '' clears it."""
+    """Yield a function that shows a progress line if stderr is a terminal; '' clears the line."""
     shown, shown_at, is_terminal = "", 0.0, sys.stderr.isatty()
-    terminal = getattr(sys.stderr, "rich_proxied_file", sys.stderr)  # the guard would escape \r
+    # Guard_terminal would escape \r.
+    terminal = getattr(sys.stderr, "rich_proxied_file", sys.stderr)
 
     def show(text: str) -> None:
         nonlocal shown, shown_at
@@ -124,7 +125,7 @@ def _bytes(text: str) -> bytes:
 
 
 def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    # rich costs a tenth of a second, so only a terminal pays it.
+    # Importing rich takes a tenth of a second, so it is imported only for a terminal.
     from rich import box
     from rich.console import Console
     from rich.table import Column, Table
@@ -146,7 +147,7 @@ def _draw(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
-    """The column widths: that of the text, reduced to the longest word if the table is too wide.
+    """Return column widths; in a table that is too wide, columns shrink to their longest word.
 
     Only ids may be cut: commands take the names of nodes too, and pipes get whole ids.
     """
@@ -168,7 +169,7 @@ def _widths(lines: Sequence[Sequence[str]], width: int) -> list[int]:
 
 
 def client_command(function: Callable[..., None]) -> Callable[..., None]:
-    """Adds `--peer` and `--json`; the function gets `cluster` and `output` instead."""
+    """Add `--peer` and `--json` to a command, and pass its function `cluster` and `output`."""
 
     @peer_command
     @wraps(function)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 def load(
     program: str, name: str | None, cluster: Cluster, given: Container[str] = ()
 ) -> tuple[Job, dict[str, Any]]:
-    """The job of a program, not yet run, and the arguments for `run` that the program defines.
+    """Load a program; return its job, not yet run, and the arguments for `run` that it defines.
 
     A program is `FILE.py`, `FILE.py:CLASS` or `MODULE.CLASS`. `given` are the options on the
     command line. Raises BadJob.
@@ -74,7 +74,7 @@ def file_of(program: str) -> str:
 
 
 def load_pack(program: str) -> bytes | None:
-    """The content of a Disco job pack, `-` for standard input; None for any other file."""
+    """Read a Disco job pack, from standard input for `-`; return None for any other file."""
     if program == "-":
         data = b"" if sys.stdin.isatty() else sys.stdin.buffer.read()
         if not is_disco_pack(data):
@@ -88,7 +88,7 @@ def load_pack(program: str) -> bytes | None:
 
 
 def load_function(text: str) -> Any:
-    """What `module:function` or `module.function` names; the current directory is searched."""
+    """Import `module:function` or `module.function`, also from the current directory."""
     install()
     module, colon, name = text.partition(":")
     if not colon:

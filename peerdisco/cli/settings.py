@@ -65,7 +65,7 @@ def _origin(node: click.Context, option: click.Option) -> str:
 
 
 def _peer(node: click.Context) -> Setting:
-    """The cluster of commands and programs, without the secret that a client string holds."""
+    """Describe the setting `peer`, without the secret that a client string holds."""
     from peerdisco.client.resolve import DISCO_VARIABLE, VARIABLE, configured_peer
     from peerdisco.client.target import parse_target
 

@@ -41,8 +41,8 @@ def exit_on_signals() -> Iterator[None]:
 def _repeated(numbers: Sequence[int], handled: Sequence[int]) -> Iterator[None]:
     """Repeat a termination signal until its handler runs.
 
-    One that arrives just before a blocking read does not interrupt it, and Python calls the handler
-    only afterwards: without this, a command that reads a pipe might never end.
+    A signal that arrives just before a blocking read does not interrupt it, and Python calls the
+    handler only afterwards, so a command that reads a pipe might never end.
     """
     if not hasattr(signal, "pthread_kill"):
         yield

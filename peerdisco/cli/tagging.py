@@ -84,20 +84,20 @@ version_option = click.option(
 
 
 def expanded(files: DDFS, tags: Iterable[str], *, prefix: bool) -> list[str]:
-    """The tags that the arguments select."""
+    """Return the named tags, or with `prefix` all tags that begin with one of the names."""
     if not prefix:
         return list(tags)
     return [name for tag in tags for name in files.list(tag)]
 
 
 def entries(urls: Iterable[str]) -> list[list[str]]:
-    """Entries of a tag from arguments; several URLs in one argument are replicas."""
+    """Convert arguments to entries of a tag; several URLs in one argument are replicas."""
     split = [(url, url.split()) for url in urls]
     return [parts if all(map(has_scheme, parts)) else [url] for url, parts in split]
 
 
 def existing(files: DDFS, tags: Iterable[str], *, ignore_missing: bool) -> list[str]:
-    """The tags; with `ignore_missing`, only those that exist."""
+    """Return the tags, with `ignore_missing` only those that exist."""
     return [tag for tag in tags if not ignore_missing or files.exists(tag)]
 
 

@@ -103,7 +103,7 @@ def revoke(which: str, cluster: Cluster, output: Printer) -> None:
 
 
 def _id(token_id: str, *, is_strict: bool) -> dict[str, str]:
-    """The token's id, only if an option was given: else the JSON is as in earlier releases."""
+    """Include the token's id only if an option was given, to keep the JSON of earlier releases."""
     return {"id": token_id} if is_strict else {}
 
 

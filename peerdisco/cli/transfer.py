@@ -116,7 +116,7 @@ def push(
 
 
 def _named_by_path(file: Any) -> Any:
-    """A local file with its path as its name; as in tar, that never leads out of a directory."""
+    """Pair a local file with its path as its name, without a leading `/` or `..`, as in tar."""
     if not isinstance(file, str | Path) or has_scheme(str(file)):
         return file
     parts = os.path.normpath(file).split(os.sep)
@@ -292,7 +292,7 @@ def cat(
 
 
 def _text(file: BinaryIO, *, is_file: bool) -> tuple[BinaryIO, bool]:
-    """What `cat` shows of a blob, and whether that is the text in a chunk."""
+    """Return the stream that `cat` prints for a blob, and whether it is the text of a chunk."""
     from peerdisco.dataflow.formats import ReadOptions, identify
 
     if is_file:
@@ -332,7 +332,7 @@ def xcat(
 def _entries(
     files: DDFS, names: Iterable[str], jobs: bool, ignore_missing: bool, prefix: bool
 ) -> Iterator[list[str]]:
-    """Replica lists of everything that the arguments mean."""
+    """Yield the replica URLs of each blob in the given tags, URLs or jobs."""
     from peerdisco.cli.job import resolve_job
     from peerdisco.client.job import Job
     from peerdisco.client.storage.entries import as_stored
@@ -367,7 +367,7 @@ def _print_stored(stored: Stored, output: Printer) -> None:
 
 
 def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> Iterator[Any]:
-    """Files in the order given, those of a directory in order of their names."""
+    """Yield the files in the order given; a directory's files are sorted by name."""
     from peerdisco.client.storage.folders import is_table, with_tables
 
     for name in names:
@@ -377,7 +377,7 @@ def _paths(names: Iterable[str], *, recursive: bool, tables: bool = False) -> It
             yield from (path for path in sorted(Path(name).rglob("*")) if path.is_file())
         elif tables and is_table(name):
             yield from with_tables([name])
-        elif os.path.isdir(name):  # Path would raise over a long raw:// URL
+        elif os.path.isdir(name):  # Path.is_dir would raise for a long raw:// URL
             hint = "Is a directory; pass the files in it, as in DIR/*, or use `push -r`"
             raise IsADirectoryError(errno.EISDIR, hint, name)
         else:

@@ -65,7 +65,6 @@ def _state(node: NodeStorage) -> str:
 
 
 def _repair(repair: RepairView) -> str:
-    """The bytes that repair has left to send, and the estimated time."""
     if not repair.blobs_left:
         return "looking" if repair.walking else ""
     left = f"{size(repair.bytes_left)} to send"
@@ -306,4 +305,3 @@ def _print_collection(view: CollectionView, output: Printer) -> None:
 
 
 COMMANDS = (df, du, gc, quota, scrub)
-"""Added to the group `peerdisco ddfs`."""

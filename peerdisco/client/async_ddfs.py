@@ -49,7 +49,6 @@ def _awaited(
 def _iterated(
     method: Callable[Concatenate[DDFS, P], Iterator[T]],
 ) -> Callable[Concatenate[AsyncDDFS, P], AsyncIterator[T]]:
-    """Wrap a generator method as an asynchronous generator."""
     fetched = _fetched(method)
 
     def run(self: AsyncDDFS, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
@@ -61,7 +60,7 @@ def _iterated(
 
 
 def _fetched(function: Callable[P, Iterator[T]]) -> Callable[P, AsyncIterator[T]]:
-    """Yield the items of a generator, each fetched in a thread."""
+    """Wrap a generator function as an asynchronous one that fetches each item in a thread."""
 
     async def run(*args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
         import asyncio
@@ -129,7 +128,7 @@ class AsyncDDFS:
     pull = _iterated(DDFS.pull)
     tarblobs = staticmethod(_fetched(DDFS.tarblobs))
 
-    # These only make names: there is nothing to wait for.
+    # These methods only compute names, so they need no thread.
     safe_name = DDFS.safe_name
     blob_name = DDFS.blob_name
     job_blob = DDFS.job_blob

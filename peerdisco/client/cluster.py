@@ -84,13 +84,13 @@ NO_NODE_FITS = 422
 """The status with which a job is refused for the resources that it asks for."""
 SUBMIT_TIMEOUT_S = 60.0
 COUNT_TIMEOUT_S = 120.0
-"""For requests that make the nodes count their data."""
+"""The timeout of requests that make the nodes count their data."""
 FIND_TIMEOUT_S = 2.0
-"""While a node is down, the others cannot say that a blob does not exist."""
+"""Limits the search for a blob: while a node is down, no other can confirm that it is missing."""
 CACHE = "/api/v1/cache"
 PAGE_SIZE = 1000
 LIST_PAUSES_S = (0.1, 1.0, 3.0, 6.0)
-"""Before the retries of an incomplete page of jobs; a dead node is detected in this time."""
+"""Pauses before retrying an incomplete page of jobs; a dead node is detected within their sum."""
 
 
 class Cluster:
@@ -650,7 +650,7 @@ class Cluster:
             return self._sequence
 
     def _change_headers(self, token: str | None, sequence: int | None = None) -> dict[str, str]:
-        """The headers of a change; its operation id makes retries idempotent."""
+        """Return the headers of a tag change, whose operation id makes retries idempotent."""
         return {
             **_token_header(token),
             **_user_header(),
@@ -666,7 +666,7 @@ def check_durability(durability: str | None) -> None:
 
 @functools.cache
 def _user_header() -> dict[str, str]:
-    """User and host of this process; read once, since each read costs a system call."""
+    """Return the header that names this process's user and host; cached to save system calls."""
     return {USER_HEADER: quote(owner(), safe="@")}
 
 

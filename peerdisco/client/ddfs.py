@@ -66,15 +66,14 @@ REMOTE_SCHEMES = (BLOB, DISCO, *WEB)
 """Prefixes of URLs that mean the same on every machine."""
 GZIP_LEVEL = 2
 RETRIES = 10
-"""Disco's default."""
+"""Disco's default for `retries`."""
 LIST_PAGE = 10_000
-"""Number of tag names per request."""
 BATCH_BYTES_MAX = 30 << 20
 """Maximum size of the entries in one request; a node accepts 32 MiB."""
 TOKENS = {"ddfs:read-token": TagTokenKind.READ, "ddfs:write-token": TagTokenKind.WRITE}
-"""Attributes that set the tokens, as in Disco."""
+"""The attributes that stand for a tag's tokens, as in Disco."""
 URLS = "ddfs:urls"
-"""Attribute that contains the entries; read-only."""
+"""The read-only attribute that contains a tag's entries."""
 
 Urls = Iterable[str | Sequence[str]]
 """Entries of a tag: a URL, or the URLs of the replicas of one blob or file."""
@@ -84,7 +83,7 @@ class Tag(TagView, frozen=True, kw_only=True):
     """A tag. Disco's programs can also look up its fields by Disco's keys."""
 
     def __getitem__(self, key: str) -> object:
-        """One of `urls`, `user-data`, `id`, `last-modified`."""
+        """Look up one of Disco's keys: `urls`, `user-data`, `id` or `last-modified`."""
         return as_disco(self)[key]
 
 
@@ -313,7 +312,7 @@ class DDFS:
         return download(self.cluster, ref.name, entries, Path(folder), overwrite, progress)
 
     def _expanded(self, files: list[File | NamedFile]) -> list[UploadSource]:
-        """The inputs, with each tag replaced by its blobs."""
+        """Return the inputs as upload sources, with each tag replaced by its blobs."""
         expanded: list[UploadSource] = []
         for file in files:
             if isinstance(file, str) and istag(file):
@@ -646,13 +645,12 @@ def _replica_lists(urls: Urls) -> list[list[str]]:
 
 
 def _check_settable(attribute: str) -> None:
-    """Raises BadInput for the read-only attribute."""
     if attribute == URLS:
         raise BadInput(f"{URLS} is read-only; use `put` to replace the URLs of a tag")
 
 
 def entry_batches(entries: list[list[str]]) -> list[list[list[str]]]:
-    """The entries in order, in batches that fit a request; at least one batch."""
+    """Split entries, in order, into batches that each fit a request; there is at least one."""
     batches: list[list[list[str]]] = [[]]
     size = 0
     for entry in entries:
@@ -670,7 +668,7 @@ def _without_token(url: str) -> str:
 
 
 def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Iterator[UploadSource]:
-    """The sources of a push. A list is checked completely before anything is stored.
+    """Return the sources of a push. A list is checked completely before anything is stored.
 
     An iterator is consumed lazily, since it may yield more open files than a process may have.
     """
@@ -681,7 +679,7 @@ def _sources(files: File | Iterable[File | NamedFile], *, distinct: bool) -> Ite
 
 
 def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
-    """Check names: the second of two files with one name would be skipped silently."""
+    """Refuse two files of the same name, since an update would silently skip the second."""
     seen: dict[str, str] = {}
     for source in sources:
         if source.blob_name in seen:
@@ -696,7 +694,7 @@ def _distinct(sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
 
 
 def _remote(url: str, tag: str) -> str:
-    """A URL in a tag, unless it refers to a file on this machine.
+    """Return a URL from a tag; raises BadInput if it could refer to a file on this machine.
 
     Otherwise anyone who may change the tag could make us upload any file that we can read.
     """

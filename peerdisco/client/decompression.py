@@ -20,14 +20,14 @@ from peerdisco.dataflow.texts.streams import HEAD_BYTES, peek
 
 
 def format_of(path: Path) -> FileFormat:
-    """The format of a local file."""
+    """Detect the format of a local file."""
     with path.open("rb") as file:
         return detect(file.read(HEAD_BYTES), path.name)
 
 
 @contextmanager
 def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterator[BinaryIO]:
-    """The decompressed content of a file, or the file itself if it is not compressed.
+    """Yield the decompressed content of a file, or the file itself if it is not compressed.
 
     Damage found inside the `with` block raises BadInput. So does an unsupported format, unless
     `archives` is set; then the file is yielded unchanged.
@@ -38,7 +38,7 @@ def decompressed(file: BinaryIO, name: str, *, archives: bool = False) -> Iterat
 
 @contextmanager
 def spooled(file: BinaryIO) -> Iterator[tuple[bytes, BinaryIO]]:
-    """Like `peek`, but a zip archive that cannot seek is copied to a temporary file."""
+    """Yield a file's first bytes and the whole file; an unseekable zip is copied to disk first."""
     head, whole = peek(file)
     if not compression.must_be_copied(head, whole):
         yield head, whole

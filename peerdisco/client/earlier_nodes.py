@@ -15,7 +15,7 @@ _REMEDY = "upgrade it, or ask an upgraded node"
 
 @contextmanager
 def newer_release(feature: str) -> Iterator[None]:
-    """Explain the 404 of a route that earlier releases lack, and that has no other 404."""
+    """Report a 404 as a feature that the node's release lacks; for routes with no other 404."""
     try:
         yield
     except NotFound:
@@ -23,7 +23,7 @@ def newer_release(feature: str) -> Iterator[None]:
 
 
 def filtered(page: JobPage, state: str, owner: str, name: str) -> JobPage:
-    """Apply the filters of a list, if its node has ignored them."""
+    """Filter a page of jobs here if its node, of an earlier release, has ignored the filters."""
     if not page.jobs or page.jobs[0].outcome is not None:
         return page
     states = set(state.split(",") if state else JobState)

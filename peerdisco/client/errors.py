@@ -60,14 +60,14 @@ class JobError(PeerdiscoError):
         return "\n".join(lines)
 
     def circumstances(self) -> list[str]:
-        """Human-readable lines that say where it failed: task, node, input and record."""
+        """Return lines that say where the job failed: task, node, input and record."""
         error = self.error
         if error is None:
             return []
         where = [f"in {error.stage} task {error.task}"] if error.stage else []
         if error.node:
             where.append(f"on node {error.node}")
-        # From 1, as editors and `sed -n` count lines.
+        # Records are shown counted from 1, as editors and `sed -n` count lines.
         record = f"record {error.record + 1} of " if error.record >= 0 else ""
         lines = ["  " + " ".join(where)] if where else []
         if error.input or record:
@@ -105,7 +105,6 @@ class TokenNeeded(Refused):
     """The tag is protected, and the request had no valid token for it."""
 
     def __str__(self) -> str:
-        """The node's message, and the variables that can supply a token."""
         return f"{super().__str__()}; set DDFS_READ_TOKEN or DDFS_WRITE_TOKEN"
 
 
@@ -145,7 +144,6 @@ class Incomplete(PeerdiscoError):
         self.report = report
 
     def __str__(self) -> str:
-        """The message, escaped for a terminal."""
         return escape_text(self.args[0])
 
 

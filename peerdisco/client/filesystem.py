@@ -66,7 +66,7 @@ _NO_NAMES = ("", ".", "..")
 
 
 class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec has no types
-    """fsspec caches, compares and pickles file systems by their arguments, so `peer` is pinned."""
+    """Fills in the default `peer`: fsspec caches, compares and pickles file systems by argument."""
 
     def __call__(cls, *args: Any, **kwargs: Any) -> Any:
         given = kwargs | dict(zip(("peer", "token"), args, strict=False))
@@ -80,7 +80,6 @@ class _PinsCluster(type(AbstractFileSystem)):  # type: ignore[misc]  # fsspec ha
 
 
 def _default_peer() -> str:
-    """The address of the default cluster."""
     return configured_peer() or ",".join(map(format_address, connect().session.target.addresses))
 
 
@@ -108,7 +107,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return path_of(tag_of(str(path).removeprefix(f"{PROTOCOL}://").strip("/")))
 
     def info(self, path: str, **_: Any) -> dict[str, Any]:
-        """A file with its size, version, owner and time, or a directory.
+        """Describe a file, with its size, version, owner and time, or a directory.
 
         The size is None for a tag that cannot be read as a file; opening it says why.
         """
@@ -152,7 +151,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
         A path that is both a file and a directory counts as a file.
         """
-        del kwargs  # for `ls`, which needs none
+        del kwargs  # fsspec would pass them to `ls`, which needs none
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
         path = self._strip_protocol(path)
@@ -179,7 +178,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return sum(size or 0 for size in sizes.values()) if total else sizes
 
     def _below(self, path: str) -> Iterator[str]:
-        """Paths of all tags below one."""
+        """Yield the paths of all tags below a directory."""
         prefix = f"{path}/" if path else ""
         paths = map(path_of, self.ddfs.list(tag_of(prefix)))
         return (found for found in paths if found.startswith(prefix))
@@ -197,11 +196,10 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         return self.modified(path)
 
     def modified(self, path: str) -> datetime:
-        """The time of the tag's last change."""
         return datetime.fromtimestamp(self._get(path).modified, UTC)
 
     def ukey(self, path: str) -> str:
-        """Changes with every change of the tag."""
+        """Return a key that changes with every change of the tag."""
         return str(self._get(path).version)
 
     def get(
@@ -286,7 +284,6 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
                 self.rm_file(source)
 
     def rm_file(self, path: str) -> None:
-        """Delete the tag."""
         path = self._strip_protocol(path)
         if self.ddfs.exists(tag_of(path)):
             with _as_os_errors():
@@ -320,7 +317,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
         """Do nothing, like `mkdir`."""
 
     def open_whole(self, path: str) -> tuple[TagFile, dict[str, Any]]:
-        """A snapshot of a file's contents, and its `info`."""
+        """Return a snapshot of a file's contents, and the file's `info`."""
         path = self._strip_protocol(path)
         tag = self._get(path)
         content = self._contents(tag)
@@ -364,7 +361,7 @@ class DDFSFileSystem(AbstractFileSystem, metaclass=_PinsCluster):  # type: ignor
 
 
 class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no types
-    """One file: read in ranges through fsspec's block cache, or written to be a tag on close."""
+    """A tag as a file: read in ranges through fsspec's cache, or written and stored on close."""
 
     def __init__(self, fs: DDFSFileSystem, path: str, mode: str, **options: Any) -> None:
         self._spool: IO[bytes] | None = None
@@ -420,7 +417,7 @@ class DDFSFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
         super().__del__()
 
     def _dealloc_warn(self, _source: object) -> None:
-        """`io` calls this before it flushes and closes a text file that was never closed."""
+        """Note that the file was never closed; `io` calls this before it flushes such a file."""
         self._is_leaked = True
 
     def _abort(self, reason: str) -> None:
@@ -442,7 +439,7 @@ def path_of(tag: str) -> str:
 
 
 def _file_name(part: str) -> str:
-    """The file name for a component of a tag's name: the most readable one that is safe."""
+    """Return the most readable file name that is safe and maps back to this part of a tag."""
     for name in (_ESCAPES.sub(_unescape, part).replace("@", "."), part.replace("@", ".")):
         is_safe = name not in _NO_NAMES and "\0" not in name and os.sep not in name
         if is_safe and tag_of(name) == part:
@@ -468,7 +465,7 @@ def _check_distinct(paths: Iterable[str]) -> None:
 
 
 def _listed(path: str) -> dict[str, Any]:
-    """A file of which only the name is known."""
+    """Describe a file of which only the name is known."""
     return {"name": path, "size": None, "type": "file"}
 
 

@@ -26,7 +26,7 @@ _OUTPUT = re.compile(r"(dir|disco)://[^/]+/disco/[^/]+/[0-9a-f]{2}/(?P<job>[\w\-
 
 
 def expand_indexes(cluster: Cluster, entries: Iterable[list[str]]) -> Iterator[list[str]]:
-    """The entries, with each index replaced by the outputs that it lists. Raises BadInput."""
+    """Yield the entries, with each index replaced by the outputs that it lists. Raises BadInput."""
     for entry in entries:
         if entry and entry[0].startswith(DIR):
             yield from ([url] for _, url, _ in read_index(cluster, entry[0]))

@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 PAUSE_S = 0.05
 """Pause between two status requests while progress is shown."""
 REFUSALS = range(400, 500)
-"""HTTP statuses after which there is certainly no job; after any other there may be one."""
+"""HTTP statuses that prove a submission created no job; after any other, a job may exist."""
 NOT_FOUND = 404
 Streams = Callable[..., Any] | Sequence[Callable[..., Any]]
 ByInput = Callable[..., Any] | Mapping[str, Callable[..., Any] | None]
@@ -77,7 +77,6 @@ class Job(Future):
     """
 
     _inline_job: InlineJob | None = None
-    """Set if the job ran in this process."""
     _run_arguments: dict[str, Any] | None = None
     """The arguments of `run`, if this object has submitted the job."""
     _has_shown_messages = False
@@ -204,12 +203,11 @@ class Job(Future):
         return self._submit_job({**options, DISCO_PACK: pack})
 
     def _submit_job(self, arguments: dict[str, Any]) -> Self:
-        """Submit a job with all the arguments of `run`."""
         name = unique_job_name(self.name.partition("@")[0])
         self._inline_job = None
         self._output = written_output.shown(str(arguments.get("output") or ""))
         if arguments.get("runner") == "inline":
-            from peerdisco.client.jobs.inline import InlineJob  # it loads the worker's code
+            from peerdisco.client.jobs.inline import InlineJob  # imports the worker's code
 
             self._inline_job, self.name = InlineJob(self._peer, name, arguments), name
             return self
@@ -363,7 +361,7 @@ class Job(Future):
         Raises BadJob if there is no such stage, and NotFound if the stage has no such task or its
         input is gone.
         """
-        from peerdisco.client.jobs.inline import run_again  # it loads the worker's code
+        from peerdisco.client.jobs.inline import run_again  # imports the worker's code
 
         if not task:
             with suppress(JobError):
@@ -384,7 +382,7 @@ class Job(Future):
         return f"<{type(self).__name__} {self.name}>"
 
     def __getstate__(self) -> dict[str, Any]:
-        """A job is pickled if its methods are its functions. Its connections are left out."""
+        """Leave out the connections; a job is pickled when its methods are its functions."""
         here = ("_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results")
         return {**self.__dict__, **dict.fromkeys(here)}
 
@@ -421,7 +419,7 @@ class Job(Future):
         error.hint, error.shell_hint = resume_hint(job, now), resume_hint(job, now, in_shell=True)
         if error.hint and self._job_host.ends_with_us:
             error.hint += " The embedded node keeps them only until this program exits."
-            error.shell_hint = ""  # no later command finds that node
+            error.shell_hint = ""  # a later command cannot reach the embedded node
         return error
 
     def _check_no_item_lost(self) -> None:
@@ -438,9 +436,10 @@ class Job(Future):
             page = self.cluster.done_batches(self.name, after=page.next)
 
     def _show_messages(self) -> None:
-        """Pass on warnings about what readers, combiners and commands got, and errors of commands.
+        """Print once the job's warnings about readers and combiners, and its commands' errors.
 
-        A pipeline succeeds even if a program of it is missing.
+        Errors would go unnoticed otherwise: a shell pipeline can succeed although one of its
+        programs is missing.
         """
         if self._run_arguments is None or self._has_shown_messages:
             return
@@ -452,7 +451,8 @@ class Job(Future):
         has_command = any(isinstance(given.get(stage), Command) for stage in ("map", "reduce"))
         has_own_combiner = given.get("combiner") not in (None, sum_combiner)
         if has_command or has_own_combiner or given.get("map_reader") is not None:
-            with suppress(PeerdiscoError):  # the job is ready all the same
+            # The job has succeeded even if its events cannot be read.
+            with suppress(PeerdiscoError):
                 events = self._job_host.events(self.name)
                 show_warnings(events)
                 if has_command:
@@ -461,6 +461,6 @@ class Job(Future):
 
 @cache
 def warn_within_task() -> None:
-    """In a task, say once why a job may never start. What tasks print becomes an event."""
+    """Warn once if called within a task, which keeps its slot, so the new job may never start."""
     if is_in_task():
         sys.stderr.write(f"{SLOT_KEPT}\n")

@@ -17,7 +17,7 @@ _PREFIX = re.compile(r"[A-Za-z0-9_\-]{1,100}")
 
 
 def unique_job_name(prefix: str) -> str:
-    """`<prefix>@<hex>:<hex>:<hex>`: the time of submission, as in Disco, and a random suffix.
+    """Return `<prefix>@<hex>:<hex>:<hex>`: the time, as in Disco, and a random suffix.
 
     The name identifies the submission, so a retry at any node never creates a second job.
     """

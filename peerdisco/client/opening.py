@@ -30,7 +30,7 @@ Reader = Callable[..., Iterable[Any]]
 
 
 def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
-    """The contents of a URL as a binary file, and its size (0 if unknown)."""
+    """Open a URL as a binary file; also return its size, or 0 if that is unknown."""
     url = blob_of(url) or url
     if url.startswith(urls.DISCO):
         url = over_http(cluster, url)
@@ -57,13 +57,13 @@ def open_url(cluster: Cluster, url: str) -> tuple[IO[bytes], int]:
 
 
 def open_any(cluster: Cluster, replicas: Sequence[str]) -> IO[bytes]:
-    """The first replica that can be opened, as a binary file."""
+    """Open the first replica that can be opened, as a binary file."""
     (file,) = _with_failover(replicas, lambda url: nullcontext([open_url(cluster, url)[0]]))
     return file
 
 
 def read_any(cluster: Cluster, replicas: Sequence[str], reader: Reader) -> Iterator[Any]:
-    """The records of an entry. If a replica fails, the next continues with the next record."""
+    """Yield the records of an entry. If a replica fails, the next one continues from there."""
     name = str(file_name(replicas) or "")
 
     @contextmanager

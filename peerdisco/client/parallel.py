@@ -21,7 +21,7 @@ AHEAD_MAX = 32
 
 
 class Pool:
-    """Threads for the block of a `with`. An item must not wait for others of the same pool."""
+    """A thread pool for one `with` block. An item must not wait for others of the same pool."""
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(THREADS, "peerdisco-transfer")
@@ -35,7 +35,7 @@ class Pool:
         self._threads.shutdown(cancel_futures=True)
 
     def map(self, function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-        """The results, in the order of the items."""
+        """Apply a function in the threads, and yield the results in the order of the items."""
         begun: deque[Future[R]] = deque()
         for item in items:
             begun.append(self._threads.submit(function, item))
@@ -45,12 +45,12 @@ class Pool:
             yield begun.popleft().result()
 
     def check(self) -> None:
-        """Raises Stopped once the block has ended."""
+        """Raise Stopped if the pool's `with` block has ended."""
         if self._stopped.is_set():
             raise Stopped
 
     def blocks(self, file: IO[bytes]) -> Iterator[bytes]:
-        """The rest of a file. Raises like `check`."""
+        """Yield the rest of a file in blocks; raises Stopped once the pool has ended."""
         while block := file.read(COPY_BYTES):
             self.check()
             yield block

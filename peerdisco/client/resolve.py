@@ -1,10 +1,9 @@
 """Finds the cluster that a client talks to.
 
-`peer=`, else the environment variable PEERDISCO, else `peer` in a configuration file, else Disco's
-variable DISCO_MASTER, else this machine's node on 127.0.0.1:8989, else an embedded one-node cluster
-that ends with this process, which `:embedded:` asks for in any case. Equal values share one
-`Cluster`. A node of this machine with an open port needs a token: its own user finds one in
-`identity/client`.
+The order is: `peer=`, the environment variable PEERDISCO, `peer` in a configuration file, Disco's
+variable DISCO_MASTER, this machine's node on 127.0.0.1:8989, and an embedded node that ends with
+this process. `:embedded:` always asks for the last. Equal values share one `Cluster`. A local node
+with an open port needs a token, which the node's own user finds in `identity/client`.
 """
 
 from __future__ import annotations
@@ -38,9 +37,9 @@ if TYPE_CHECKING:
 
 VARIABLE, DISCO_VARIABLE = "PEERDISCO", "DISCO_MASTER"
 EMBEDDED = ":embedded:"
-"""As a peer, this process's own node. No host can have that name."""
+"""The value of `peer` that asks for an embedded node. No host can have this name."""
 PROBE_TIMEOUT_S = 10.0
-"""Generous: if a busy node were taken for none, data would go to an embedded node and be lost."""
+"""Long, since data would go to an embedded node and be lost if a busy node seemed absent."""
 CLUSTERS_MAX = 16
 
 Peer = str | Cluster | None
@@ -97,7 +96,7 @@ def find(peer: Peer = None) -> Cluster:
 
 
 def configured_peer() -> str:
-    """The peer set in the environment, else in the files; empty if none, or the embedded one."""
+    """Return the peer from the environment or the files; empty if unset or `:embedded:`."""
     return "" if (text := _configured()) == EMBEDDED else text
 
 
@@ -136,7 +135,7 @@ def is_node(address: Address, context: ssl.SSLContext | None = None) -> bool:
 
 
 def _with_own_token(target: Target) -> Target:
-    """The target; with this user's token if it begins with such a node of this machine."""
+    """Add this user's saved token to a target without one whose first address is a local node."""
     first = target.addresses[0]
     for own in () if target.token else _saved(first[1]):
         with suppress(TimeoutError):
@@ -146,7 +145,7 @@ def _with_own_token(target: Target) -> Target:
 
 
 def _own_node() -> Target | None:
-    """A running node for which this user has a client string. Raises TimeoutError."""
+    """Find a running local node for which this user has a client string. Raises TimeoutError."""
     for own in _saved(LOCAL[1]):
         named = own.addresses[0]
         for address in ((LOCAL[0], named[1]), named):
@@ -173,7 +172,7 @@ def _runs_at(address: Address, own: Target) -> bool:
         return False
 
 
-@lru_cache(maxsize=CLUSTERS_MAX)  # which keeps no exceptions: the node may start later
+@lru_cache(maxsize=CLUSTERS_MAX)  # failures are not cached: the node may start later
 def _meet(address: Address, fingerprint: str) -> bool:
     return own_client.is_this_machine(address[0]) and bool(pinned_context(address, fingerprint))
 
