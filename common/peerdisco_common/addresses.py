@@ -12,7 +12,7 @@ Address = tuple[str, int]
 
 
 def format_address(address: Address) -> str:
-    """(host, port) as `host:port`, with brackets around an IPv6 host."""
+    """Format an address as `host:port`, with brackets around an IPv6 host."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
@@ -25,7 +25,7 @@ def dns_name(host: str) -> str:
     try:
         if host.isascii():
             return host if host.encode("idna") else ""
-        import idna  # loads long tables
+        import idna  # imported late, since it loads large tables
 
         return idna.encode(host, uts46=True).decode()
     except UnicodeError:

@@ -10,10 +10,8 @@ from typing import TypeVar, cast
 A = TypeVar("A")
 B = TypeVar("B")
 AT_ONCE_MAX = 16
-"""Maximum number of items that `each` works on at a time."""
 Work = Callable[[], Coroutine[None, None, A]]
-"""An async function, not its coroutine: a task that is cancelled before it starts would leave a
-coroutine unawaited."""
+"""A callable that makes a coroutine; a bare one would stay unawaited if cancelled early."""
 Spawn = Callable[[Coroutine[None, None, None]], "asyncio.Future[None]"]
 """Starts a child task; one that is started while the block is ending is cancelled at once."""
 
@@ -48,7 +46,7 @@ async def background() -> AsyncIterator[Spawn]:
 
 
 async def both(first: Work[A], second: Work[B]) -> tuple[A, B]:
-    """The results of two functions that run at the same time.
+    """Run two async functions concurrently, and return both results.
 
     The first error is raised as it is, and cancels the other function.
     """
@@ -75,17 +73,17 @@ async def each(
 
 
 async def _together(works: Sequence[Work[object]]) -> list[object]:
-    """The results of functions that run at the same time, or the first error."""
+    """Run async functions concurrently, and return their results or raise the first error."""
     errors: list[Exception] = []
 
     async def run(work: Work[object]) -> object:
-        # The error must not reach the TaskGroup: one that is cancelled while a child fails raises
-        # the failure alone, and a caller that retries would never end.
+        # Keep the error from the TaskGroup. A group that is cancelled while a child fails raises
+        # only the failure, so a caller that retries would never end.
         try:
             return await work()
         except Exception as error:
             errors.append(error)
-            for task in tasks:  # as in a TaskGroup, each child runs its pending step
+            for task in tasks:  # cancel one step later, as a TaskGroup does
                 asyncio.get_running_loop().call_soon(task.cancel)
             return None
 
@@ -128,7 +126,6 @@ class Bell:
         self._event = asyncio.Event()
 
     def ring(self) -> None:
-        """Wake all tasks that are waiting now."""
         event, self._event = self._event, asyncio.Event()
         event.set()
 

@@ -10,10 +10,9 @@ class Backoff:
         self._first_s = first_s
         self._maximum_s = maximum_s
         self.pause_s = first_s
-        """What `next` will return."""
 
     def next(self) -> float:
-        """The seconds to wait now; the following pause is twice as long."""
+        """Return the seconds to wait now, and double the following pause up to the maximum."""
         pause_s, self.pause_s = self.pause_s, min(2 * self.pause_s, self._maximum_s)
         return pause_s
 

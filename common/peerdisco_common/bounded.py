@@ -29,7 +29,7 @@ class BoundedDict(OrderedDict[K, V]):
         return type(self), (self.maximum,), None, None, iter(self.items())
 
     def use(self, key: K) -> V | None:
-        """The value of a key, which becomes the newest entry; None if there is none."""
+        """Return a key's value and make it the newest entry; None if the key is missing."""
         if key not in self:
             return None
         self.move_to_end(key)

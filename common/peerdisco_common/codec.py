@@ -1,4 +1,4 @@
-"""How everything looks on a wire and on a disk: frozen Structs as CBOR arrays.
+"""The format of messages on the wire and on disk: frozen Structs as CBOR arrays.
 
 Fields are appended with a default and never reordered. `encode` and `decode` are the only way in
 and out, and the only error is `BadMessage`.
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class BadMessage(ValueError):
-    """Bytes that are not the message they should be. Nothing was changed."""
+    """Bytes do not decode to the expected message. Nothing was changed."""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
@@ -28,12 +28,12 @@ def encode(message: object) -> bytes:
 
 
 def decode(data: bytes | IO[bytes], kind: type[T]) -> T:
-    """The message of the given kind in CBOR bytes; raises BadMessage for anything else."""
+    """Decode CBOR as a message of the given kind. Raises BadMessage."""
     return convert(load(data), kind)
 
 
 def load(data: bytes | IO[bytes]) -> object:
-    """The plain value in CBOR bytes; raises BadMessage when there is none."""
+    """Decode CBOR into plain Python values. Raises BadMessage."""
     try:
         if isinstance(data, bytes):
             return cbor2.loads(data, semantic_decoders=_REFERENCES)
@@ -47,11 +47,11 @@ def _refuse_reference(*_: object) -> NoReturn:
 
 
 _REFERENCES = dict.fromkeys((25, 29), _refuse_reference)
-"""The tags that repeat an earlier string or value, by which a megabyte can mean many gigabytes."""
+"""CBOR's back-reference tags, refused because they can expand a megabyte to many gigabytes."""
 
 
 def convert(value: object, kind: type[T]) -> T:
-    """The message of the given kind in a plain value; raises BadMessage for anything else."""
+    """Convert plain Python values to a message of the given kind. Raises BadMessage."""
     try:
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except (msgspec.ValidationError, ValueError, RecursionError) as error:

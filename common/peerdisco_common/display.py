@@ -33,7 +33,7 @@ def gpus(member: MemberView) -> str:
 
 
 def release(node: MemberView | ClusterFacts) -> str:
-    """What a node runs: `0.4.0 (build 3f9a1c0b77de)`; empty if that is unknown."""
+    """Format a node's release as `0.4.0 (build 3f9a1c0b77de)`; empty if it is unknown."""
     return f"{node.version} (build {node.build})" if node.build else node.version
 
 
@@ -43,7 +43,7 @@ def pause(member: MemberView) -> str:
 
 
 def moment(at: float) -> str:
-    """A point in time, UTC, to the second; 0 is unknown."""
+    """Format a timestamp in UTC, to the second; 0 is shown as unknown."""
     if at <= 0:
         return UNKNOWN
     return dt.datetime.fromtimestamp(at, dt.UTC).strftime("%Y-%m-%d %H:%M:%S")
@@ -78,10 +78,10 @@ def outcome(job: JobSummary) -> str:
 
 
 def job_state(job: JobSummary, *, is_terminal: bool = True) -> str:
-    """A job's state in the words of the pages; for a pipe, in those that scripts rely on."""
+    """Name a job's state as the pages do; for a pipe, return the raw state that scripts parse."""
     if not is_terminal:
         return job.state.value
-    is_unclear = job.state is JobState.DEAD and job.outcome is None  # from an earlier release
+    is_unclear = job.state is JobState.DEAD and job.outcome is None  # earlier releases send none
     return "failed or killed" if is_unclear else outcome(job)
 
 

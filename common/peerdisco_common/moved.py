@@ -14,13 +14,13 @@ from typing import Any
 
 
 def keep_importable(package: str, moved: Mapping[str, str]) -> None:
-    """`moved` maps each earlier name within the package to the new one, relative or absolute."""
+    """Install an import hook; `moved` maps a package's old module names to their new ones."""
     finder: Any = _Finder(package, moved)  # the base classes in `importlib.abc` import slowly
-    sys.meta_path.append(finder)  # last, so that it is asked only for missing modules
+    sys.meta_path.append(finder)  # appended last, so that it is asked only for missing modules
 
 
 class _Finder:
-    """Makes a module with the public names of its successor, and the folders that it was in."""
+    """An import finder that serves old module names with the public names of the moved modules."""
 
     def __init__(self, package: str, moved: Mapping[str, str]) -> None:
         self._package = package
@@ -33,7 +33,7 @@ class _Finder:
         return ModuleSpec(name, loader, is_package=is_folder) if is_known else None
 
     def create_module(self, _: ModuleSpec) -> None:
-        """An ordinary module will do."""
+        """Let the import system create an ordinary module."""
 
     def exec_module(self, module: ModuleType) -> None:
         if home := self._homes.get(module.__name__):

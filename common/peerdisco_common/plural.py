@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def plural(count: int, noun: str) -> str:
-    """`1 entry`, `2 entries`, `0 blobs`; the noun is a regular one, given in the singular."""
+    """Join a count and a regular noun, given in the singular: `1 entry`, `2 entries`."""
     if count == 1:
         return f"1 {noun}"
     return f"{count} {noun[:-1]}ies" if noun.endswith(("ry", "py")) else f"{count} {noun}s"

@@ -10,14 +10,13 @@ from yarl import URL
 from peerdisco_common.web import choose_proxy
 
 SCHEMES = ("http", "https")
-"""The supported schemes of proxies."""
 
 _ENCODED = re.compile("[!-~]+")
-"""A URL that can be sent as it is. It may be signed, so it must not be rewritten."""
+"""Matches URLs that need no encoding. They may be signed, so they must not be rewritten."""
 
 
 def parsed(url: str) -> URL:
-    """The URL, ready to be sent. Raises ValueError."""
+    """Parse a URL, and percent-encode it only if it needs that. Raises ValueError."""
     return URL(url, encoded=_ENCODED.fullmatch(url) is not None)
 
 

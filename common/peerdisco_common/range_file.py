@@ -24,10 +24,10 @@ class RangeFile(io.RawIOBase):
     size: int
     position = 0
     stops_at_start = False
-    """Whether a seek to before the start ends there, as in BytesIO, instead of raising."""
+    """Whether a seek to a negative position goes to 0, as in BytesIO, instead of raising."""
 
     def read_at(self, offset: int, size: int) -> bytes | memoryview:
-        """Up to `size` bytes; none only at or after the end."""
+        """Read up to `size` bytes at an offset; the result is empty only at or after the end."""
         raise NotImplementedError
 
     def readable(self) -> bool:

@@ -66,7 +66,6 @@ class EscapingStream:
             self.write(line)
 
     def __getattr__(self, name: str) -> Any:
-        """Delegate everything else to the terminal."""
         return getattr(self.rich_proxied_file, name)
 
 
@@ -97,7 +96,7 @@ class _EscapingBuffer(io.BufferedIOBase):
         self._terminal.flush()
 
     def close(self) -> None:
-        """The terminal stays open."""
+        """Leave the terminal open."""
 
     def _show(self, text: str) -> None:
         encoding = self._terminal.encoding or "utf-8"

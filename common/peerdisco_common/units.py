@@ -16,7 +16,7 @@ _PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) ?([smhdw])")
 
 
 def parse_size(text: str) -> int | None:
-    """The bytes that a number with a unit stands for; None for any other text."""
+    """Parse a size such as `512M` into bytes; None if the text is not a size."""
     found = _SIZE.fullmatch(text.upper())
     return None if found is None else int(float(found["number"]) * SIZE_UNITS[found["unit"]])
 
@@ -43,7 +43,7 @@ def size(count: int) -> str:
 
 
 def parse_duration(text: str) -> float | None:
-    """The seconds that numbers with units stand for; None for any other text."""
+    """Parse a duration such as `1h30m` into seconds; None if the text is not a duration."""
     if not re.fullmatch(f"(?:{_PART.pattern})+", text):
         return None
     return sum(float(number) * _SECONDS[unit] for number, unit in _PART.findall(text))

@@ -36,25 +36,25 @@ S3 = ("s3", "s3a")
 OBJECT_STORES = (*S3, "gs", "gcs", "abfs", "abfss", "az")
 """The URL schemes of the object stores that fsspec opens."""
 
-# Prefixes of tags; a job's name follows each.
 JOB_TAG = "disco:job:"
-"""The archive of a job that has ended."""
+"""The prefix of the tags that archive ended jobs."""
 RESULTS_TAG = "disco:results:"
-"""Lists the results of a job with `save=True`."""
+"""The prefix of the tags that list the results of jobs with `save=True`."""
 INPUT_TAG = "disco:input:"
-"""The files that a client pushed for a job."""
+"""The prefix of the tags with the files that a client pushed for a job."""
 PINNED_INPUTS_TAG = "disco:inputs:"
-"""Keeps a running job's input blobs from garbage collection."""
+"""The prefix of the tags that keep a running job's input blobs from garbage collection."""
 CLEANED_TAG = "disco:cleaned:"
-"""Marks a job that Disco's REST no longer shows."""
+"""The prefix of the tags that hide a job from Disco's REST API."""
 OOB_TAG = JOB_TAG + "oob:"
-"""The values that Disco's programs keep with `save_oob`."""
+"""The prefix of the tags with the values that Disco's programs keep with `save_oob`."""
 DISCO_RESULTS_TAG = JOB_TAG + "results:"
-"""Lists a job's results under the name that Disco's `DDFS.job_tag` returns."""
+"""The prefix of the tags of results under the name that Disco's `DDFS.job_tag` returns."""
 
 REUSE_TAG = "disco:job-reuse:"
-"""Begins the tags with outputs that are cached, or kept for resuming a job. It sorts between
-`INPUT_TAG` and `JOB_TAG`, since pages skip that range."""
+"""The prefix of the tags with outputs that are cached, or kept for resuming a job. It must sort
+between `INPUT_TAG` and `JOB_TAG`, the range that pages skip.
+"""
 
 _SCHEME = re.compile(r"[a-z][a-z0-9+.\-]*://")
 _URL = re.compile(r"[a-z][a-z0-9+.\-]*:.")

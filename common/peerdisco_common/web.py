@@ -27,7 +27,7 @@ def open_web(
 ) -> HTTPResponse:
     """Send a request; `tls` makes the context for a URL. Raises what `urlopen` raises."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), _Route(proxies, tls))
-    # A proxy changes the request: sent again, it would go without TLS.
+    # Send a copy: using a proxy modifies the request, which a retry would then send without TLS.
     return cast("HTTPResponse", opener.open(copy(request), timeout=timeout_s))
 
 
@@ -40,7 +40,7 @@ def choose_proxy(url: str, proxies: Mapping[str, str]) -> str:
     if urllib.request.proxy_bypass_environment(site, {"no": exempt}):  # type: ignore[attr-defined]
         return ""
     for name in exempt.split(","):
-        with suppress(ValueError):  # a host name
+        with suppress(ValueError):  # the entry or the host is a name, not an address
             network = ipaddress.ip_network(name.strip().strip("[]"), strict=False)
             if ipaddress.ip_address(parts.hostname or "") in network:
                 return ""

@@ -61,7 +61,6 @@ _MODULES = {"make_app": "app", "serving": "app", "Logins": "logins"}
 if not TYPE_CHECKING:  # so that a type checker finds wrong names
 
     def __getattr__(name: str) -> object:
-        """Import a public name on first use."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         module = _MODULES.get(name, "http.security")

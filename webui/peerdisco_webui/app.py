@@ -72,7 +72,7 @@ def make_app(
     logins: Logins | None = None,
     serves: Callable[[str], bool] = lambda _: True,
 ) -> web.Application:
-    """The REST API and the pages of one node.
+    """Build the aiohttp application with the REST API and the pages of one node.
 
     Args:
         views: What the pages show.
@@ -139,7 +139,7 @@ async def serving(
         shutdown_timeout=STOP_TIMEOUT_S,
         read_bufsize=READ_AHEAD_BYTES,
         keepalive_timeout=IDLE_S,
-        auto_decompress=False,  # see http/wire.py
+        auto_decompress=False,  # aiohttp would decompress before authorization
     )
     await runner.setup()
     try:
@@ -167,7 +167,7 @@ async def _defer_continue(_: web.Request) -> None:
 def _gatekeeper(
     views: Views, guard: Guard, access: dict[tuple[str, str], Access], frame: Frame
 ) -> Middleware:
-    """Authorizes each request, and converts every failure into a response."""
+    """Make the middleware that authorizes requests, and turns every failure into a response."""
     cluster = views.cluster.status().cluster
 
     @web.middleware
@@ -228,7 +228,7 @@ def _as_api_error(request: web.Request, error: Exception) -> ApiError:
 async def _error_response(
     request: web.Request, error: ApiError, guard: Guard, frame: Frame
 ) -> web.Response:
-    """A page for browsers with access, Disco's text for its programs, else problem+json."""
+    """Render an error as a page for browsers, text for Disco's clients, else problem+json."""
     if is_discos(request.path):
         return disco_error_response(error)
     is_page = not request.path.startswith("/api/") or request.path.endswith("/download")

@@ -38,7 +38,7 @@ class Assets:
     def static(self) -> dict[str, StaticFile]:
         """Static files by name.
 
-        Imports get the revision too: a browser runs a module once for each of its addresses.
+        Imports in scripts get the revision too, since a browser runs a module once per URL.
         """
         revised = rf'\1?{self.revision}"'
         return {
@@ -48,7 +48,7 @@ class Assets:
 
     @cached_property
     def revision(self) -> str:
-        """Changes with any static file, so that browsers can cache them indefinitely."""
+        """A hash of all static files. It is part of their URLs, so browsers can cache them."""
         return hashlib.sha256("".join(_texts("static").values()).encode()).hexdigest()[:12]
 
     def render(self, template: str, **context: object) -> str:

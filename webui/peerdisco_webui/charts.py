@@ -17,9 +17,9 @@ WINDOWS_MIN = (5, 15, 30, 60)
 
 @dataclass(frozen=True, slots=True)
 class Curve:
-    """One quantity. `line` and `area` are paths, which leave out steps without a point.
+    """One curve of a chart; `line` and `area` are SVG paths with gaps at steps without a point.
 
-    `latest` is empty if the last point is an old one.
+    `latest` is the current value as text, or empty if the last point is old.
     """
 
     label: str
@@ -113,7 +113,7 @@ def _chart(
 
 
 def _paths(ends: Sequence[int], heights: Sequence[int]) -> tuple[str, str]:
-    """The line and the area of a curve. Each value is a mean, so it is flat over its step."""
+    """Build the SVG paths of a curve's line and area. Each value is drawn flat over its step."""
     runs: list[tuple[int, int, list[str]]] = []
     for index, (end, y) in enumerate(zip(ends, heights, strict=True)):
         if index == 0 or end != ends[index - 1] + 1:

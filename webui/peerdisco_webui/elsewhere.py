@@ -1,7 +1,7 @@
-"""Where a browser can go on when the node that serves its page dies.
+"""Offers a browser other nodes to switch to when the node that serves its page dies.
 
-A page lists a few nodes that the browser may reach, and `static/elsewhere.js` then asks each for
-`/healthz`. For that alone the page may connect to them, and they respond to pages of members.
+A page lists a few nodes that the browser may reach, and `static/elsewhere.js` asks each for
+`/healthz`. That is the only cross-origin request that pages may send and that nodes accept.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ OFFERS_MAX = 5
 ORIGINS_FRESH_S = 1.0
 _ORIGIN = re.compile(r"https?://([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):\d+")
 _IN_POLICY = re.compile(r"https?://[A-Za-z0-9.-]+:\d+")
-"""A content security policy cannot name an address of IPv6."""
+"""Matches the origins that a content security policy can name, which excludes IPv6 addresses."""
 
 
 class Offer(NamedTuple):
@@ -57,7 +57,7 @@ def _reachable(me: MemberView, others: Sequence[MemberView], *, is_here: bool) -
 
 
 def _is_on_this_machine(request: web.Request) -> bool:
-    """A browser that names another port than ours comes through a tunnel or a proxy."""
+    """Whether the browser is local. One that names another port uses a tunnel or a proxy."""
     bound = request.get_extra_info("sockname") or ("", 0)
     return is_loopback(host_of(f"//{request.host}")) and request.host.endswith(f":{bound[1]}")
 
@@ -71,7 +71,6 @@ class MemberOrigins:
         self._until = -math.inf
 
     def __call__(self, origin: str) -> bool:
-        """Whether the origin is a member's. The list is cached, since anybody can ask."""
         now = asyncio.get_running_loop().time()
         if now >= self._until:
             self._origins = frozenset(one.url.lower() for one in self._members() if one.url)

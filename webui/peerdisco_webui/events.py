@@ -17,7 +17,7 @@ LEVELS = {
     "printed": ("printed",),
     "info": ("info",),
 }
-"""The levels that each value of `level` selects."""
+"""The levels of events that each value of the `level` filter selects."""
 
 PRINTED = "MSG:"
 """The prefix of the events that hold a task's printed output."""
@@ -38,7 +38,7 @@ def level_of(event: EventView) -> str:
 
 @dataclass(frozen=True, slots=True)
 class EventFilter:
-    """Selects events by a text in any case, a node and a level; an empty one selects all."""
+    """Selects events by text (ignoring case), node and level; empty fields match everything."""
 
     text: str = ""
     node: str = ""
@@ -46,7 +46,7 @@ class EventFilter:
 
     @classmethod
     def of(cls, query: Mapping[str, str]) -> EventFilter:
-        """The filter of a request. Raises BadRequest."""
+        """Build the filter from a request's query. Raises BadRequest."""
         level = query.get("level", "")
         if level and level not in LEVELS:
             raise BadRequest(f"invalid level {level[:40]!r}: use one of {', '.join(LEVELS)}")

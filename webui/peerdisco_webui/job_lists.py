@@ -27,7 +27,7 @@ SHOWN_MAX = 12
 NEWEST_TIMEOUT_S = 0.15
 """How long the front page waits before it shows the previous list."""
 OUTDATED_S = 3.0
-"""The age from which the previous list is marked as outdated."""
+"""The age from which the front page marks its list of jobs as outdated."""
 
 CACHED_MAX = 1000
 CONCURRENT_MAX = 8
@@ -44,7 +44,7 @@ class StageLoader:
         self._semaphore = asyncio.Semaphore(CONCURRENT_MAX)
 
     async def of(self, jobs: Sequence[JobSummary]) -> list[JobSummary]:
-        """The jobs with their stages, in order; a job that responds too late gets none."""
+        """Return the jobs in order, with their stages added unless these arrive too late."""
         filled = list(jobs)
 
         async def fill(place: int, job: JobSummary) -> None:
@@ -78,8 +78,8 @@ class Newest:
     """The latest known list of the newest jobs.
 
     Attributes:
-        more: Whether there are older ones.
-        incomplete: Whether some may be missing or outdated.
+        more: Whether there are older jobs.
+        incomplete: Whether some jobs may be missing or outdated.
     """
 
     jobs: Sequence[JobSummary] = ()
@@ -105,7 +105,7 @@ class NewestJobs:
                 self._fetching.cancel()
 
     async def get(self) -> Newest:
-        """The current jobs, or the last known ones if the cluster is slow. Raises like `list`."""
+        """Return the newest jobs, or the last known ones if the cluster is slow."""
         assert self._group is not None, "requests come while the application serves"
         fetching = self._fetching
         if fetching is None or fetching.done():

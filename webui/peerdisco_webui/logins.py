@@ -57,13 +57,13 @@ class Logins:
         self._links: BoundedDict[str, _Link] = BoundedDict(LINKS_MAX)
 
     def link(self, session: str, life_s: float) -> str:
-        """A new link for a session, which is a token that is valid for `life_s` seconds."""
+        """Make a single-use link that yields `session`, a token valid for `life_s` seconds."""
         token = base64.urlsafe_b64encode(self._entropy(_TOKEN_BYTES)).decode()
         self._links[token] = _Link(self._now(), session, life_s)
         return f"{self._address()}login#{token}"
 
     async def redeem(self, request: web.Request) -> web.Response:
-        """Exchange a link's token, or one of the cluster, for a cookie. Both are sent as usual."""
+        """Exchange the request's token, of a login link or of the cluster, for a cookie."""
         token = token_of(request)
         link = self._links.get(token)
         session = await self._confirm(link.session if link else token)

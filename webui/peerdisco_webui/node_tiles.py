@@ -13,9 +13,9 @@ from peerdisco_common.rest.messages import MemberState, MemberView
 WIDTH = 120
 """The width of the picture of a node's slots."""
 SQUARES_MAX = 16
-"""A node with more slots than this shows one bar instead of a square for each."""
+"""A node with more slots than this shows one bar instead of a square for each slot."""
 LABEL_MAX = 12
-"""A longer name is shown without its domain."""
+"""A node's name that is longer than this is shown without its domain."""
 CACHED_MAX = 1024
 
 
@@ -42,7 +42,7 @@ _PAUSED = Trouble(4, "warning", "paused")
 
 
 class Tile(NamedTuple):
-    """A member, with the paths of its busy and its free slots."""
+    """A member's tile on the cluster page, with the SVG paths of its busy and its free slots."""
 
     member: MemberView
     label: str
@@ -59,7 +59,7 @@ def tiles(members: Iterable[MemberView]) -> list[Tile]:
 
 
 def tile(member: MemberView) -> Tile:
-    """How one member is shown."""
+    """Build the tile of one member."""
     is_living = member.state in (MemberState.ALIVE, MemberState.SUSPECT)
     trouble = _STATES.get(member.state) or _SPACES.get(member.space)
     trouble = trouble or (_PAUSED if member.paused else _DRAINS.get(member.drain, _NONE))
@@ -70,7 +70,7 @@ def tile(member: MemberView) -> Tile:
 
 @lru_cache(CACHED_MAX)
 def label(name: str) -> str:
-    """A name as a tile shows it."""
+    """Shorten a long node name for its tile by dropping the domain."""
     host = name.partition(".")[0]
     return name if len(name) <= LABEL_MAX or host.isdigit() else host or name
 
@@ -82,7 +82,7 @@ def _natural(name: str) -> str:
 
 @lru_cache(CACHED_MAX)
 def slot_paths(busy: int, slots: int) -> tuple[str, str]:
-    """The busy and the free slots, side by side over WIDTH."""
+    """Build the SVG paths of a node's busy and free slots, side by side over WIDTH."""
     busy = min(busy, slots)
     if slots > SQUARES_MAX:
         edge = max(WIDTH * busy / slots, 2) if busy else 0

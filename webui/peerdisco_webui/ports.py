@@ -50,7 +50,7 @@ class Cluster(Protocol):
 
 
 class Activity(Protocol):
-    """What nodes do and did. Other nodes are waited for `wait_s` at most."""
+    """The current and past activity of nodes. Calls wait at most `wait_s` for other nodes."""
 
     def find(self, name: str) -> MemberView:
         """A member by its id or name; raises NotFound."""
@@ -120,7 +120,7 @@ class Tasks(Protocol):
 
 
 class Exports(Protocol):
-    """The beginnings of results and files."""
+    """Previews of results and files, and the files and copies of tags."""
 
     async def results_preview(self, job: JobView, *, wait_s: float = ...) -> Preview:
         """The first rows of a ready job's results."""
@@ -145,7 +145,7 @@ class Tags(Protocol):
         """
 
     async def list(self, prefix: str, *, after: str, limit: int, deleted: bool = False) -> TagPage:
-        """Names that begin with the prefix, in order, after `after`."""
+        """List the tag names with a prefix, in order, starting after the name `after`."""
 
     async def history(self, name: str) -> TagHistory:
         """The last changes of a tag, also of a deleted one."""
@@ -213,7 +213,7 @@ class Tokens(Protocol):
 
 
 class Views(Protocol):
-    """All that the pages show."""
+    """Gives the pages access to all of a node's data."""
 
     @property
     def cluster(self) -> Cluster:
@@ -237,7 +237,7 @@ class Views(Protocol):
 
     @property
     def exports(self) -> Exports:
-        """Previews."""
+        """Previews of results and files."""
 
     @property
     def tags(self) -> Tags:

@@ -29,7 +29,7 @@ from peerdisco_common.units import UNKNOWN, size, span
 BAR_WIDTH = 1000
 PIECE_MIN = 8
 HUES = 6
-"""Colours of stages, `--stage-0` and so on in `static/stages.css`."""
+"""The number of stage colours, `--stage-0` and so on in `static/stages.css`."""
 
 _SYMBOLS = {
     MemberState.ALIVE: "●",
@@ -51,7 +51,7 @@ _SYMBOLS = {
 
 
 def brief_span(seconds: float) -> str:
-    """A duration that may be short: `12 ms`, and from a second on as `span`."""
+    """Format a duration like `span`, but in milliseconds below one second: `12 ms`."""
     return f"{max(seconds, 0.0) * 1000:.0f} ms" if seconds < 0.9995 else span(seconds)
 
 
@@ -83,9 +83,9 @@ def lasted(job: JobSummary, now: float) -> str:
 
 
 def time_left(job: JobSummary, now: float) -> str:
-    """`about 3 min left`, and `in map` if other stages follow, whose time is unknown.
+    """Format a job's remaining time as `about 3 min left`; empty without a current estimate.
 
-    It is empty without a current estimate.
+    If other stages follow, whose time is unknown, the stage is named: `in map`.
     """
     undone = (stage for stage in job.stages if stage.done < stage.total or stage.ends_at)
     stage = next(undone, None)
@@ -131,14 +131,14 @@ def bar(stage: StageView) -> list[Piece]:
 
 
 def item_bar(job: JobSummary) -> list[Piece]:
-    """The items that have a value, and those that have failed, alone or with their task."""
+    """Split a job's progress bar into returned items and failed ones, failed tasks included."""
     failed = failed_items(job) + sum(stage.failed_tasks for stage in job.stages)
     returned = job.items_done - failed_items(job)
     return _pieces({"done": returned, "failed": failed, "": job.items - returned - failed})
 
 
 def _pieces(counts: dict[str, int]) -> list[Piece]:
-    """Each kind has a minimum width, at the cost of the largest: one among thousands is visible."""
+    """Lay out counts as pieces of a bar, each wide enough to see, at the cost of the largest."""
     counts = {kind: count for kind, count in counts.items() if count > 0}
     total = sum(counts.values())
     widths = {kind: max(BAR_WIDTH * count // total, PIECE_MIN) for kind, count in counts.items()}
@@ -197,7 +197,7 @@ def task_state(task: TaskView, job: JobSummary) -> str:
         if task.made_by:
             return "reused"
         ends = {attempt.state for attempt in task.history}
-        has_failed = AttemptState.FAILED in ends and AttemptState.DONE not in ends  # it was skipped
+        has_failed = AttemptState.FAILED in ends and AttemptState.DONE not in ends  # a skipped task
         return "failed" if has_failed else "done"
     is_left = job.state.is_final and task.state is not TaskState.FAILED
     return "unfinished" if is_left else task.state.value

@@ -23,7 +23,7 @@ T = TypeVar("T")
 KEPT_MAX = 64
 WAIT_S = 0.2
 POLLED_REST, ASKED_REST = 200, 20
-"""A reading stays fresh for this multiple of its duration: when polled, and if `is_count`."""
+"""A reading stays fresh for these multiples of its duration: for refreshes, and for counts."""
 REST_S_MAX, COUNT_REST_S_MAX = 15.0, 3600.0
 
 log = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Reading(Generic[T]):
-    """A value, or the error in its place; neither until the first attempt has ended."""
+    """The outcome of reading from other nodes: a value or an error; neither before the first."""
 
     value: T | None = None
     error: ApiError | None = None
@@ -46,7 +46,7 @@ class _Slot:
 
 
 class Readings:
-    """The latest readings, by keys that say what was read."""
+    """Caches what pages read from other nodes, by key, and renews it in the background."""
 
     def __init__(self) -> None:
         self._slots: BoundedDict[Hashable, _Slot] = BoundedDict(KEPT_MAX)
@@ -67,20 +67,21 @@ class Readings:
         wait_s: float | None = WAIT_S,
         lasts_s: Callable[[T], float] | None = None,
     ) -> Reading[T]:
-        """The latest reading, after a new one if that is due and ends within `wait_s`.
+        """Return the latest reading; if a new one is due, start it and wait up to `wait_s`.
 
         Args:
-            key: Says what is read.
+            key: Identifies the reading in the cache.
             read: Reads the value, with a timeout of its own.
             is_polled: Whether an open tab is refreshing. Otherwise a new reading begins at once.
-            is_count: Whether it is slower the more is stored. Then even a visit reuses a reading.
-            wait_s: None waits for the end.
-            lasts_s: How long a value lasts, if that does not follow from its duration.
+            is_count: Whether reading gets slower with more data; even a new page then reuses it.
+            wait_s: The longest wait for a running read; None waits for its end.
+            lasts_s: Returns how long a value stays fresh, in place of the rule by duration.
         """
         assert self._spawn is not None, "requests come while the application serves"
         slot = self._slots.use(key) or self._slots.setdefault(key, _Slot())
         if slot.running is not None and not (is_polled or is_count):
-            await asyncio.wait([slot.running], timeout=wait_s)  # it may be from before a change
+            # A read that is already running may predate a change: let it end, then start another.
+            await asyncio.wait([slot.running], timeout=wait_s)
         latest = slot.latest
         share = POLLED_REST if is_polled else ASKED_REST * is_count
         longest_s = COUNT_REST_S_MAX if is_count and latest.error is None else REST_S_MAX

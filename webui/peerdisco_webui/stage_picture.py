@@ -11,7 +11,7 @@ from peerdisco_common.units import size
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """What has gone along an arrow so far, as lines of text."""
+    """The label of an arrow between stages, and the records and bytes that have passed so far."""
 
     label: str
     lines: tuple[str, ...]
@@ -23,7 +23,7 @@ class Box:
 
     Attributes:
         number: The stage's number; None for a stage that samples keys, which has no page.
-        state: In a word or two.
+        state: The stage's state for display, such as `running` or `not run`.
     """
 
     stage: StageView
@@ -55,7 +55,7 @@ def picture_of(job: JobView) -> Picture | None:
 
 
 def _amounts(job: JobView, records: int, size_bytes: int, of_items: str) -> tuple[str, ...]:
-    """Zeros are left out: workers in other languages and earlier releases do not count all."""
+    """Format records and bytes. Zeros are omitted, since some workers do not count them."""
     unit = of_items if job.items else "record"
     lines = [f"{many(records)} {unit}{'s' * (records != 1)}"] if records else []
     return (*lines, size(size_bytes)) if size_bytes else tuple(lines)

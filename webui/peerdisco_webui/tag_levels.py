@@ -1,6 +1,7 @@
-"""One level of the tree of tags as a page shows it: the latest count, and what is known since.
+"""One level of the tree of tags, as a page shows it.
 
-A count may be old or missing, since it reads every tag. Names are cheap, so they correct it.
+Sizes come from a count that reads every tag, and so may be old or missing. Listing names is cheap,
+so the names correct the count.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from peerdisco_webui.ports import Tags
 
 SEPARATOR = ":"
 LAST = "~"
-"""Sorts after every character of a name."""
+"""A character that sorts after every character of a tag's name."""
 ROWS = 50
 NAMES_PER_CALL = 200
 CALLS_MAX = 4
@@ -25,7 +26,7 @@ class Names:
 
     Attributes:
         missing: How many partitions did not respond, so that names may be missing.
-        only: For the folders with a single tag: that tag.
+        only: The name of the single tag in each folder that has only one.
     """
 
     names: Sequence[str] = ()
@@ -35,7 +36,7 @@ class Names:
 
 
 async def list_level(tags: Tags, prefix: str, after: str) -> Names:
-    """About a page of names. Each call asks all nodes, and skips the rest of a large folder."""
+    """List about a page of rows, skipping within large folders: each call asks all nodes."""
     names: dict[str, str] = {}
     end, missing = after, 0
     for _ in range(CALLS_MAX):
@@ -53,7 +54,7 @@ async def list_level(tags: Tags, prefix: str, after: str) -> Names:
 
 
 def row_name(prefix: str, tag: str) -> str:
-    """The tag, or the folder below the prefix that has it."""
+    """Return the row that shows a tag below a prefix: the tag itself, or its folder."""
     return tag[: tag.find(SEPARATOR, len(prefix)) + 1] or tag
 
 
@@ -63,7 +64,7 @@ def is_folder(prefix: str, name: str) -> bool:
 
 
 def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) -> dict[str, bool]:
-    """Whether each row exists, for the rows about which more is known than the count says."""
+    """Map row names to whether they exist, by the listing and the changes since the count."""
     prefix = tree.prefix
 
     def changes(*, are_newer: bool) -> Iterable[tuple[str, bool]]:
@@ -83,7 +84,7 @@ def corrected(tree: TreePage, listed: Names, listed_age_s: float, after: str) ->
 def by_name(
     tree: TreePage, exists: dict[str, bool], after: str, listed_to: str
 ) -> tuple[list[TreeRow], str]:
-    """The rows after a name, and the name after which the next page begins, if there is one."""
+    """Return a page of rows sorted by name, and the `after` of the next page, or ""."""
     counted_to = "" if tree.age_s is None else tree.rows[-1].name if tree.next >= 0 else LAST
     end = max(counted_to, listed_to)
     rows = {name: uncounted(tree.prefix, name) for name in exists}
@@ -94,7 +95,7 @@ def by_name(
 
 
 def uncounted(prefix: str, name: str) -> TreeRow:
-    """The row of a name that the count lacks."""
+    """Make the row for a tag or folder that has not been counted yet."""
     return TreeRow(name=name, is_folder=is_folder(prefix, name), tags=-1, bytes=-1)
 
 

@@ -29,7 +29,7 @@ SIGNS = {
 
 
 def timeline_of(times: JobTimeline, job: JobSummary) -> Timeline:
-    """A row for each node that ran something or took over as coordinator."""
+    """Build a job's timeline, with a row for each node that ran a task or took over the job."""
     start = job.submitted_at
     end = max((job.finished_at or times.at) - start, 0.0)
     takeovers = times.coordinators[1:]
@@ -77,7 +77,6 @@ def _label(span: SpanView) -> str:
 
 
 def _marks(span: SpanView, began: float, ended: float) -> list[Mark]:
-    """The marks of a bar: retry, backup and failure."""
     name = f"{span.stage} {span.task}" if span.attempts == 1 else f"{span.attempts} attempts"
     found = []
     if span.retry:

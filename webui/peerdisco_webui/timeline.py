@@ -27,7 +27,7 @@ class Bar(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """An interval, such as an attempt; overlapping bars are drawn below each other.
 
     Attributes:
-        hue: The number of a colour of `static/stages.css`, in place of that of its look.
+        hue: The number of a colour in `static/stages.css` that overrides the colour of `look`.
     """
 
     start: float
@@ -60,7 +60,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One node."""
+    """One node's row in a timeline."""
 
     name: str
     bars: tuple[Bar, ...] = ()
@@ -68,15 +68,13 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Timeline(msgspec.Struct, frozen=True):
-    """A whole timeline.
+    """A timeline as `static/timeline.js` draws it.
 
     Attributes:
         end: Length in seconds.
-        rows: From top to bottom.
         legend: What the looks of the bars mean here.
         signs: What the looks of the marks mean here.
         phases: Moments that concern all rows, with a label.
-        links: Messages between rows.
         hues: What the colours of bars mean here.
     """
 
@@ -89,7 +87,7 @@ class Timeline(msgspec.Struct, frozen=True):
     hues: tuple[tuple[int, str], ...] = ()
 
     def encode(self) -> str:
-        """JSON that cannot end the script element around it."""
+        """Encode the timeline as JSON that is safe inside a `<script>` element."""
         return msgspec.json.encode(self).decode().replace("<", "\\u003c")
 
 

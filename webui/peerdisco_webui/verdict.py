@@ -117,7 +117,7 @@ def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
 
 
 def _with_full_disks(verdict: Verdict, names: Sequence[str]) -> Verdict:
-    """A full disk loses no data, but the operator has to free space."""
+    """Add a warning about full disks to a verdict: no data is lost, but space must be freed."""
     what = f"The disk of {few(names)} is full, so no new data is stored there: free some space"
     return replace(
         verdict,

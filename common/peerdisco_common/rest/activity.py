@@ -9,8 +9,8 @@ class RunningTask(View, frozen=True, kw_only=True):
     """An attempt that runs on a node.
 
     Attributes:
-        stage: The number of its stage, from 0.
-        gpus: The numbers of the devices that it has.
+        stage: The number of the attempt's stage, from 0.
+        gpus: The numbers of the GPUs that the attempt holds.
     """
 
     job: str
@@ -28,7 +28,7 @@ class EnvironmentView(View, frozen=True, kw_only=True):
     """An environment that a job has brought, and that is warm or being prepared.
 
     Attributes:
-        name: The name of its folder, which begins with the version of Python.
+        name: The name of the environment's folder, which begins with the version of Python.
     """
 
     name: str
@@ -41,12 +41,12 @@ class NodeActivity(View, frozen=True, kw_only=True):
 
     Attributes:
         cpus_used: Cores that the daemon and its tasks have used over the last seconds.
-        cpus: The whole machine's cores; `memory_bytes` and `memory_available_bytes` are its, too.
+        cpus: The machine's cores. `memory_bytes` and `memory_available_bytes` are machine-wide too.
         memory_used_bytes: The resident memory of the daemon and its tasks.
         tasks_done: Attempts that succeeded since the node's start; `tasks_failed` counts the
             others.
-        tasks: The oldest that run now; `tasks_running` counts all.
-        jobs: Some of the unfinished jobs that it coordinates; `jobs_active` counts all.
+        tasks: The oldest of the running attempts; `tasks_running` counts all.
+        jobs: Some of the unfinished jobs that the node coordinates; `jobs_active` counts all.
     """
 
     started_at: float = 0.0
@@ -93,11 +93,11 @@ class NodeLog(View, frozen=True, kw_only=True):
 
 
 class Point(View, frozen=True, kw_only=True):
-    """The sum over some nodes, in the step that ends at `at`.
+    """One point of a chart: measurements summed over nodes, for the time step that ends at `at`.
 
     Attributes:
-        nodes: How many have a sample of this step.
-        slots_busy: The mean over the step, like `cpus_used`.
+        nodes: How many nodes have a sample of this step.
+        slots_busy: The mean number of busy slots during the step; `cpus_used` is a mean too.
         tasks_done: Attempts that succeeded per second; `tasks_failed` counts the others.
         read_bytes: Input per second of the attempts that ended; `written_bytes` is their output.
         memory_bytes: Resident memory of daemons and tasks.
@@ -135,10 +135,10 @@ class ClusterEvent(View, frozen=True, kw_only=True):
 
     Attributes:
         number: Grows with each event of the responding node.
-        kind: One word for programs; `peerdisco/api/README.md` lists them.
+        kind: The event's type, for programs; `peerdisco/api/README.md` lists the types.
         text: The words to display after the name of the node, if there is one.
         node: The node's id; this and `name` are empty if the event is not about one node.
-        level: None if it is neither good nor bad.
+        level: The severity; None for a neutral event.
     """
 
     number: int
@@ -157,12 +157,12 @@ class ClusterEvents(View, frozen=True, kw_only=True):
 
 
 class Disagreement(View, frozen=True, kw_only=True):
-    """How the view of another node has differed for a while. Nodes are given by their names.
+    """A lasting difference between another node's view of the cluster and ours.
 
     Attributes:
-        lacks: Living nodes that it takes for dead, or does not know.
-        adds: Nodes that live only in its view.
-        epoch: The epoch of its layout, if that differs from ours.
+        lacks: Names of living nodes that the other node considers dead, or does not know.
+        adds: Names of nodes that only the other node considers alive.
+        epoch: The epoch of the other node's layout, if it differs from ours.
     """
 
     name: str

@@ -22,7 +22,7 @@ class CachedStage(View, frozen=True, kw_only=True):
         bytes: The size of the outputs, without replicas.
         used_at: The last use of any entry.
         expires_at: When the last entry expires, unless it is used again.
-        error: Why the entries cannot be read; the figures are 0 then.
+        error: Why the entries cannot be read, in which case all figures are 0.
     """
 
     jobs: tuple[str, ...]

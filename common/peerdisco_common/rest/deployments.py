@@ -21,7 +21,7 @@ class DeployStep(View, frozen=True, kw_only=True):
     """The progress of one step on one host.
 
     Attributes:
-        step: `connect`, `install`, `start`, `join`; of a removal `connect`, `drain`, `remove`.
+        step: `connect`, `install`, `start` or `join`; when removing `connect`, `drain` or `remove`.
         detail: What is happening, or what has failed and what to do; may have several lines.
         fingerprint: With `unknown-key`, the host key's fingerprint, as `ssh-keygen -l` prints it.
         node: The id of the host's node, once it is known.
@@ -40,7 +40,7 @@ class Deployment(View, frozen=True, kw_only=True):
 
     Attributes:
         steps: The latest state of each step that has begun, in order.
-        error: With `failed`, the reason.
+        error: Why the deployment failed, if it did.
         fingerprint: With `unknown-key`, the fingerprint to confirm.
         node: The id of the new member, once it runs.
     """
@@ -60,9 +60,9 @@ class DeploymentList(View, frozen=True, kw_only=True):
 
     Attributes:
         available: Whether this node deploys to other machines.
-        patterns: The patterns of the hosts to which it may deploy.
-        setup: How to make it available, if it is not.
-        deployments: The latest ones since the node's start, newest first.
+        patterns: The patterns of the hosts to which this node may deploy.
+        setup: Instructions for enabling deployments, if they are not available.
+        deployments: The latest deployments since the node's start, newest first.
     """
 
     available: bool
@@ -91,10 +91,10 @@ class JoinLines(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/join-lines`: how to add a machine by hand.
 
     Attributes:
-        lines: Shell commands for that machine: they install the responding node's build, and join.
-        fetches: Whether they fetch the installer; else it must be copied there first.
-        token: The new join token in them, with which `GET /api/v1/installer` works too.
-        id: The id of that token.
+        lines: Shell commands that install the responding node's build on a machine, and join it.
+        fetches: Whether the commands download the installer; else it must be copied there first.
+        token: The new join token in the commands; it also authorizes `GET /api/v1/installer`.
+        id: The id of the join token.
     """
 
     lines: str

@@ -26,7 +26,7 @@ ALIAS = re.compile(
 
 
 def stored_entry(entry: Sequence[str]) -> tuple[str, ...]:
-    """An entry in its stored form: a Disco URL is preceded by that of its blob."""
+    """Convert a tag's entry to its stored form, with the `blob:` URL before a Disco URL."""
     urls: dict[str, None] = {}
     named = False
     for url in entry:
@@ -42,7 +42,7 @@ def stored_entry(entry: Sequence[str]) -> tuple[str, ...]:
 
 
 def disco_entry(host: str, entry: Sequence[str]) -> list[str]:
-    """An entry as Disco's programs read it, with blobs at that host."""
+    """Convert a tag's entry to the form that Disco's programs read, with blobs at `host`."""
     names = {}
     for url in entry:
         alias = ALIAS.fullmatch(url)

@@ -25,7 +25,6 @@ class ApiError(Exception):
         self.detail = detail
 
     def problem(self) -> Problem:
-        """The body of the response."""
         return Problem(type=self.kind, title=self.title, status=self.status, detail=self.detail)
 
 
@@ -91,7 +90,7 @@ class TooLarge(ApiError):
 
 
 class WrongMediaType(ApiError):
-    """A write that a foreign web page could have made."""
+    """The write lacks a JSON content type, so a foreign web page could have forged it."""
 
     status = 415
     title = "Unsupported media type"

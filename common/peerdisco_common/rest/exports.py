@@ -24,14 +24,14 @@ class Preview(View, frozen=True, kw_only=True):
 
     Attributes:
         columns: The names of a table's columns.
-        rows: A cell for each column: text, which ends with `…` if it is cut, or null.
+        rows: The table's rows. Each cell is null or text, which ends with `…` if it was cut.
         numeric: For each column whether it has numbers and nothing else.
         text: The first lines of a text.
         has_more: Whether further rows or lines follow.
         more_columns: How many columns are left out.
-        formats: The values that `format` may have in its download; none for a file that is only
-            downloaded as it was stored.
-        output: The tag or folder that a job has written; its rows then list the parts there.
+        formats: The formats in which it can be downloaded; empty for a file that is only served as
+            stored.
+        output: The tag or folder that a job has written; `rows` then lists the parts in it.
         message: Why there is no preview.
     """
 
@@ -65,9 +65,9 @@ class FileView(View, frozen=True, kw_only=True):
 
     Attributes:
         id: Names the file in routes. It stays the same while the tag has the file.
-        name: For display: its name, or else its URL.
-        url: The URL of its first entry, without credentials.
-        entries: How many entries of the tag it consists of.
+        name: The file's name for display, or its URL if it has no name.
+        url: The URL of the file's first entry, without credentials.
+        entries: How many entries of the tag make up the file.
         stored_bytes: The compressed size of one copy; -1 if that is unknown.
     """
 
@@ -83,9 +83,9 @@ class FilePage(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/tags/{name}/files`, newest first.
 
     Attributes:
-        total: How many files the tag has.
         next: Pass as `first` for the next page; 0 at the end.
-        is_whole: Whether they make one text or table, which `.../download` and `.../preview` give.
+        is_whole: Whether the files form one text or table, served by `.../download` and
+            `.../preview`.
     """
 
     files: tuple[FileView, ...]
@@ -99,11 +99,11 @@ class TagCopies(View, frozen=True, kw_only=True):
 
     Attributes:
         wanted: The number of copies that each blob should have.
-        blobs: How many were counted, the newest first.
+        blobs: How many blobs were examined, starting with the newest.
         has_more: Whether the tag has more blobs than were counted.
         fewest: The lowest number of copies of any blob, on responding nodes and without caches.
-        lacking: How many blobs have fewer than are wanted.
-        silent: Nodes that seem alive and did not respond, so that there may be more copies.
+        lacking: How many blobs have fewer copies than `wanted`.
+        silent: How many living nodes did not respond; they may hold further copies.
     """
 
     wanted: int

@@ -52,7 +52,7 @@ class Part:
     last: int = 0
 
     def __str__(self) -> str:
-        """The prefix of the file's display name."""
+        """The words before the file's name in a display, such as `lines 501 to 900 of `."""
         return f"{self.unit} {self.first} to {self.last} of " if self.first else ""
 
 
@@ -71,7 +71,6 @@ class FileName:
     is_exact: bool = True
 
     def __str__(self) -> str:
-        """The display name."""
         return f"{self.part or ''}{printable_name(self.name)}"
 
 
@@ -80,8 +79,8 @@ class StoredFile:
     """The entries of a tag that make one file: a blob, or chunks in their order.
 
     Attributes:
-        name: None if the entry names no file. Its `part` is what all these chunks hold: it has
-            numbers only if some of the file's chunks are known to be missing.
+        name: The file's name; None if the entry has none. Its `part` has numbers only if some of
+            the file's chunks are known to be missing.
     """
 
     name: FileName | None
@@ -115,7 +114,7 @@ def stored_files(entries: Iterable[Sequence[str]]) -> Iterator[StoredFile]:
 
 
 def file_id(file: StoredFile) -> str:
-    """Names a file by its entries, wherever they are in their tag."""
+    """Hash a file's entries into an id that does not depend on their position in the tag."""
     urls = "\n".join(" ".join(entry) for entry in file.entries)
     return blake2b(urls.encode(errors="surrogatepass"), digest_size=12).hexdigest()
 
@@ -134,7 +133,7 @@ def _joined(before: FileName | None, after: FileName | None) -> FileName | None:
 
 
 def _stored_file(name: FileName | None, entries: Sequence[Sequence[str]]) -> StoredFile:
-    # A file of one chunk has no numbers, so a first chunk that stands alone is a part.
+    # A file of one chunk has no numbers, so a lone numbered chunk is only part of a file.
     if name is not None and name.part is not None and name.part.first == 1 and len(entries) > 1:
         name = FileName(name.name, Part(name.part.unit))
     return StoredFile(name, tuple(entries))
@@ -166,12 +165,12 @@ def is_file(entry: Sequence[str]) -> bool:
 
 
 def readable(entry: Sequence[str]) -> tuple[str, ...]:
-    """The readable URLs of an entry: those that only contain a name become that of the blob."""
+    """Return the URLs at which an entry can be read, with Disco's replaced by `blob:` URLs."""
     return tuple(dict.fromkeys(blob_of(url) or url for url in entry))
 
 
 def file_url(blob: str, name: str, now: float) -> str:
-    """A URL that contains the name of a file that was stored as a blob."""
+    """Build the Disco URL that records the name of a file that was stored as one blob."""
     safe = disco_name(name)
     volume = VOLUME if safe == name and "_" not in name else _volume(name)
     return disco_blob_url(HOST, blob, f"{safe}${stamp(now)}", volume)
@@ -208,7 +207,6 @@ def _volume(name: str) -> str:
 
 @lru_cache(maxsize=1024)
 def _unquoted(text: str) -> str:
-    """Cached, since a file has many chunks."""
     return unquote(text, errors="surrogateescape")
 
 

@@ -21,7 +21,7 @@ class ErrorExample(View, frozen=True, kw_only=True):
     Attributes:
         number: The number of the task or the item.
         input: What was being read, when known.
-        record: Number of the record in that input, from 0; -1 when unknown.
+        record: The number of the failing record in the input, from 0; -1 when unknown.
     """
 
     number: int
@@ -37,8 +37,8 @@ class ErrorGroupView(View, frozen=True, kw_only=True):
     Attributes:
         message: The message of the group's first error.
         traceback: The end of the first error's traceback; may be empty.
-        stage: Empty in the group of all other errors.
-        nodes: Up to 20 names, each with its count, the highest first.
+        stage: The stage's name; empty in the catch-all group of remaining errors.
+        nodes: Up to 20 pairs of a node's name and its number of errors, the highest first.
         examples: The first ten tasks or items.
     """
 
@@ -70,7 +70,7 @@ class InputView(View, frozen=True, kw_only=True):
     Attributes:
         url: The URL of its first replica, without login and query, and cut if it is long. Empty for
             a blob of a job that reads protected tags.
-        origin: What the client called it, such as a file that it has uploaded.
+        origin: The client's name for the input, such as the file that it has uploaded.
         name: The key of the input in `Job.run(inputs=...)`.
     """
 
@@ -91,10 +91,10 @@ class JobDescription(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/description`; never functions or parameters.
 
     Attributes:
-        total: How many inputs it has.
+        total: How many inputs the job has.
         next: Pass as `first` for the next page of inputs; -1 at the end.
         options: The options that the cluster knows; none if it never got the whole job.
-        output: The tag or the folder that it writes.
+        output: The tag or the folder that the job writes.
     """
 
     inputs: tuple[InputView, ...] = ()

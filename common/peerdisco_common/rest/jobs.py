@@ -17,12 +17,12 @@ class JobState(enum.StrEnum):
 
     @property
     def is_final(self) -> bool:
-        """Whether nothing will change any more."""
+        """Whether the job has ended."""
         return self in (JobState.READY, JobState.DEAD)
 
 
 class Outcome(enum.StrEnum):
-    """The state of a job, in which a dead job is either failed or killed."""
+    """The state of a job, with Disco's `dead` split into failed and killed."""
 
     ACTIVE = "active"
     READY = "ready"
@@ -34,7 +34,7 @@ STATE_FILTERS = {
     **{outcome.value: (outcome,) for outcome in Outcome},
     "dead": (Outcome.FAILED, Outcome.KILLED),
 }
-"""The outcomes that each value of `state` selects in a list."""
+"""The outcomes that each value of the `state` filter selects in a list of jobs."""
 
 
 def is_owner(wanted: str, owner: str) -> bool:
@@ -46,16 +46,16 @@ class StageView(View, frozen=True, kw_only=True):
     """How many tasks of one stage are in which state.
 
     Attributes:
-        grouping: How its inputs were grouped into tasks.
+        grouping: How the stage's inputs were grouped into tasks.
         waiting: Tasks that wait for a free slot.
         pending: Tasks whose inputs are not there yet.
         failed: Attempts of this stage that failed; not a number of tasks.
         reused: How many of the done tasks were taken from a resumed job or the cache.
         failed_tasks: How many of the pending tasks of an ended job have failed.
         skipped: How many of the done tasks have failed, as `max_failed_inputs` allows.
-        records_in: Records that the done tasks have read. This and the next three are 0 if unknown.
+        records_in: Records that the done tasks have read. Records and bytes are 0 if unknown.
         ends_at: When the stage should be done at its pace so far; 0 without an estimate.
-        estimate_expires_at: If no task has ended by then, `ends_at` is void.
+        estimate_expires_at: When `ends_at` becomes void unless another task has ended.
     """
 
     name: str
@@ -77,7 +77,6 @@ class StageView(View, frozen=True, kw_only=True):
 
     @property
     def total(self) -> int:
-        """Number of tasks known so far."""
         return self.waiting + self.pending + self.running + self.done
 
 
@@ -135,15 +134,14 @@ class JobSummary(View, frozen=True, kw_only=True):
     """A job in a list.
 
     Attributes:
-        submitted_at: When it was submitted, by the client's clock.
-        finished_at: 0 while it runs.
-        coordinator: Name of the node that coordinates it; empty if there is none at the moment.
-        tasks: Tasks of the stages that have begun.
-        tasks_done: How many of them are done.
-        stages: First to last; lists leave them out, unless asked with `stages=1`.
-        items: How many a job over items has; 0 for other jobs.
-        items_done: How many of them have a result.
-        items_failed: How many of these results are errors.
+        submitted_at: The time of submission, by the client's clock.
+        finished_at: When the job ended; 0 while it runs.
+        coordinator: The name of the job's coordinator; empty if there is none at the moment.
+        tasks: The number of tasks in the stages that have begun.
+        stages: The stages in order; lists of jobs include them only with `stages=1`.
+        items: The number of items in a job over items; 0 for other jobs.
+        items_done: How many items have a result, errors included.
+        items_failed: How many items have an error as their result.
         outcome: Null from nodes of earlier releases.
         reason: The beginning of the error of a job that has failed.
         bytes: In lists, what an ended job holds in DDFS, without copies: results, uploaded inputs,
@@ -176,22 +174,22 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     """The full status of a job.
 
     Attributes:
-        version: Grows with every change; the `since` of the next long poll.
-        voters: Names of the nodes that keep its state.
+        version: Grows with every change; pass it as `since` in the next long poll.
+        voters: Names of the nodes in the job's Raft group.
         term: The Raft term, which grows with each election of a coordinator.
         attempts: The attempts that are running.
         results: Replica lists of the result URLs, once the job is ready.
-        side_results: The keys that tasks stored, each with the URL of its blob; of equal keys the
-            last counts.
+        side_results: Pairs of a key that a task stored and its blob's URL; the last of equal keys
+            wins.
         forecasts: The events that warn of the job's size.
         warnings: The events that warn that its results may be wrong or lost, that it may wait long,
             or that outputs are not cached or not reused.
-        sampling: The stages that find the ranges of keys for a total order, until they have.
-        ranges: The URL of those ranges, once they are found.
-        wire: The wire version of the nodes that run it; 0 if it is below 3 and unknown.
+        sampling: The stages that sample keys for `sort="total"`; empty once the ranges are found.
+        ranges: The URL of the key ranges for `sort="total"`, once they are found.
+        wire: The wire version of the nodes that run the job; 0 if it is below 3 and unknown.
         resumable_until: When the finished tasks of a job that failed or was killed expire; 0 if it
             has left none.
-        resumes: The job whose finished tasks it takes over.
+        resumes: The earlier job whose finished tasks this job takes over.
         cache_changes: Sentences on what has changed in its cache keys since the last job of its
             name; null without a cache.
         preparing: While no task runs, the latest progress line of a node that builds the job's
@@ -224,7 +222,7 @@ class ResumableStages(View, frozen=True, kw_only=True):
 
 
 class NewBlock(View, frozen=True, kw_only=True):
-    """Pickled items: in a blob with a `url`, or as `data`. `values` are blobs that they need."""
+    """A block of pickled items, at `url` or inline as `data`; `values` are blobs that it needs."""
 
     count: int
     url: str = ""
@@ -237,7 +235,7 @@ class NewItems(View, frozen=True, kw_only=True):
 
     Attributes:
         first: The number of the first item, by which the job knows a repeated request.
-        close: Whether no more follow.
+        close: Whether these are the job's last items.
     """
 
     first: int
@@ -249,7 +247,7 @@ class DoneBatch(View, frozen=True, kw_only=True):
     """A batch of finished items with the `url` of their results, or an item that was lost.
 
     Attributes:
-        work_s: How long they took, without loading.
+        work_s: How long the items took to run, without loading.
         size: The size of the blob with the results.
         failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
     """
@@ -274,14 +272,14 @@ class DoneBatches(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/batches`, in the order of their ends.
 
     Attributes:
-        items: How many the job has.
-        next: Pass as `after` for those that follow.
+        items: The number of items in the job.
+        next: Pass as `after` to get the following batches.
         error: Why the job failed, if it has.
-        is_last: Whether the job has ended, and none follow.
+        is_last: Whether the job has ended, and no more batches follow.
         warnings: The job's events that clients always show.
-        said: With `said_after`, the warnings of calls after the event of that number; with
-            `lines=1` also their printed lines.
-        lacks_lines: Whether lines before these may have been dropped.
+        said: The calls' warnings after the event number `said_after`; with `lines=1` also their
+            printed lines.
+        lacks_lines: Whether printed lines before those in `said` may have been dropped.
     """
 
     items: int
@@ -326,7 +324,7 @@ class OutputList(View, frozen=True, kw_only=True):
 class OutputView(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/outputs`: the path of the output's bytes in this API.
 
-    With `pending=1` it is empty while the output is being recomputed.
+    With `pending=1` the path is empty while the output is being recomputed.
     """
 
     path: str

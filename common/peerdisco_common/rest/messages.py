@@ -20,7 +20,7 @@ USER_HEADER = "X-Peerdisco-User"
 OPERATION_HEADER = "X-Peerdisco-Operation"
 """`<session>/<number>` of a change of a tag, so that a retry is not applied twice."""
 UPLOAD_HEADER = "X-Peerdisco-Upload"
-"""The client's name for a put, by which it can resume after its connection broke."""
+"""The client's id for an upload, with which it resumes after a broken connection."""
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,29 +40,28 @@ class MemberView(View, frozen=True, kw_only=True):
     """One node of the cluster.
 
     Attributes:
-        address: Where its peers reach it, `host:port`.
-        state: As the responding node sees it.
+        address: Where peers reach the node, `host:port`.
+        state: The node's state as the responding node sees it.
         http: Where clients reach its REST API, `host:port`; empty when unknown.
         slots: How many tasks it may run at once; a task with `cpus` takes one slot for each.
         free_bytes: Free space under its data directory.
-        total_bytes: Size of that file system.
+        total_bytes: The size of the file system with the data directory.
         storage: Whether the layout assigns data to it.
         me: Whether it is the responding node.
-        space: `ok`; `low`: it accepts no new replicas; `read-only`: no puts of clients either.
-        rebuild_bytes: What it still has to send, so that all blobs have their copies.
-        rebuild_s: How long that takes at the present speed; -1 while it is unknown.
-        paused: Why it gets no new tasks; empty when it does.
+        space: `ok`, `low` (takes no new replicas) or `read-only` (refuses clients' puts too).
+        rebuild_bytes: Bytes that the node still has to send until all blobs have their copies.
+        rebuild_s: Seconds to send `rebuild_bytes` at the present speed; -1 while unknown.
+        paused: Why the node gets no new tasks; empty if it is not paused.
         ended: How many attempts have succeeded, failed transiently and failed permanently there
             since its start.
-        memory_bytes: What tasks may reserve there; 0 if it is unknown.
-        gpus: How many devices it has.
+        memory_bytes: The memory that tasks may reserve on the node; 0 if it is unknown.
         gpus_taken: The share of each device that tasks have, from 0 to 1; empty if unknown.
         python: The `major.minor` of its Python; this and `platform` are empty when unknown.
-        platform: Decides which wheels run there, such as `linux x86_64 glibc 2.36`.
-        ephemeral: Whether it only runs tasks, and may vanish; it is not listed after that.
+        platform: The platform that wheels must match, such as `linux x86_64 glibc 2.36`.
+        ephemeral: Whether the node only runs tasks and may vanish; it is unlisted once it is gone.
         drain: `draining`, or `drained` when it holds nothing and can be stopped; else empty.
         removed: Whether it was removed from the layout, and still runs.
-        since: When the responding node learned of its state; 0 if that was before it joined.
+        since: When the responding node learned of `state`; 0 if that was before it joined.
         url: The URL of its pages, without a path; empty when unknown.
         zone: The failure domain of the node; empty if it has none.
         build: A hash of its code, as `peerdisco version` prints it; empty before 0.4.0.
@@ -121,9 +120,8 @@ class Lack(View, frozen=True, kw_only=True):
     """Pending work that must finish before a node can safely be lost.
 
     Attributes:
-        what: A description.
         can_lose: How many nodes may be lost meanwhile without losing anything.
-        seconds: How long it still takes; -1 while that is unknown.
+        seconds: How long the work still takes; -1 while that is unknown.
     """
 
     what: str
@@ -140,10 +138,10 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         replicas: The number of copies that the layout requires.
         epoch: Number of the layout; 0 while there is none.
         ready: Whether the node has joined and has received the layout.
-        reason: Why it is not ready; empty if it is.
+        reason: Why the node is not ready; empty if it is.
         stuck: Groups that have lost their majority, as far as any living node reports.
         awaited: Names of unresponsive nodes without which some tags are unavailable.
-        python: The `major.minor` of the jobs that it takes; empty when unknown.
+        python: The `major.minor` Python version of the jobs that the node takes; empty if unknown.
         lacking: Pending work of the living nodes, the most urgent first.
         copies: The fewest copies of any file that lacks a majority of its copies; -1 if no file
             does.
@@ -151,9 +149,9 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
             `ddfs:durability`; no guarantee covers their data.
         pythons: The different Python versions of the living nodes with slots.
-        platforms: The different platforms of those nodes.
+        platforms: The different platforms of the living nodes with slots.
         joining: Names of the living nodes that will store data soon.
-        joining_s: How long that takes at most, if they can be reached.
+        joining_s: The longest time until the `joining` nodes store data, if they can be reached.
         build: The hash of the responding node's code, as `peerdisco version` prints it.
     """
 
@@ -191,7 +189,6 @@ class Verdict(View, frozen=True, kw_only=True):
     """Which failures the cluster can survive.
 
     Attributes:
-        headline: One line.
         detail: What to expect or to do; may be empty.
         can_lose: How many more nodes may be lost without losing anything, except in the tags of
             `ClusterFacts.single_copies`.
@@ -239,8 +236,8 @@ class ClientString(View, frozen=True, kw_only=True):
     `pdc1.<fingerprint>.<token>@host:port`, or without TLS, on loopback, `http://:<token>@host:port`.
 
     Attributes:
-        id: The token's id in the list; empty if there is none, and from earlier releases.
-        notices: Warnings for its creator.
+        id: The token's id; empty if there is no token, or from nodes of earlier releases.
+        notices: Warnings for the token's creator.
     """
 
     client: str
@@ -256,7 +253,7 @@ class LoginLink(View, frozen=True, kw_only=True):
 
 
 class BlobView(View, frozen=True, kw_only=True):
-    """A blob: its id, its bytes and how many verified copies are known."""
+    """A blob's id, its size, and the number of verified copies that are known."""
 
     id: str
     size: int
@@ -264,7 +261,6 @@ class BlobView(View, frozen=True, kw_only=True):
 
     @property
     def url(self) -> str:
-        """The URL that tags and job inputs contain."""
         return blob_url(self.id)
 
 
@@ -282,10 +278,9 @@ class TagView(View, frozen=True, kw_only=True):
         urls: Replica lists, newest first; empty in the response to a change of a long tag.
         stale: Whether only a minority responded, so that newer changes may exist.
         owner: The creator of the tag, as the client stated.
-        modified: Time of the last change.
-        read_protected: Whether reading it takes a token.
-        write_protected: Whether changing it takes a token.
-        entries: How many replica lists it has.
+        read_protected: Whether reading the tag takes a token.
+        write_protected: Whether changing the tag takes a token.
+        entries: How many replica lists the tag has.
     """
 
     name: str
@@ -304,7 +299,7 @@ class TagEvent(View, frozen=True, kw_only=True):
     """One change of a tag.
 
     Attributes:
-        version: The version that it made.
+        version: The tag's version after the change.
         by: The author, as the client stated.
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were added.
@@ -331,11 +326,11 @@ class Durability(enum.StrEnum):
     """What is guaranteed when a put returns. The other copies always follow."""
 
     LOCAL = "local"
-    """One node has it on disk: enough for what can be recreated."""
+    """One node has the blob on disk: enough for what can be recreated."""
     QUORUM = "quorum"
-    """Two nodes have it on disk, in two zones if two can take it: any one node may be lost."""
+    """Two nodes have the blob on disk, in two zones if possible: any one node may be lost."""
     ALL = "all"
-    """Every replica has it on disk; puts fail while one of them is down."""
+    """Every replica has the blob on disk; puts fail while one of them is down."""
 
 
 class TagTokenKind(enum.StrEnum):
@@ -361,10 +356,10 @@ class TagPage(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/tags`.
 
     Attributes:
-        names: In order.
+        names: Tag names, sorted.
         next: Pass as `after` for the next page; empty at the end.
         missing: How many of the 4096 partitions did not respond, so that names may be missing.
-        partitions: The numbers of those partitions, ascending.
+        partitions: The numbers of the partitions that did not respond, ascending.
     """
 
     names: tuple[str, ...]
@@ -380,8 +375,8 @@ class Append(View, frozen=True, kw_only=True):
         urls: Replica lists to prepend.
         unique: Leave out what the tag already has.
         session: Names the client's run; with `sequence` it makes a retry idempotent.
-        sequence: Number of the operation in that session.
-        owner: For whom the tag holds its blobs; those of a job are deleted when it is purged.
+        sequence: The number of the operation within `session`.
+        owner: On whose behalf the tag holds the blobs; a job's blobs are deleted when it is purged.
         brief: Respond with name and version only, without reading the tag.
         delayed: Ignored: appends to one tag are always batched.
         if_version: Refuse when the tag does not have this version (0: does not exist).

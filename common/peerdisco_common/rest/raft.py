@@ -46,7 +46,7 @@ class GroupMember(View, frozen=True, kw_only=True):
     """One member of a Raft group; -1 means unknown.
 
     Attributes:
-        node: Name of its node.
+        node: The name of the member's node.
         part: `voter`, `leaving voter`, `learner` or `none`.
         role: The member's Raft role, or `silent` if it does not respond.
         term: The latest term that it has seen.
@@ -54,7 +54,7 @@ class GroupMember(View, frozen=True, kw_only=True):
         commit: Newest entry that it knows to be committed.
         applied: Newest entry that its state machine has seen.
         snapshot: Last entry in its snapshot.
-        match: Newest entry that the leader knows to be durable there.
+        match: The newest entry that the leader knows to be durable on this member.
     """
 
     node: str
@@ -74,7 +74,7 @@ class ElectionView(View, frozen=True, kw_only=True):
 
     Attributes:
         node: The candidate.
-        cause: What triggered it.
+        cause: What triggered the election.
     """
 
     node: str
@@ -103,7 +103,7 @@ class Recover(View, frozen=True, kw_only=True):
 
     Attributes:
         keep: Name or id of the node whose copy of the group is kept.
-        confirmed: Do it; otherwise only describe it.
+        confirmed: Whether to perform the recovery; otherwise it is only described.
     """
 
     keep: str
@@ -116,7 +116,7 @@ class Recovery(View, frozen=True, kw_only=True):
     Attributes:
         kept: Name of the node that is, or would be, the group's only member.
         consequence: What is kept, and what may be lost.
-        done: Whether it has happened.
+        done: Whether the recovery was performed, and not only described.
     """
 
     name: str

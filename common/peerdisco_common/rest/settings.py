@@ -10,8 +10,8 @@ class SettingView(View, frozen=True, kw_only=True):
 
     Attributes:
         name: An option's name without dashes, or `set.` and the name of a `--set` setting.
-        value: At the start of the node; None if it is not set.
-        default: None where the node decides.
+        value: The value with which the node started; None if it is not set.
+        default: The default value; None if the node chooses one itself.
         origin: The source of the value: a file, a variable, `command line` or `default`.
     """
 

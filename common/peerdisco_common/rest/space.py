@@ -15,10 +15,10 @@ class TreeOrder(enum.StrEnum):
 
 
 class TreeRow(View, frozen=True, kw_only=True):
-    """A tag, or a folder: the tags that begin with its name, which ends with `:`.
+    """A row in the tree of tags: a tag, or a folder, which is a name prefix that ends with `:`.
 
     Attributes:
-        bytes: Each blob once, without copies. Rows that share a blob each count it.
+        bytes: The size of its distinct blobs, without replicas. A shared blob counts in each row.
     """
 
     name: str
@@ -39,13 +39,13 @@ class TreePage(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/usage/tree`: what is directly below a prefix.
 
     Attributes:
-        total: Rows on all pages.
+        total: The number of rows on all pages.
         next: Pass as `first` for the next page; -1 at the end.
-        tags: All tags that begin with the prefix.
-        bytes: The size of those tags, each blob once.
-        unknown: How many of their blobs have a size that no responding node knows.
+        tags: The number of tags that begin with the prefix.
+        bytes: The size of the distinct blobs in the tags with the prefix.
+        unknown: How many blobs have a size that no responding node knows.
         age_s: Seconds since the count behind this page began; null until one has ended.
-        tags_read: The progress of a running count, or null. Ask again to keep it going.
+        tags_read: How many tags a running count has read, or null. Ask again to keep it going.
         problem: Why the latest count failed, so that this page is from an earlier one.
         changed: The latest changes below the prefix, oldest first, that were made through this
             node since the count began.
@@ -81,8 +81,8 @@ class RetentionView(View, frozen=True, kw_only=True):
 
     Attributes:
         swept_at: When the latest sweep ran; 0 if there was none since the policy was set.
-        spared: Jobs that it kept because others need them.
-        problem: Why it ended early; empty if it did not.
+        spared: How many jobs the sweep kept because other jobs need them.
+        problem: Why the sweep ended early; empty if it did not.
     """
 
     max_age_s: float | None = None

@@ -54,17 +54,16 @@ class TaskView(View, frozen=True, kw_only=True):
 
     Attributes:
         task: The number of the task within its stage.
-        input: What it reads: the name or URL of its first input, or the tasks before it.
+        input: The name or URL of the task's first input, or the earlier tasks that it reads.
         bytes_in: The size of its inputs, once it is done.
-        node: Where it runs, or ran successfully.
-        started_at: When that began; 0 before.
-        finished_at: When that ended; 0 before.
+        node: The node on which the task runs, or ran successfully.
+        started_at: When the running or successful attempt began; 0 if there is none.
+        finished_at: When the successful attempt ended; 0 until then.
         history: The latest attempts.
         results: URLs of its results (the first ten).
         outputs: Number of its outputs; those of all stages but the last stay on the node.
-        bytes_out: The size of its outputs.
         labels: The first and last label that it reads, in a job with automatic partitions.
-        made_by: If it was reused, the job that has made its outputs.
+        made_by: For a reused task, the job that made its outputs.
     """
 
     task: int
@@ -91,7 +90,7 @@ class TaskList(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/jobs/{name}/stages/{stage}/tasks`.
 
     Attributes:
-        total: How many the filter selects.
+        total: How many tasks the filter selects.
         next: Pass as `first` for the next page; -1 at the end.
     """
 
@@ -105,9 +104,9 @@ class SlowTaskView(View, frozen=True, kw_only=True):
 
     Attributes:
         median_s: The median duration of the stage's tasks.
-        bytes_in: How much it read; 0 when unknown.
-        median_bytes: The median size of their input.
-        backup: The node that runs a second copy of it.
+        bytes_in: How much the task read; 0 when unknown.
+        median_bytes: The median input size of the stage's tasks.
+        backup: The node that runs a second copy of the task.
     """
 
     stage: str
@@ -122,7 +121,7 @@ class SlowTaskView(View, frozen=True, kw_only=True):
 
 
 class Quantiles(View, frozen=True, kw_only=True):
-    """How a measure is spread over tasks; each value is that of one of them."""
+    """Quantiles of a measure over tasks. Each is one task's value, never interpolated."""
 
     min: float
     p25: float
@@ -148,7 +147,7 @@ class StageTimes(View, frozen=True, kw_only=True):
     Attributes:
         started_at: When its tasks became known.
         median_s: The median duration of its tasks; 0 before one is done.
-        median_bytes: The median size of their input.
+        median_bytes: The median input size of the stage's tasks.
         spread: Null before a task is done, and for jobs that ran on earlier releases.
         slow: The tasks that stand out most by their duration, at most five.
         large: The tasks that stand out most by the size of their input.
@@ -168,16 +167,16 @@ class SpanView(View, frozen=True, kw_only=True):
     """An attempt in the timeline, or several short ones that a node ran one after the other.
 
     Attributes:
-        started_at: When the first began.
-        finished_at: When the last ended; 0 while it runs.
-        stage: Stage of the first one's task.
-        task: Number of that task.
+        started_at: When the first attempt began.
+        finished_at: When the last attempt ended; 0 while it runs.
+        stage: The stage of the first attempt.
+        task: The task number of the first attempt.
         state: The state of the attempt; the worst one, if there are several.
-        failed: How many of them failed or were lost.
-        reason: The reason of the first of these.
-        backup: Whether a second copy of a slow attempt is among them.
-        retry: Whether one follows a failed or lost attempt of its task.
-        stage_number: The place of its stage in `stages`.
+        failed: How many of the attempts failed or were lost.
+        reason: The reason of the first attempt that failed or was lost.
+        backup: Whether one of the attempts is a second copy of a slow attempt.
+        retry: Whether one of the attempts follows a failed or lost attempt of its task.
+        stage_number: The index of the stage in `JobTimeline.stages`.
     """
 
     node: str

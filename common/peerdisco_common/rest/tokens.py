@@ -18,10 +18,11 @@ class TokenKind(enum.StrEnum):
 class NewToken(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The optional body of `POST /api/v1/tokens`, `/join-command` and `/login-links`.
 
-    Any of its fields makes the token strict. A mistyped one is refused: it would give full access.
+    Setting any field makes the token strict (see `TokenView`). Unknown fields are refused, since
+    ignoring a typo would give full access.
 
     Attributes:
-        ttl_s: How long it is valid; by default 30 days, a day for a join, 12 hours for a session.
+        ttl_s: The token's lifetime; by default 30 days, a day for a join, 12 hours for a session.
     """
 
     name: str = ""
@@ -33,7 +34,7 @@ class TokenView(View, frozen=True, kw_only=True):
     """A token, without its secret.
 
     Attributes:
-        strict: Whether a node refuses it while it cannot learn about revocations.
+        strict: Whether a node refuses the token while it cannot learn about revocations.
         created_at: -1 for a token that was not listed before it was revoked.
         creator: Who the creating client said it was.
         parent: The id of the token with which it was created; empty for none.

@@ -50,13 +50,12 @@ class CollectionView(View, frozen=True, kw_only=True):
         generation: The number of the collection; 0 when there was none.
         held: Whether an operator has suspended garbage collection.
         phase: `begin`, `mark`, `sweep` or `done`.
-        dry_run: Whether it changes nothing.
         partitions: Parts of the name space that were read, of `partitions_total`.
-        registers: Tags and other registers that were read.
-        references: Blobs that they name.
+        registers: How many tags and other registers were read.
+        references: How many blobs the registers refer to.
         nodes: Nodes whose copies were examined.
         tallies: What became of the copies so far.
-        failed: Why it was aborted, which never deletes anything by mistake.
+        failed: Why the collection was aborted; an abort never deletes anything by mistake.
         sample: For a dry run, some of the copies that a real run would delete.
         began_at: When the latest real run began; 0 if there was none.
     """
@@ -83,13 +82,12 @@ class LayoutNode(View, frozen=True, kw_only=True):
 
     Attributes:
         zone: The failure domain of the node; empty if it is a zone of its own.
-        capacity: Units of space that it offers.
+        capacity: The units of space that the node offers.
         state: `up`, `draining` or `gone`.
-        alive: Whether it appears to be alive.
         partitions: For how many partitions it is a replica.
-        blobs: Copies that it holds as a replica. This and the next three counts are -1 if it did
-            not respond.
-        leaving_blobs: How many of these copies still have to move to other nodes.
+        blobs: Copies that the node holds as a replica; -1 if it did not respond, as are `bytes`,
+            `leaving_blobs` and `leaving_bytes`.
+        leaving_blobs: How many of the node's copies still have to move to other nodes.
         trash_bytes: Bytes marked for deletion.
         cache_bytes: Bytes of cached copies.
     """
@@ -113,12 +111,11 @@ class LayoutView(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/layout`.
 
     Attributes:
-        replicas: Copies of everything, when there are enough nodes.
+        replicas: The number of copies of all data, when there are enough nodes.
         moving: Whether registers are being moved to new replicas.
-        awaited: Names of nodes that do not respond and are needed for that.
+        awaited: Names of unresponsive nodes without which the move cannot finish.
         given_up: Names of nodes that were given up, which never store data again.
-        voters: Names of the nodes that agree on it.
-        nodes: In order of names.
+        voters: Names of the voters of the layout's Raft group.
     """
 
     epoch: int
@@ -149,8 +146,8 @@ class LayoutRequest(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/layout` and `/api/v1/layout/plan`.
 
     Attributes:
-        node: To which node, by id or name; not for `replicas`.
-        replicas: The new number, for `replicas`.
+        node: The id or name of the node to change; unused by the action `replicas`.
+        replicas: The new number of copies, for the action `replicas`.
         force: Remove a node although it still has copies to move.
     """
 
@@ -175,15 +172,13 @@ class LayoutPlan(View, frozen=True, kw_only=True):
     """The response to `POST /api/v1/layout/plan`: what a change would move.
 
     Attributes:
-        nodes: In order of names.
-        moved: Replica assignments that change.
-        homes: All replica assignments.
+        moved: How many assignments of a partition to a node change.
+        homes: How many assignments of a partition to a node there are in all.
         blobs: Copies that have to be sent.
         unknown: Names of nodes that did not report what they store, so sizes may be higher.
-        copies: How many copies there will be of everything.
-        copies_before: How many there are.
+        copies: The number of copies of all data after the change.
         stale: Share of all tags that may miss their last changes if the node is given up.
-        lost: Share of all tags that are lost then.
+        lost: Share of all tags that are lost if the node is given up.
         needs_force: Why a removal is refused without `force`; empty if it is not.
     """
 
@@ -212,8 +207,7 @@ class FoundView(View, frozen=True, kw_only=True):
 
     Attributes:
         key: The 160-bit key, in hex.
-        partition: The partition that it lies in.
-        home: The nodes responsible for it, first choice first.
+        home: The nodes responsible for the key, first choice first.
         told_by: The node that responded to the lookup; empty if none did.
         nearest: The nodes nearest to the key that the lookup found.
     """
@@ -230,12 +224,12 @@ class RepairView(View, frozen=True, kw_only=True):
     """The progress of one node's repair: the copies that it has to send to others.
 
     Attributes:
-        walking: Whether it is scanning its blobs now, and may find more.
+        walking: Whether the node is scanning its blobs now, and may find more to send.
         checked: Blobs seen by the current or the last scan.
-        blobs_left: Copies to send, as far as it knows.
-        blobs_sent: Copies sent since it last had nothing to do.
-        bytes_per_s: Average speed since then.
-        left_s: How long the rest takes at that speed; -1 while that is unknown.
+        blobs_left: Copies still to send, as far as the scan has found them.
+        blobs_sent: Copies sent since the repair was last idle.
+        bytes_per_s: The average speed since the repair was last idle.
+        left_s: Seconds until the end at the average speed; -1 while that is unknown.
     """
 
     walking: bool = False
@@ -253,15 +247,13 @@ class NodeStorage(View, frozen=True, kw_only=True):
 
     Attributes:
         state: `up`, `draining` or `gone`.
-        answers: Whether it responded; if not, the following fields are unknown.
-        space: `ok`; `low`: it accepts no new replicas; `read-only`: no puts of clients either.
+        answers: Whether the node responded; if not, its figures are unknown.
+        space: `ok`, `low` (takes no new replicas) or `read-only` (refuses clients' puts too).
         free_bytes: Free space of its file system.
-        total_bytes: Size of that file system.
         blobs: Copies that it holds as a replica.
         leaving_bytes: The size of the copies that still have to move to other nodes.
         cache_bytes: Bytes of cached copies.
         trash_bytes: Bytes marked for deletion.
-        repair: What it has to send to others.
     """
 
     id: str
@@ -298,11 +290,11 @@ class RepairStarted(View, frozen=True, kw_only=True):
 class PassView(View, frozen=True, kw_only=True):
     """One pass of a scrub over all copies of a node.
 
-    began_at: Wall time.
-    finished_at: 0 while it is running.
-    blobs: Copies that were read to their end and found good.
-    rotten: Corrupt copies; they were set aside, and repair replaces them.
-    unreadable: Copies that the disk failed to read; they are treated like corrupt ones.
+    Attributes:
+        finished_at: When the pass ended; 0 while it is running.
+        blobs: Copies that were read to their end and found good.
+        rotten: Corrupt copies; they were set aside, and repair replaces them.
+        unreadable: Copies that the disk failed to read; they are treated like corrupt ones.
     """
 
     began_at: float
@@ -317,9 +309,9 @@ class NodeScrub(View, frozen=True, kw_only=True):
     """The progress of one node's scrub.
 
     Attributes:
-        answers: Whether it responded.
+        answers: Whether the node responded.
         running: The pass that is under way.
-        last: The last one that was finished.
+        last: The last finished pass.
         aside: Corrupt copies that are kept until they are replaced.
     """
 
@@ -341,9 +333,9 @@ class UsageView(View, frozen=True, kw_only=True):
     """The response to `GET /api/v1/usage`: what the tags of a prefix or an owner hold.
 
     Attributes:
-        owner: Empty for all owners.
-        blobs: Distinct blobs that they name.
-        bytes: The size of those blobs, each once, without copies.
+        owner: The owner whose tags were counted; empty for all owners.
+        blobs: The number of distinct blobs in the tags.
+        bytes: The size of the distinct blobs, without replicas.
         unknown: Blobs whose size no node that responded knows.
     """
 
@@ -367,10 +359,10 @@ class QuotaView(View, frozen=True, kw_only=True):
 
     Attributes:
         kind: Whether `name` is an owner or a prefix of tag names.
-        bytes: The limit on bytes, each blob once, without copies; None for none.
-        tags: The limit on tags; None for none.
-        used_bytes: -1 if it was not counted.
-        used_tags: -1 if they were not counted.
+        bytes: The limit on the size of distinct blobs, without replicas; None for no limit.
+        tags: The limit on the number of tags; None for no limit.
+        used_bytes: The bytes in use; -1 if they were not counted.
+        used_tags: The number of tags in use; -1 if they were not counted.
     """
 
     kind: QuotaKind

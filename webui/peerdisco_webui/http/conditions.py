@@ -20,7 +20,7 @@ TAGS_MAX = 100
 
 
 def not_modified(headers: Mapping[str, str], current: str) -> bool:
-    """Whether `If-None-Match` says that the caller has this already. Compares weakly."""
+    """Whether `If-None-Match` matches the current ETag, by weak comparison."""
     wanted = headers.get("If-None-Match")
     if wanted is None:
         return False
@@ -67,7 +67,7 @@ def byte_range(header: str, size: int) -> tuple[int, int] | None:
 def bytes_response(
     request: web.Request, data: bytes | bytearray, content_type: str
 ) -> web.Response:
-    """All of the data, or the range that the request asks for. Raises as `byte_range`."""
+    """Respond with the data, or with the requested range. Raises as `byte_range` does."""
     wanted = byte_range(request.headers.get(hdrs.RANGE, ""), len(data))
     if wanted is None:
         return web.Response(body=bytes(data), content_type=content_type)
@@ -97,7 +97,7 @@ def expected_version(headers: Mapping[str, str]) -> int | None:
 
 
 def _etags(header: str) -> list[tuple[str, str]]:
-    """(`W/` or nothing, opaque tag) of each entity tag in a header."""
+    """Parse a list of ETags into pairs of the weak marker (`W/` or empty) and the tag."""
     if _LIST.fullmatch(header) is None:
         raise BadRequest(f"invalid list of ETags: {header[:80]!r}")
     found = _ETAG.findall(header)

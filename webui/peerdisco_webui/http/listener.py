@@ -18,11 +18,10 @@ from typing import cast
 from aiohttp import web
 
 UNAUTHENTICATED_MAX = 200
-"""Unauthenticated connections per port; each occupies one of 1,024 descriptors."""
+"""The limit on unauthenticated connections per port; a process may have only 1,024 descriptors."""
 UNAUTHENTICATED_PER_ADDRESS_MAX = 50
-"""Unauthenticated connections per address. Local programs share one, and are exempt."""
+"""The limit on unauthenticated connections per client address; loopback is exempt."""
 HANDSHAKE_TIMEOUT_S = 30.0
-"""The timeout of a TLS handshake."""
 LOG_INTERVAL_S = 60.0
 """Closed connections are logged at most once in this time."""
 BACKLOG = 128
@@ -48,7 +47,6 @@ class UnauthenticatedConnections:
             self._waiting.clear()
 
     def start_handshake(self, handshake: Coroutine[object, object, None]) -> None:
-        """Run a TLS handshake concurrently with the others."""
         assert self._handshakes is not None, "connections come while the application serves"
         self._handshakes.create_task(handshake)
 
@@ -85,11 +83,10 @@ class UnauthenticatedConnections:
 
 
 UNAUTHENTICATED = web.AppKey("unauthenticated", UnauthenticatedConnections)
-"""The application's key for the unauthenticated connections of its port."""
 
 
 def _ends(transport: asyncio.BaseTransport) -> object:
-    """Identifies a connection, with or without TLS."""
+    """Return a connection's two addresses, which identify it before and after the TLS handshake."""
     return transport.get_extra_info("peername"), transport.get_extra_info("sockname")
 
 
@@ -129,7 +126,7 @@ async def listening(
 
 
 async def _close(server: asyncio.Server) -> None:
-    """`close` alone would leave open a connection that was accepted a moment before."""
+    """Stop accepting, then close: `close` alone would leak a connection that was just accepted."""
     try:
         if isinstance(loop := server.get_loop(), asyncio.SelectorEventLoop):
             for listener in server.sockets:
@@ -171,7 +168,7 @@ class _Acceptor(asyncio.Protocol):
             secure = await asyncio.get_running_loop().start_tls(
                 plain, self, context, server_side=True, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S
             )
-        except Exception as error:  # whatever a client sends instead of TLS
+        except Exception as error:  # a client may send anything instead of TLS
             log.debug(f"handshake_failed peer={_host(plain)} error={error!r}")
             plain.abort()
             # Frames and error form a cycle, which holds 256 KiB until garbage is collected.

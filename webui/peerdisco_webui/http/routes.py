@@ -17,9 +17,9 @@ class Route:
     """One method of one path.
 
     Attributes:
-        method: GET also serves HEAD.
-        path: With `{name}` for one percent-encoded segment.
-        access: The minimum that the caller needs.
+        method: The HTTP method; GET also serves HEAD.
+        path: The path, in which `{name}` matches one percent-encoded segment.
+        access: The lowest access level that may call the route.
     """
 
     method: str

@@ -69,7 +69,6 @@ class Access(enum.IntEnum):
 
 
 GRANTED: web.RequestKey[Access] = web.RequestKey("access", Access)
-"""The request's key for the access that its caller was granted."""
 TOKEN_NAME: web.RequestKey[str] = web.RequestKey("token_name", str)
 
 
@@ -94,14 +93,13 @@ class Policy:
     name_of: Callable[[str], str] | None = None
 
     def __call__(self, request: web.Request) -> Access:
-        """The access of a request."""
         token = token_of(request)
         access = self.verify(token) if token else Access.PUBLIC
         return Access.ADMIN if access is Access.PUBLIC and self.trusts(request) else access
 
 
 def by_token(verify: Callable[[str], Access]) -> Policy:
-    """Requires a token."""
+    """Make a policy that grants access by token only."""
     return Policy(verify, lambda _: False)
 
 
@@ -111,7 +109,7 @@ def any_client(_: web.Request) -> bool:
 
 
 public_policy = Policy(lambda _: Access.PUBLIC, any_client)
-"""Requires no token, and accepts none."""
+"""The policy that gives every connection full access, and ignores tokens."""
 
 
 class OwnUser:
@@ -127,7 +125,6 @@ class OwnUser:
         self._known: WeakKeyDictionary[asyncio.BaseTransport, bool] = WeakKeyDictionary()
 
     def __call__(self, request: web.Request) -> bool:
-        """Whether the request comes from that user."""
         transport = request.transport
         if transport is None:  # the connection is closed
             return False
@@ -138,7 +135,7 @@ class OwnUser:
 
 
 def token_of(request: web.Request) -> str:
-    """The token in `Authorization`: Bearer, or the password of Basic; else the session's, or ""."""
+    """Return a request's Bearer token or Basic password, else its session cookie, or ""."""
     if hdrs.AUTHORIZATION not in request.headers:
         return request.cookies.get(session_cookie(request), "")
     scheme, _, value = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
@@ -184,7 +181,7 @@ def is_discos(path: str) -> bool:
 
 
 class Guard:
-    """Applies the four rules to requests.
+    """Checks the host, origin, content type and access level of requests.
 
     Args:
         hosts: Names and addresses, besides loopback, by which clients reach this node; the
@@ -201,7 +198,7 @@ class Guard:
         self.authorize = authorize
 
     async def admit(self, request: web.Request, needed: Access | None) -> None:
-        """Raises an ApiError or OSError to refuse a request; None means that no route matched."""
+        """Refuse a request by raising ApiError or OSError; `needed` is None if no route matched."""
         self._check_host(request)
         if not self.is_probe(request):
             self._check_origin(request)
@@ -230,7 +227,7 @@ class Guard:
         try:
             await self.authorize.confirm(token)
         except (Unauthorized, OSError):
-            # A cookie that is left over must not lock out a user who needs none.
+            # A stale cookie must not lock out a local user who needs no token.
             if hdrs.AUTHORIZATION in request.headers or not self.authorize.trusts(request):
                 raise
 
@@ -290,7 +287,6 @@ def refuse_read_only(request: web.Request) -> None:
 
 
 def _lacking(granted: Access, needed: Access) -> Forbidden:
-    """The refusal of a token that allows too little."""
     has = "read-only" if granted is Access.READ else granted.name.lower()
     return Forbidden(
         f"this token has {has} access; the request needs {needed.name.lower()} access: use a "

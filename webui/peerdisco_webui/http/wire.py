@@ -40,13 +40,13 @@ T = TypeVar("T")
 
 JSON_BYTES_MAX = 32 << 20
 ITEMS_MAX = 2_000_000
-"""Maximum of lists and commas in a JSON body; the largest list of blobs has half as many."""
+"""The most brackets and commas in a JSON body; the largest list of blobs has half as many."""
 OFFLOAD_BYTES = 256 << 10
 """Work on a larger input runs in a thread."""
 BODY_TIMEOUT_S = 60.0
 """A body is abandoned if no data arrives for this time."""
 BODY_BYTES_PER_S_MIN = 500
-"""A slower body is abandoned too, measured over BODY_TIMEOUT_S of waiting for the client."""
+"""The lowest accepted upload speed, measured over BODY_TIMEOUT_S of waiting for the client."""
 PIECE_BYTES_MAX = 1 << 20
 WRITE_BYTES = 256 << 10
 
@@ -93,7 +93,7 @@ ANONYMOUS = Caller()
 
 
 def json_response(value: object, *, status: int = 200) -> web.Response:
-    """A Struct as JSON; API responses are never cached."""
+    """Make a JSON response of a value; API responses are never cached."""
     return web.Response(
         body=msgspec.json.encode(value),
         status=status,
@@ -103,7 +103,7 @@ def json_response(value: object, *, status: int = 200) -> web.Response:
 
 
 def problem_response(error: ApiError, *, in_browser: bool = False) -> web.Response:
-    """A failure as problem+json."""
+    """Make the `application/problem+json` response for an error."""
     headers = {"Cache-Control": "no-store"}
     if isinstance(error, Unauthorized):
         headers["WWW-Authenticate"] = BROWSER_CHALLENGE if in_browser else CHALLENGES
@@ -134,7 +134,7 @@ async def read_body(request: web.Request, limit: int) -> bytes:
 
 
 async def read_items(request: web.Request) -> bytes:
-    """The body of a route that takes JSON. Raises TooLarge."""
+    """Read a JSON body without decoding it. Raises TooLarge."""
     return checked_json(await read_body(request, JSON_BYTES_MAX))
 
 
@@ -161,7 +161,7 @@ async def offload(size: int, function: Callable[..., T], *arguments: object) -> 
 
 
 async def read_json(request: web.Request, kind: type[T]) -> T:
-    """The body as a Struct. Raises BadRequest that names the wrong field."""
+    """Read and decode a JSON body. Raises BadRequest, which names the wrong field."""
     body = await read_items(request)
     try:
         return msgspec.json.decode(body, type=kind)
@@ -185,7 +185,7 @@ def stream_text(request: web.Request) -> AsyncGenerator[bytes, None]:
 
 
 async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
-    """The body as it arrives. Raises TooSlow if it stalls or trickles."""
+    """Yield the body as it arrives. Raises TooSlow if it stalls or trickles."""
     content, clock = request.content, asyncio.get_running_loop().time
     waited_s, size = 0.0, 0
     await _send_continue(request)
@@ -209,7 +209,6 @@ async def _pieces(request: web.Request) -> AsyncIterator[bytes]:
 
 
 async def _send_continue(request: web.Request) -> None:
-    """Send `100 Continue` if the client waits for it."""
     expects = request.headers.get(hdrs.EXPECT, "").lower() == "100-continue"
     if expects and request.version == HttpVersion11:
         await request.writer.write(CONTINUE)
@@ -217,7 +216,6 @@ async def _send_continue(request: web.Request) -> None:
 
 
 async def _next_piece(content: StreamReader) -> bytes:
-    """The next piece; empty at the end of the body."""
     try:
         async with asyncio.timeout(BODY_TIMEOUT_S):
             return await content.readany()

@@ -23,7 +23,7 @@ from peerdisco_webui.readings import Readings
 
 
 class Pages:
-    """All pages. A new subject is one more line here."""
+    """Builds the handlers of all pages, and collects their routes."""
 
     def __init__(self, views: Views, wall_time: Callable[[], float]) -> None:
         frame = self.frame = Frame(views.cluster, wall_time)

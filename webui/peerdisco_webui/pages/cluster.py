@@ -23,7 +23,7 @@ TABLE_NODES_MAX = 8
 """With more nodes than this the page shows tiles, unless the table is asked for."""
 TILES_MAX = 400
 EVENTS_SHOWN_MIN, EVENTS_SHOWN_MAX = 7, 20
-"""The feed stands beside the nodes, and grows with them."""
+"""Bounds on the events in the feed, which grows with the list of nodes beside it."""
 CHARTS_CACHED_MAX = 16
 
 
@@ -45,7 +45,7 @@ class ClusterPages:
         )
 
     async def cluster(self, request: web.Request) -> Page:
-        """Verdict, charts, members, the feed, newest jobs."""
+        """The front page: the verdict, charts, members, recent events and the newest jobs."""
         activity = self._views.activity
         (_, newest), (history, agreement) = await both(
             partial(both, self._views.cluster.refresh, self._newest.get),

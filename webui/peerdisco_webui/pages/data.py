@@ -38,20 +38,20 @@ FIRST_MAX = 1 << 53
 WAIT_S = 0.1
 """How long a newly opened page waits for a count or a preview. Refreshes do not wait."""
 POLLED_FRESH_FACTOR = 15
-"""Stretches a count's freshness, so that open tabs keep a node counting 1/300 of the time."""
+"""Makes a count of tags last longer for refreshes, so that open tabs cost 1/300 of the time."""
 QUICK_COUNT_TAGS = 500
-"""Up to this number of tags, a change makes the page count them again at once."""
+"""A page with at most this many tags counts them again as soon as one has changed."""
 NEW_ROWS_MAX = 10
 MERGED_S = 60.0
 PREVIEWS_MAX = COUNTS_MAX = 16
 RECOUNT_S, RECOUNT_SOON_S = 30.0, 5.0
-"""When an open tab has a tag's copies counted again; soon if repair may have made some."""
+"""Intervals at which an open tab recounts a tag's copies; the short one while some are missing."""
 _PREFIX = re.compile(r"[A-Za-z0-9_@:\-]{0,511}")
 
 
 @dataclass(frozen=True, slots=True)
 class _Tag:
-    """One page of a tag. Of a deleted one only the history is known."""
+    """The data for one page of a tag; a deleted tag has only its `history`."""
 
     history: TagHistory | None
     tag: TagView | None = None
@@ -135,7 +135,7 @@ class DataPages:
     async def _by_size(
         self, tree: TreePage, named: list[TreeRow], exists: dict[str, bool], first: int
     ) -> tuple[list[TreeRow], dict[str, object]]:
-        """The largest rows from number `first` on, after those that are not counted yet."""
+        """Return a page of rows, largest first, and the next page's query. New rows go on top."""
         sized = await self._views.space.tree(
             tree.prefix, first=first, limit=ROWS, wait_s=0.0, fresh_factor=POLLED_FRESH_FACTOR
         )
@@ -210,12 +210,12 @@ class DataPages:
         read = partial(self._views.exports.copies, name)
         known = await self._readings.get(("copies", name), read, is_polled=is_polled, wait_s=WAIT_S)
         if not is_polled and known.began < now - RECOUNT_S:
-            known = Reading()  # the count of an earlier visit
+            known = Reading()  # discard the outdated count of an earlier visit
         self._counts.put(name, known)
         return known
 
     async def _preview(self, tag: TagView, file: FileView | None, wait_s: float) -> Preview:
-        """A finished preview is kept, since asking for it reads the tag again."""
+        """Return the preview of a file or tag. Finished ones are cached to save reading the tag."""
         key = (tag.name, file.id, 0.0) if file else (tag.name, "", tag.modified)
         if (preview := self._previews.use(key)) is not None:
             return preview
@@ -244,7 +244,7 @@ def _job_of(tag: str) -> str:
 
 
 def _merged(history: TagHistory | None) -> list[TagEvent]:
-    """The changes, newest first. What one person has added within a minute is one change."""
+    """List a tag's changes, newest first, merging one user's appends within a minute."""
     merged: list[TagEvent] = []
     for event in history.events if history else ():
         last = merged[-1] if merged else None

@@ -25,7 +25,7 @@ from peerdisco_webui.verdict import summarize
 T = TypeVar("T")
 
 REFRESH_HEADER = "X-Peerdisco-Refresh"
-"""Marks the periodic requests of open tabs, which may share what was just made for another."""
+"""Marks the periodic requests of open tabs, which may get a page just rendered for another tab."""
 SHARED_S = 0.3
 """How long refreshes share a result. All tabs of a browser refresh at the same moment."""
 SHARED_MAX = 32
@@ -48,7 +48,7 @@ PAGE_HEADERS = {
 
 
 class Page:
-    """A template and its values. They must not change any more, since a thread renders them."""
+    """A template and its values, which must not be changed later, since a thread renders them."""
 
     def __init__(self, template: str, **values: object) -> None:
         self.template = template
@@ -78,7 +78,7 @@ class _Shared:
 
 @dataclass(slots=True)
 class _Read:
-    """What was last read for refreshes."""
+    """The cached result of a read, shared by the pages that refresh at the same time."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     value: object = None
@@ -106,12 +106,11 @@ class Frame:
         return Route("GET", path, partial(self._respond, handler), access)
 
     async def problem(self, request: web.Request, error: ApiError) -> web.Response:
-        """A failure as a page."""
         page = Page("problem.html", problem=error.problem())
         return self._permit_probes(request, _html(await self._framed(request, page), error.status))
 
     async def login(self, request: web.Request, error: ApiError | None = None) -> web.Response:
-        """The target of login links; reveals nothing about the cluster."""
+        """Render the login page, which reveals nothing about the cluster."""
         is_local = not request.secure  # without TLS a listener is on loopback
         values = {"is_local": is_local, "problem": error.problem().detail if error else ""}
         return _html(await self._render("login.html", values), error.status if error else 200)
@@ -159,7 +158,7 @@ class Frame:
             return shared.html
 
     async def once(self, request: web.Request, read: Callable[[str], Awaitable[T]], key: str) -> T:
-        """What `read` returns; different pages that refresh together share one call."""
+        """Call `read(key)`; pages that refresh at the same time share one call."""
         if REFRESH_HEADER not in request.headers:
             self._read.pop((read, key), None)  # no later refresh may show something older
             return await read(key)
@@ -170,7 +169,7 @@ class Frame:
             return cast("T", shared.value)
 
     def survey(self, request: web.Request) -> tuple[ClusterView, Sequence[MemberView]]:
-        """The verdict and the members, which take milliseconds in a large cluster."""
+        """Return the cluster's summary and members, cached because large clusters are slow."""
         if _SURVEY in request:
             return request[_SURVEY]
         now = asyncio.get_running_loop().time()
@@ -200,13 +199,13 @@ class Frame:
         return await self._render(page.template, {**values, **page.values})
 
     async def _render(self, template: str, values: Mapping[str, object]) -> bytes:
-        """In a thread: compiling a template, or filling a large one, would hold up gossip."""
+        """Render a template in a thread, since compiling or filling it would hold up gossip."""
         render = partial(self._assets.render, template, **values)
         html = await asyncio.get_running_loop().run_in_executor(None, render)
         return html.encode(errors="backslashreplace")
 
     async def _static(self, request: web.Request) -> web.Response:
-        """A style sheet, script or icon. With the revision in its URL it never changes."""
+        """Serve a static file; browsers may cache it for ever if its URL has the revision."""
         file = self._assets.static.get(request.match_info["name"])
         if file is None:
             raise NotFound("file not found")
@@ -216,14 +215,13 @@ class Frame:
         return web.Response(body=file.content, content_type=file.content_type, headers=headers)
 
     async def _favicon(self, request: web.Request) -> web.Response:
-        """The icon under the name that browsers guess."""
         del request
         icon = self._assets.static["icon.svg"]
         return web.Response(body=icon.content, content_type=icon.content_type, headers=PAGE_HEADERS)
 
 
 def access_of(request: web.Request) -> Access:
-    """What the caller may do."""
+    """Return the access level that a request's caller was granted."""
     return Access(request.get(GRANTED, Access.PUBLIC))
 
 

@@ -34,7 +34,7 @@ SEARCH_WAIT_S = 0.05
 PREVIEW_WAIT_S = 0.15
 """How long a newly opened page waits for a preview; a reload has it in any case."""
 STATUS_TIMEOUT_S = 1.0
-"""After this time a page shows the last known status, as while a coordinator is elected."""
+"""How long a page waits for a job's status before it shows the last known one."""
 DETAILS_TIMEOUT_S = 1.5
 KNOWN_MAX = 32
 
@@ -104,7 +104,6 @@ class JobPages:
         ).still(when=all(job.state.is_final for job in jobs))
 
     async def job(self, tab: str, values_of: Tab, request: web.Request) -> Page:
-        """One tab of a job."""
         job, is_outdated = await self._status(request)
         values: Values = {}
         with contextlib.suppress(Unavailable, OSError):
@@ -115,7 +114,7 @@ class JobPages:
         return Page(f"job_{tab}.html", **values).still(when=job.state.is_final)
 
     async def _status(self, request: web.Request) -> tuple[JobView, bool]:
-        """The status, and whether it is only the last one known."""
+        """Return a job's status, and whether it is an outdated one from the cache."""
         name = request.match_info["name"]
         known = self._known.use(name)
         try:
@@ -167,13 +166,13 @@ class JobPages:
         exports = self._views.exports
         wait_s = 0.0 if REFRESH_HEADER in request.headers else PREVIEW_WAIT_S
         of_job, preview = self._previews.use(job.name) or (None, None)
-        if preview is None or of_job is not job:  # finding it again takes long for many results
+        if preview is None or of_job is not job:  # cached: many results make a preview slow
             preview = await exports.results_preview(job, wait_s=wait_s)
             if preview.kind not in (PreviewKind.PENDING, PreviewKind.NONE):
                 self._previews[job.name] = job, preview
         tag = tag_name(preview.output)
         if preview.output.startswith(TAG) and not lists_code(tag):
-            with contextlib.suppress(ApiError, OSError):  # gone, or it has a read token
+            with contextlib.suppress(ApiError, OSError):  # the tag may be deleted or protected
                 async with asyncio.timeout(DETAILS_TIMEOUT_S):
                     content = await exports.file_preview(tag, wait_s=wait_s)
                 return _Results(content, tag, preview.output)
@@ -191,11 +190,10 @@ class JobPages:
 
 
 async def _disco_job(request: web.Request) -> web.Response:
-    """Disco's `job.html?name=`."""
+    """Redirect Disco's `job.html?name=` to the job's page."""
     name = quote(request.query.get("name", ""), safe="")
     return web.Response(status=302, headers={hdrs.LOCATION: f"/jobs/{name}".removesuffix("/")})
 
 
 async def _disco_config(_: web.Request) -> web.Response:
-    """Disco's `config.html`."""
     return web.Response(status=302, headers={hdrs.LOCATION: "/settings"})

@@ -1,4 +1,4 @@
-"""The pages that change the cluster's machines: add one, and what a node's button will do."""
+"""The page for adding a machine, and the dialogs that explain an action on a node."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class MachinePages:
         self._frame = frame
         self._views = views
         self._seen_at: dict[str, float] | None = None
-        """When a page first saw each living member; so nothing is tracked while nobody looks."""
+        """When a page first saw each living member; updated only while somebody views the page."""
 
     def routes(self) -> tuple[Route, ...]:
         return (
@@ -63,7 +63,7 @@ class MachinePages:
         return sorted(new, key=lambda one: -seen[one.id])
 
     async def plan(self, request: web.Request) -> Page:
-        """What a button of `node_actions.html` will do; its dialog shows this."""
+        """The dialog that explains what a button of `node_actions.html` will do to a node."""
         node, action = request.match_info["id"], request.match_info["action"]
         if action not in (*OF_TASKS, *OF_DATA):
             raise NotFound("page not found")

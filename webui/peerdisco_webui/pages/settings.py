@@ -37,12 +37,12 @@ class SettingsPages:
         )
 
     async def settings(self, request: web.Request) -> Page:
-        """The options that have all words of `q`, changed ones first."""
+        """The settings page, with the options that match all words of `q`, changed ones first."""
         tokens, retention = await asyncio.gather(
             self._tokens(request), _briefly(self._views.space.retention())
         )
         words = request.query.get("q", "").lower().split()
-        # A refresh takes only the live parts, and the options are most of the page.
+        # Refreshes skip the options, which never change and are most of the page.
         options = () if REFRESH_HEADER in request.headers else self._options
         found = [one for one in options if all(word in _text(one) for word in words)]
         unchanged = [one for one in found if one.origin == "default"]

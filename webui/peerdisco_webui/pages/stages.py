@@ -27,18 +27,18 @@ SKEWED_SHOWN_MAX = 5
 REPORT_WAIT_S = 0.15
 """How long a page waits for a report before it is rendered with the previous one, or none."""
 SPANS_PER_S = 200
-"""A running job's report is cached one second per this many spans: it is slow to make."""
+"""A running job's report is slow to make, so it is cached for one second per this many spans."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What the macros of `stage_parts.html` show.
+    """The data about a job's stages that the macros of `stage_parts.html` show.
 
     Attributes:
         stages: The stages that have begun, by their numbers.
-        spans: How many the timeline has.
-        is_missing: Whether the job's nodes have not sent it, so far.
-        problem: The error, if asking those nodes has failed.
+        spans: The number of spans in the timeline.
+        is_missing: Whether the job's nodes have not sent the timeline yet.
+        problem: The error, if fetching the timeline has failed.
     """
 
     job: str = ""
@@ -70,7 +70,7 @@ class StageReports:
 
     async def of(self, job: JobView) -> Report:
         reading = await self._readings.get(
-            ("report", job.name, job.submitted_at, job.finished_at),  # names may be used again
+            ("report", job.name, job.submitted_at, job.finished_at),  # job names may be reused
             partial(self._make, job),
             is_polled=True,
             wait_s=REPORT_WAIT_S,
@@ -141,7 +141,7 @@ class StagePages:
         return job, int(text)
 
     async def _tasks(self, job: JobView, stage: int, only: str, first: int, limit: int) -> TaskList:
-        if job.sampling:  # its tasks belong to none of the job's own stages
+        if job.sampling:  # the current tasks sample keys, and belong to none of the job's stages
             return TaskList(tasks=(), total=0)
         return await self._views.tasks.tasks(job.name, stage, only=only, first=first, limit=limit)
 

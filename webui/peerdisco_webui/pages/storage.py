@@ -31,7 +31,7 @@ class StoragePages:
         return (self._frame.route("/storage", self.storage),)
 
     async def storage(self, request: web.Request) -> Page:
-        """Everything about the storage; the table has the fullest nodes, or `all`."""
+        """The storage page; its table has the fullest nodes, or every node with `all`."""
         storage, is_polled = self._views.storage, REFRESH_HEADER in request.headers
         holdings, collection, scrubs, quotas, _ = await asyncio.gather(
             self._readings.get("holdings", storage.holdings, is_polled=is_polled, is_count=True),
