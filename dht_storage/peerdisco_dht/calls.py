@@ -22,7 +22,7 @@ NOTHING = Nothing()
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[Q, A]):
-    """One method; `Site.call` and `EpochRpc.call` send requests."""
+    """A method's name, with the types of its request and its response."""
 
     name: str
     request: type[Q]
@@ -30,17 +30,17 @@ class Method(Generic[Q, A]):
 
 
 def pack(message: object) -> bytes:
-    """The bytes of a request or a response."""
+    """Encode a request or a response."""
     return b"" if message is NOTHING else encode(message)
 
 
 def unpack(data: bytes, kind: type[T]) -> T:
-    """The request or response in its bytes; raises BadMessage."""
+    """Decode a request or a response; raises BadMessage."""
     return NOTHING if kind is Nothing else decode(data, kind)  # type: ignore[return-value]  # T is Nothing
 
 
 def complete(peer: str, responses: Sequence[T], requests: Sized) -> Sequence[T]:
-    """The responses, if there is one for each request; raises BadMessage."""
+    """Return the responses if there is one for each request; raises BadMessage otherwise."""
     if len(responses) != len(requests):
         raise BadMessage(
             f"incomplete response from {peer}: {len(responses)} of {len(requests)} items"

@@ -66,7 +66,6 @@ class StorageConfig:
     mark_timeout_s: float = 600.0
 
     def __post_init__(self) -> None:
-        """Raises ValueError for a limit that would stop all transfers."""
         for name in (
             "transfers_max",
             "repair_concurrency",

@@ -16,9 +16,9 @@ T = TypeVar("T")
 async def ask_all(
     peers: Sequence[NodeId], ask: Callable[[NodeId], Awaitable[T]]
 ) -> dict[NodeId, T | Exception]:
-    """The response of each peer, or the OSError, StaleEpoch or BadMessage instead, in peer order.
+    """Ask all peers at once; return each one's response, OSError, StaleEpoch or BadMessage.
 
-    Waits for the slowest; every call has its own deadline.
+    The result is in the order of `peers`. This waits for the slowest; each call has its deadline.
     """
     responses: dict[NodeId, T | Exception] = dict.fromkeys(peers, ConnectionError("not asked"))
 

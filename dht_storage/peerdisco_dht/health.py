@@ -40,7 +40,7 @@ REPAIR = Method("dht/repair/now", Nothing, Nothing)
 
 
 class Health:
-    """Maintains this node's copies besides repair, and collects the condition of all nodes.
+    """Runs this node's scrub and cache eviction, and collects the condition of all nodes.
 
     Attributes:
         news: Set when the condition has suddenly become worse; the waiting task clears it.
@@ -82,15 +82,14 @@ class Health:
             group.create_task(self._evictor.run())
 
     async def inventory(self) -> Inventory:
-        """What every node holds, as counted now."""
         return await self._counter.inventory()
 
     async def copies(self, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
-        """How many copies some blobs of a tag with these attributes have; see `census.py`."""
+        """Count the copies of some blobs of a tag with these attributes."""
         return await count_copies(self._site, blobs, attributes)
 
     async def is_drained(self) -> bool | None:
-        """Whether all that this node held has moved to others; None unless it is to be drained."""
+        """Whether all of this node's data has moved to others; None unless it is being drained."""
         layout = self._site.layouts.layout
         entry = layout.node(self._site.me)
         if entry is None or entry.state is NodeState.UP:
@@ -112,7 +111,6 @@ class Health:
         return self._repair.sent_bytes
 
     async def space(self) -> Space:
-        """How full this node's disk is, as measured a moment ago."""
         return await self._disk_space.measure()
 
     def usable_bytes(self) -> int:

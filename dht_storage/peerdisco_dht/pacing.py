@@ -33,13 +33,13 @@ async def in_steps(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 class Pace:
-    """A queue whose rate may differ from piece to piece."""
+    """A rate limiter whose rate may differ from one reservation to the next."""
 
     def __init__(self) -> None:
         self._free_at = 0.0
 
     def reserve(self, size: int, rate: int, now: float) -> float:
-        """Seconds to wait before moving this many bytes, at `rate` bytes per second."""
+        """Reserve time for `size` bytes at `rate` bytes per second; return the seconds to wait."""
         wait_s = min(WAIT_S_MAX, max(0.0, self._free_at - now))
         self._free_at = now + wait_s + size / rate
         return wait_s
@@ -73,7 +73,7 @@ class Throttle:
 
     Args:
         bytes_per_s: The limit without foreground work.
-        busy_bytes_per_s: The limit with it.
+        busy_bytes_per_s: The limit while there is foreground work.
     """
 
     def __init__(self, traffic: Traffic, bytes_per_s: int, busy_bytes_per_s: int) -> None:
@@ -83,7 +83,7 @@ class Throttle:
         self._pace = Pace()
 
     async def take(self, size: int, *, hurry: bool = False) -> None:
-        """Return when this many bytes may move; with `hurry` the full rate always applies."""
+        """Wait until this many bytes may move; with `hurry` the full rate always applies."""
         now = asyncio.get_running_loop().time()
         rate = self._busy if self._traffic.busy(now) and not hurry else self._full
         wait_s = self._pace.reserve(size, rate, now)

@@ -72,7 +72,7 @@ class Datagrams(Protocol):
 
     @property
     def local_address(self) -> Address:
-        """Where this node receives."""
+        """The address at which this node receives datagrams."""
 
     def send(self, address: Address, channel: int, payload: bytes) -> bool:
         """Hand a datagram to the network; False when it was dropped at once."""
@@ -99,7 +99,7 @@ class FileSystemSpace(Protocol):
 
     @property
     def free_bytes(self) -> int:
-        """What can still be written."""
+        """The bytes that can still be written."""
 
     @property
     def total_bytes(self) -> int:
@@ -117,9 +117,9 @@ class Disk(Protocol):
         """Up to `size` bytes from `offset`."""
 
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> Writer:
-        """A writer for a new, empty file.
+        """Create an empty file, and return its writer.
 
-        One that is `durable` will be synced; one that is not `cached` need not stay in memory.
+        A `durable` file will be synced; a file that is not `cached` need not stay in memory.
         """
 
     async def sync(self, path: str) -> None:

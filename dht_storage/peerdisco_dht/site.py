@@ -35,7 +35,7 @@ class Site:
         rng: Random stream of this package, for pauses; never for names.
         entropy: Unpredictable bytes, for names that must be unique.
         wall_time: The wall clock, for the times of tags and the leases of blobs.
-        token_key: The cluster's key for tokens of tags, of 32 bytes; without it they can be
+        token_key: The cluster's 32-byte key for the tokens of tags; without it tokens can be
             checked, but not read back.
         is_ephemeral: Whether this node may vanish at any time, so that its copies never count.
     """
@@ -55,17 +55,14 @@ class Site:
 
     @cached_property
     def background(self) -> Background:
-        """The parent of all work that outlives the call that began it."""
         return Background()
 
     @cached_property
     def layouts(self) -> LayoutCache:
-        """The layout as this node knows it."""
         return LayoutCache(self.log)
 
     @cached_property
     def epochs(self) -> EpochRpc:
-        """Calls that are valid in one epoch only."""
         return EpochRpc(self.rpc, self.layouts)
 
     @cached_property
@@ -76,7 +73,7 @@ class Site:
     async def call(
         self, peer: NodeId, method: Method[Q, A], request: Q, *, timeout_s: float | None = None
     ) -> A:
-        """A peer's response; raises OSError or BadMessage."""
+        """Call a peer and return its response; raises OSError or BadMessage."""
         timeout_s = self.config.call_timeout_s if timeout_s is None else timeout_s
         data = await self.rpc.call(peer, method.name, pack(request), timeout=timeout_s)
         return unpack(data, method.response)
@@ -125,7 +122,6 @@ class Background:
 
     @property
     def is_running(self) -> bool:
-        """Whether work can be started."""
         return self._group is not None
 
     def start(self, work: Coroutine[object, object, None]) -> asyncio.Task[None]:
@@ -146,7 +142,7 @@ class Background:
 
     def _ended(self, work: Coroutine[object, object, None]) -> None:
         self._running -= 1
-        work.close()  # It never started if its task was cancelled before the first step.
+        work.close()  # closes a coroutine whose task was cancelled before its first step
 
     async def _guarded(self, work: Coroutine[object, object, None]) -> None:
         try:

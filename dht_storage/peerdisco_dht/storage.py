@@ -176,7 +176,6 @@ class Storage:
 
     @property
     def layout(self) -> Layout:
-        """The newest layout that this node has heard of."""
         return self._layouts.layout
 
     def adopt(self, layout: Layout) -> bool:
@@ -229,7 +228,7 @@ class Storage:
     async def movement(self, command: Command) -> Movement:
         """What a change of the layout would move; nothing is changed."""
         sizes = (await self.health.inventory()).sizes()
-        await asyncio.sleep(0)  # with hundreds of nodes, each of the two takes a while
+        await asyncio.sleep(0)  # with hundreds of nodes, both `sizes` and `movement` take a while
         return movement(self.layout, command, sizes)
 
     def shares(self) -> dict[NodeId, int]:
@@ -298,12 +297,12 @@ def _asks_for_one_copy(data: bytes) -> bool | None:
 
 
 def _throttle(traffic: Traffic, config: StorageConfig) -> Throttle:
-    """A new throttle. Repair has one each for sending, receiving and reading."""
+    """Make a throttle for repair, which has one each for sending, receiving and reading."""
     return Throttle(traffic, config.repair_bytes_per_s, config.repair_busy_bytes_per_s)
 
 
 class _Segments:
-    """Blobs as tags use them for their segments."""
+    """Stores and reads the segments of tags as blobs."""
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs

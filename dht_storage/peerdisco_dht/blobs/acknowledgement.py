@@ -18,8 +18,7 @@ class Durability(enum.StrEnum):
     LOCAL = "local"
     """This node has a synced copy; for data that can be recreated."""
     QUORUM = "quorum"
-    """Two nodes (one, if there is only one) have synced copies, in two zones where there are two
-    that can take them."""
+    """Two nodes (one in a cluster of one) have synced copies, in two zones if two can take them."""
     ALL = "all"
     """Every node of the replica set has a synced copy."""
 
@@ -29,11 +28,11 @@ class Targets:
     """Which nodes should receive copies.
 
     Attributes:
-        replica_set: As many nodes as replicas were requested, first choice first.
+        replica_set: The blob's first replicas, as many as were requested, first choice first.
         now: Nodes to send to at once.
         spares: Nodes to try, in order, when one of those fails.
         copies: How many nodes must have a synced copy before the put is acknowledged.
-        zones: How many zones these must be in, unless no other node is left.
+        zones: How many zones those copies must be in, unless no other node is left.
     """
 
     replica_set: tuple[NodeId, ...]
@@ -43,7 +42,7 @@ class Targets:
     zones: int
 
     def satisfied(self, holders: Sequence[NodeId], zone: Callable[[NodeId], str]) -> bool:
-        """Whether these holders are enough."""
+        """Whether these holders are enough, in number and in zones, to acknowledge the put."""
         zones = dict.fromkeys(zone(node) for node in holders)
         return len(holders) >= self.copies and len(zones) >= self.zones
 
@@ -58,7 +57,7 @@ def choose_targets(
     replicas: int,
     durability: Durability,
 ) -> Targets:
-    """The nodes that should receive a new blob.
+    """Choose the nodes that should receive a new blob.
 
     Replicas that seem dead are not waited for: live nodes replace them, and repair moves the
     copies later. `me` has the bytes already. `candidates` is the blob's whole replica set in the

@@ -55,7 +55,7 @@ BLOBS = "dht/blobs"
 
 
 Judgement = Callable[[str, BlobRow], tuple[Verdict, BlobRow]]
-"""Returns the verdict about a row, and its new value in case it stays."""
+"""Takes a blob's id and row; returns the verdict, and the row to store if the copy stays."""
 
 
 class CorruptCopy(Exception):
@@ -85,7 +85,6 @@ class Spool:
         await self._writer.close()
 
     async def close(self) -> None:
-        """Release the file. Idempotent."""
         await self._writer.close()
 
     async def _flush(self) -> None:
@@ -95,7 +94,7 @@ class Spool:
 
 
 class BlobStore:
-    """All copies on this node. `leases` stamps each one that is put, pinned or handed over."""
+    """All copies of blobs on this node. Each gets a lease when it is put, pinned or handed over."""
 
     def __init__(self, site: Site, leases: Leases) -> None:
         self._site = site
@@ -113,7 +112,7 @@ class BlobStore:
         for directory in (SPOOL, INLINE_FILES):
             try:
                 await self._site.disk.remove_tree(directory)
-            except OSError as error:  # only space is lost: names are never used again
+            except OSError as error:  # this only wastes space: file names are never reused
                 logger.warning(f"event=remove_failed {directory=} {error=}")
 
     def on_lost(self, listener: Callable[[str], None]) -> None:
@@ -125,7 +124,7 @@ class BlobStore:
         self._claimed.append(listener)
 
     def row(self, blob: str) -> BlobRow | None:
-        """This node's row of a blob, a released one included."""
+        """This node's row of a blob, also of a released blob; None if there is no row."""
         data = self._site.index.get(ROWS + blob.encode())
         return self._row_of(blob, data) if data is not None else None
 
@@ -162,13 +161,12 @@ class BlobStore:
             listener(blob)
 
     def count(self, after: str, limit: int) -> tuple[int, str]:
-        """How many rows follow an id, up to a limit, and the last of them ("" at the end)."""
+        """Count up to `limit` rows after an id; also return the last id, or "" at the end."""
         start = ROWS + after.encode() + b"\0"
         rows = self._site.index.scan(start, ROWS + b"\xff", limit=limit)
         return len(rows), _id_in(rows[-1][0]) if len(rows) == limit else ""
 
     def scan(self, after: str, limit: int) -> list[tuple[str, BlobRow]]:
-        """Rows after an id, in order of ids."""
         start = ROWS + after.encode() + b"\0"
         rows = self._site.index.scan(start, ROWS + b"\xff", limit=limit)
         named = [(_id_in(key), data) for key, data in rows]
@@ -181,7 +179,7 @@ class BlobStore:
         return [key[len(first) :].decode(errors="replace") for key, _ in rows]
 
     async def spool(self, *, cached: bool = True) -> Spool:
-        """A new file to receive into. See Disk.create."""
+        """Create a file to receive a blob into; unless `cached`, it need not stay in memory."""
         path = f"{SPOOL}/{self._site.unique()}"
         return Spool(path, await self._site.disk.create(path, durable=True, cached=cached))
 
@@ -201,7 +199,7 @@ class BlobStore:
     ) -> Stored:
         """Turn a synced file whose chunks were verified against the list into a durable replica.
 
-        The lease is a fresh one unless the replica brings its own.
+        Without `lease`, the copy gets a fresh lease.
         """
         blob = chunks.id
         async with self._locks.hold(blob):
@@ -212,7 +210,7 @@ class BlobStore:
             return await self._keep(blob, new, [hashes])
 
     def whole_copy(self, data: bytes, pins: Pins) -> Keep:
-        """The request that stores a blob from memory on another node."""
+        """Build the request that stores a blob from memory on another node."""
         blob = chunk_list_of(data).id
         row = self.row(blob)
         replicas = row.replicas if row is not None and row.where is not Where.NOWHERE else 0
@@ -227,7 +225,7 @@ class BlobStore:
         lease: float | None = None,
         replicas: int = 0,
     ) -> Stored:
-        """Keep a small blob whose bytes were verified, durably; the lease as in `keep_file`."""
+        """Store a small, verified blob durably in the index; by default with a fresh lease."""
         async with self._locks.hold(blob):
             content: Write = (INLINE + blob.encode(), data)
             lease = self._leases.of_copy(lease)
@@ -285,7 +283,7 @@ class BlobStore:
                 await self._remove(blob, row, pins)
 
     async def demote(self, blob: str) -> None:
-        """Let a copy count as a cache, since all replicas have the blob."""
+        """Turn a copy into a cache, once all replicas have the blob."""
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is not None and row.where is not Where.NOWHERE:
@@ -301,7 +299,7 @@ class BlobStore:
             return True
 
     async def settle(self) -> None:
-        """Return when every change that is under way now is durable."""
+        """Wait until every change that is under way now is durable."""
         await self._locks.settle()
 
     async def judge(self, blob: str, judgement: Judgement) -> Verdict:
@@ -309,7 +307,7 @@ class BlobStore:
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or (row.where is Where.NOWHERE and blob in self._suspects):
-                return Verdict.KEEP  # the row is corrupt, the bytes may not be
+                return Verdict.KEEP  # only the row is corrupt: the bytes may be good
             verdict, judged = judgement(blob, row)
             if verdict is Verdict.REMOVE:
                 await self._forget(blob)
@@ -321,9 +319,10 @@ class BlobStore:
             return verdict
 
     async def remove_orphan(self, directory: str, name: str) -> bool:
-        """Remove a file that a crash left without a row; True when it was one."""
+        """Remove a file if a crash left it without a row; return whether it was removed."""
         async with self._locks.hold(name):
-            if self.holds(name) or name in self._suspects:  # its row may be corrupt, not the file
+            # A suspect's file may be good, with only its row corrupt.
+            if self.holds(name) or name in self._suspects:
                 return False
             return await self._delete(f"{directory}/{name}")
 
@@ -346,7 +345,6 @@ class BlobStore:
                 await self._drop_files(blob, row)
 
     def chunk_list(self, blob: str) -> ChunkList | None:
-        """The chunk list of a copy that is here."""
         row = self.row(blob)
         if row is None or row.where is Where.NOWHERE:
             return None
@@ -355,13 +353,13 @@ class BlobStore:
         return ChunkList(row.size, self._site.index.get(CHUNKS + blob.encode()) or b"")
 
     async def read_chunk(self, blob: str, chunks: ChunkList, index: int) -> bytes:
-        """A chunk, verified.
+        """Read and verify one chunk of a local copy.
 
         Raises CorruptCopy when its bytes are wrong (the copy was set aside), OSError when it
         cannot be read.
         """
         chunk = await self.read_raw(blob, chunks, index)
-        # The list of a small blob is made from its bytes, and proves nothing unless it is compared.
+        # A small blob's chunk list is computed from its bytes, so it must be compared with the id.
         if not chunks.verifies(index, chunk) or (index == 0 and not chunks.matches(blob)):
             await self.set_aside(blob, index)
             raise CorruptCopy(f"{blob} chunk {index}")
@@ -374,7 +372,8 @@ class BlobStore:
         is no corrupt copy. The bytes are moved first, since a file without a row is garbage.
         """
         was_suspect = blob in self._suspects
-        self.suspect(blob)  # at once: the reader may be cancelled when another copy is quicker
+        # Before any await: the reader may be cancelled when another copy is quicker.
+        self.suspect(blob)
         async with self._locks.hold(blob):
             row = self.row(blob)
             if row is None or row.where is Where.NOWHERE or await self._is_good(blob, index):
@@ -402,7 +401,7 @@ class BlobStore:
             return False
 
     async def read_raw(self, blob: str, chunks: ChunkList, index: int) -> bytes:
-        """A chunk without verification; the caller verifies it."""
+        """Read one chunk of a local copy; the caller must verify it."""
         if chunks.size <= INLINE_BYTES_MAX:  # saves large blobs a row lookup for each chunk
             row = self.row(blob)
             if row is not None and row.where is Where.INLINE:
@@ -412,7 +411,7 @@ class BlobStore:
     async def path(self, blob: str) -> str | None:
         """A file with the content of a copy that is here, for readers in other processes.
 
-        A small blob is written to a file for them, until the next start of the node.
+        A small blob is written to a file for this, which lasts until the next start of the node.
         """
         row = self.row(blob)
         if row is None or row.where is Where.NOWHERE:
@@ -487,7 +486,7 @@ class BlobStore:
                 listener(owner)
 
     async def _read_file(self, blob: str, index: int) -> bytes:
-        """The bytes of a chunk; a file that is gone reads as empty, which is corrupt too."""
+        """Read a chunk from a blob's file; a missing file reads as empty, and so as corrupt."""
         try:
             return await self._site.disk.read(file_path(blob), index * CHUNK_BYTES, CHUNK_BYTES)
         except FileNotFoundError:
@@ -559,5 +558,5 @@ def _without_content(blob: str) -> list[Write]:
 
 
 def _id_in(key: bytes) -> str:
-    """The id in the key of a row; a corrupt one is not a valid id, but keeps its position."""
+    """The blob id in a row's key. A corrupt key gives an invalid id, with the same position."""
     return key[len(ROWS) :].decode(errors="replace")

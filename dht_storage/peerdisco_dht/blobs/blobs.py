@@ -90,7 +90,7 @@ class Blobs:
         return await self._tracked(options, self._putter.adopt(path, size, options))
 
     async def admit(self, data: bytes) -> str:
-        """The id of bytes that are stored elsewhere or later. Raises StorageFull, as `put` does."""
+        """Return the id of bytes that are stored elsewhere or later; raises StorageFull if full."""
         await self._admit()
         return chunk_list_of(data).id
 
@@ -128,7 +128,7 @@ class Blobs:
     async def get(
         self, blob: str, *, offset: int = 0, size: int | None = None
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """The bytes from `offset`, at most `size` of them, in verified pieces of at most 1 MiB.
+        """Stream at most `size` bytes from `offset`, in verified pieces of at most 1 MiB.
 
         Raises NoSuchBlob or Unavailable on entering; in mid-stream only Unavailable, when every
         copy has failed. A range beyond the end is truncated.
@@ -148,7 +148,7 @@ class Blobs:
     async def _in_foreground(
         self, pieces: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:
-        """Pass on the pieces. Repair yields only while a piece is being waited for."""
+        """Yield the pieces, counting only the wait for each one as foreground work."""
         async with aclosing(pieces):
             while True:
                 with self._traffic.foreground():
@@ -169,7 +169,7 @@ class Blobs:
             reader.close()
 
     async def read(self, blob: str, *, limit_bytes: int) -> bytes:
-        """The whole blob in memory; raises Limit when it is larger, else as `get`."""
+        """Read a whole blob; raises Limit above `limit_bytes`, NoSuchBlob or Unavailable."""
         parts: list[bytes] = []
         size = 0
         async with self.get(blob) as pieces:
@@ -183,8 +183,8 @@ class Blobs:
     async def local_path(self, blob: str) -> str | None:
         """The Disk path of this node's copy, or None when it has no good one.
 
-        It is read first, unless it was recently, since a process that opens the file verifies
-        nothing.
+        The copy is verified first, unless it was recently, since a process that opens the file
+        verifies nothing.
         """
         if not await self._verifier.is_good(check_id(blob)):
             return None
@@ -193,7 +193,7 @@ class Blobs:
     async def unverified_path(self, blob: str) -> str | None:
         """The path of this node's copy, with only its size checked; the reader verifies it.
 
-        If that process fails, `local_path` finds out whether the copy must be replaced.
+        If the reader fails, `local_path` finds out whether the copy must be replaced.
         """
         row, path = self._blob_store.row(check_id(blob)), await self._blob_store.path(blob)
         if row is None or path is None or not self._blob_store.has_good(blob):
@@ -242,10 +242,10 @@ class Blobs:
             raise Unavailable(f"no replica of {blob} is reachable")
 
     async def disown(self, owners: Sequence[str]) -> None:
-        """Remove all claims of owners, which must never be used again, as `delete` would.
+        """Remove the claims of these owners on all blobs. The owners must never be used again.
 
-        It waits for each node as long as for any call. Claims that a node of a release before 0.4.0
-        has recorded are not found.
+        Each node is waited for at most one call timeout. Claims that a node of a release before
+        0.4.0 has recorded are not found.
         """
         await self._disowner.disown(owners)
 

@@ -12,7 +12,7 @@ from peerdisco_dht.blobs.identity import HASH_BYTES
 BITS_PER_ID = 16
 BITS_MIN = 1 << 12
 PROBES = struct.Struct("<4Q")
-"""Bits that an id sets. Ids are hashes already, so each quarter of one picks a bit."""
+"""Splits an id into four numbers that each pick a bit; ids are hashes already."""
 
 
 class BloomFilter:
@@ -34,7 +34,6 @@ class BloomFilter:
             self._bits[bit >> 3] |= 1 << (bit & 7)
 
     def __contains__(self, digest: bytes) -> bool:
-        """Whether the id was added, or is a false positive."""
         return all(
             self._bits[bit >> 3] >> (bit & 7) & 1
             for word in PROBES.unpack(digest[:HASH_BYTES])

@@ -30,7 +30,7 @@ LATE_S = 2.0
 """Late pins are released after this time, so that the put that brings them can end as usual."""
 RETRY_S = 5.0
 RETRIES_MAX = 120
-"""Retries for a node that missed a request. A node before 0.4.0 misses all of them."""
+"""Retries for a node that missed a request. Releases before 0.4.0 miss every request."""
 
 
 class Disowner:
@@ -53,7 +53,7 @@ class Disowner:
         site.serve(DISOWN, self._serve)
 
     async def disown(self, owners: Sequence[str]) -> None:
-        """Release all pins of these owners on all nodes; `Blobs.disown` has the details."""
+        """Release all pins of these owners on all nodes; silent nodes are asked again later."""
         site, request = self._site, Disown(tuple(owners))
         alive = list(dict.fromkeys([site.me, *site.members.alive()]))
         responses = await ask_all(alive, lambda node: site.call(node, DISOWN, request))

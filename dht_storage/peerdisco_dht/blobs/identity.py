@@ -91,7 +91,7 @@ class Chunker:
         self.size = 0
 
     def push(self, piece: bytes) -> Iterator[list[bytes]]:
-        """The chunks that a piece completes, each in parts."""
+        """Add a piece of data, and yield each chunk that is now full, as a list of its parts."""
         self.size += len(piece)
         start = 0
         while len(piece) - start >= self._missing:
@@ -103,11 +103,10 @@ class Chunker:
             self._add(piece[start:])
 
     def finish(self) -> list[bytes]:
-        """The last, shorter chunk; empty when the size is a multiple of the chunk size."""
+        """Return the parts of the last, shorter chunk; none if the data ended with a full chunk."""
         return self._take() if self._parts else []
 
     def chunk_list(self) -> ChunkList:
-        """The list of all chunks returned so far."""
         return ChunkList(self.size, b"".join(self._hashes))
 
     def _add(self, part: bytes) -> None:
@@ -123,7 +122,7 @@ class Chunker:
 
 
 def chunk_list_of(data: bytes) -> ChunkList:
-    """The chunk list of bytes in memory."""
+    """Hash bytes in memory into their chunk list."""
     starts = range(0, len(data), CHUNK_BYTES)
     hashes = [blake3(data[start : start + CHUNK_BYTES]).digest() for start in starts]
     return ChunkList(len(data), b"".join(hashes))

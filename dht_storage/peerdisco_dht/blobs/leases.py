@@ -25,18 +25,17 @@ class Leases:
         """The newest generation of the collection that this node has heard of."""
 
     def fresh(self) -> float:
-        """A lease that begins now."""
+        """The wall time at which a lease that begins now ends."""
         return self.wall_time() + self._lease_s
 
     def of_copy(self, lease: float | None) -> float:
-        """The lease that a copy brings with it; a fresh one when it brings none."""
         return self.fresh() if lease is None else lease
 
     def renewed(self, row: BlobRow) -> float:
-        """A fresh lease, unless half of the current one is left: that saves a sync."""
+        """A fresh lease, or the row's own while half of it is left, which saves a sync."""
         now = self.wall_time()
         return row.lease if row.lease >= now + self._lease_s / 2 else now + self._lease_s
 
     def touch(self, row: BlobRow, lease: float) -> BlobRow:
-        """The row with a lease, out of the trash, and safe from the current generation."""
+        """Return the row with this lease, untrashed and safe from the running collection."""
         return msgspec.structs.replace(row, lease=lease, touched=self.generation, trashed=None)

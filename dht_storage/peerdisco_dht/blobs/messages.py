@@ -12,7 +12,7 @@ BATCH_MAX = 256
 
 
 class Role(enum.StrEnum):
-    """What a node's copy counts for."""
+    """Whether a node's copy is a replica or a cache."""
 
     REPLICA = "replica"
     """Counts for durability; kept until it is released."""
@@ -26,7 +26,7 @@ class Where(enum.StrEnum):
     FILE = "file"
     INLINE = "inline"
     NOWHERE = "nowhere"
-    """Released: only the pins are remembered."""
+    """The copy was released: only its pins are remembered."""
 
 
 class Verdict(enum.StrEnum):
@@ -58,10 +58,10 @@ class BlobRow(Message, frozen=True, array_like=True):
     """A node's copy of a blob.
 
     Attributes:
-        lease: Wall time until which no garbage collection may trash it.
+        lease: Wall time until which no garbage collection may trash the copy.
         touched: The newest generation of the collection that this node knew when the blob was last
             put, pinned or handed over; an older one may never trash it.
-        trashed: Set while it is marked for deletion.
+        trashed: Set while the copy is marked for deletion.
         replicas: Requested number of copies; 0 for the layout's number.
     """
 
@@ -93,7 +93,7 @@ class CheckRequest(Message, frozen=True, array_like=True):
 
 
 class Held(Message, frozen=True, array_like=True):
-    """Yes or no for each id, in order."""
+    """For each requested blob, in order, whether the node has a copy."""
 
     held: tuple[bool, ...]
 
@@ -108,8 +108,7 @@ class Hold(Message, frozen=True, array_like=True):
     """Merge pins and a lease into the receiver's copy of a blob, if any; it becomes a replica.
 
     Attributes:
-        replicas: Requested number of copies, for nodes outside the replica set, which cannot know
-            it.
+        replicas: Requested number of copies, which nodes outside the replica set cannot know.
         read_within_s: The receiver first reads its copy, unless it did within this time: the sender
             is going to delete its own.
     """
@@ -134,7 +133,7 @@ class Copy(enum.StrEnum):
     """Verified, durable, and counted as a replica."""
     MISSING = "missing"
     RELEASED = "released"
-    """Every pin of it was released; the pins are in the response."""
+    """Every pin of the blob was released; the pins are in the response."""
     FULL = "full"
     """Missing, and there is no space for it."""
     FAILED = "failed"
@@ -145,7 +144,7 @@ class Stored(Message, frozen=True, array_like=True):
 
     Attributes:
         pins: The pins of the copy, after merging.
-        reason: Why it failed.
+        reason: Why the request failed.
         replicas: For an existing copy: the requested number.
         arriving: For a missing copy: another node is sending it now.
         trashed: For an existing copy: it is marked for deletion.
@@ -163,7 +162,7 @@ class PinRequest(Message, frozen=True, array_like=True):
     """Pin the receiver's copies with a fresh lease, before the blobs are referenced.
 
     Attributes:
-        pin: The pin that each of them gets.
+        pin: The pin that each copy gets.
         read: Verify the copies first, as there are few others.
     """
 
@@ -193,7 +192,7 @@ class Offer(Message, frozen=True, array_like=True):
     """Store the blob whose bytes follow in this stream as a replica.
 
     Attributes:
-        background: No client waits for it, so it must not delay others.
+        background: Whether no client waits for the copy, so that it must not delay other transfers.
     """
 
     id: str

@@ -31,11 +31,11 @@ from peerdisco_dht.site import Site
 
 PIN = Method("dht/blob/pin", PinRequest, StoredItems)
 EPOCH_CHANGES_MAX = 4
-"""Maximum number of layout changes during one pinning."""
+"""How often one pinning is tried while the layout keeps changing."""
 RECENT_MAX = 50_000
 RECENT_S = 600.0
 LONE_COPY_READ_S = 60.0
-"""A copy that was read within this time is not read again: large ones take longer than a call."""
+"""A scarce copy that was read this recently is not read again: that may outlast a call."""
 REPLICATION_WAIT_S = 5.0
 """How long a change of a tag waits for repair when only one replica of a blob is left."""
 RECENT_SHARE = 4
@@ -70,12 +70,12 @@ class Pinner:
     async def pin_urls(
         self, entries: Sequence[Sequence[str]], owner: str, *, missing_ok: bool = False
     ) -> None:
-        """Pin every blob among the URLs of entries; raises as `pin`, and BadName."""
+        """Pin every blob among the URLs of entries; raises NoSuchBlob, Unavailable or BadName."""
         blobs = [blob_id(url) for entry in entries for url in entry if url.startswith(BLOB)]
         await self.pin(blobs, owner, missing_ok=missing_ok)
 
     async def pin(self, blobs: Sequence[str], owner: str, *, missing_ok: bool = False) -> None:
-        """Return when enough copies of each blob are safe from the garbage collection.
+        """Pin blobs; return when enough copies of each are safe from the garbage collection.
 
         Raises NoSuchBlob when all nodes responded and none has one of them, and Unavailable when
         too few nodes responded. With `missing_ok` a blob is skipped when no node that responds has
@@ -119,8 +119,8 @@ class Pinner:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + REPLICATION_WAIT_S
         while True:
-            # If the other copies were collected, nothing could replace one that is silently
-            # corrupt.
+            # The copies are verified too: if the others were collected, nothing could replace one
+            # that is silently corrupt.
             held, silent = await self._ask(asks, name, read=True)
             scarce = ""
             for blob in lacking:
@@ -145,7 +145,7 @@ class Pinner:
     async def _ask(
         self, nodes_by_blob: dict[str, tuple[NodeId, ...]], name: str, *, read: bool = False
     ) -> tuple[dict[str, int], list[NodeId]]:
-        """How many nodes have each blob and pinned it, and which nodes did not respond.
+        """Pin blobs at nodes; return the number of pinned copies of each, and the silent nodes.
 
         The copy of a blob with one requested replica counts as a quorum.
         """
@@ -171,7 +171,7 @@ class Pinner:
     async def _ask_node(
         self, node: NodeId, blobs: list[str], name: str, *, read: bool
     ) -> list[tuple[str, int]]:
-        """Which of the blobs a node holds, and how many copies tags want; they are pinned there."""
+        """Pin blobs at one node; return those that it holds, each with its requested copies."""
         held = []
         for start in range(0, len(blobs), BATCH_MAX):
             some = blobs[start : start + BATCH_MAX]

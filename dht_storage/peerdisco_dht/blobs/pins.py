@@ -12,7 +12,7 @@ from __future__ import annotations
 from peerdisco_common.codec import Message
 
 LIVE_MAX = 64
-"""Owners that are distinguished; a blob with more is kept until garbage collection."""
+"""Most owners that are tracked for a blob; with more, it stays until garbage collection."""
 GONE_MAX = 64
 """Released pins remembered; forgetting one can bring a blob back, but never lose one."""
 SHARED = "*"
@@ -31,7 +31,7 @@ class Pins(Message, frozen=True, array_like=True):
 
 
 def pin(owner: str, number: str) -> str:
-    """A pin of an owner; `number` must never have been used before."""
+    """Make the name of a pin for an owner; `number` must never have been used before."""
     return f"{owner}/{number}"
 
 
@@ -47,7 +47,7 @@ def owners_that_end(pins: Pins) -> list[str]:
 
 
 def merge(ours: Pins, theirs: Pins) -> Pins:
-    """The merged pins of two replicas. An owner needs only one live pin, the older one.
+    """Merge the pins of two replicas. Each owner keeps one live pin, preferably from `ours`.
 
     So an owner that deletes a blob and then puts it again can lose the copy of a replica that
     missed the delete, until repair sends another. Only caches do this, which may lose blobs:
@@ -65,7 +65,7 @@ def merge(ours: Pins, theirs: Pins) -> Pins:
 
 
 def release(pins: Pins, owner: str) -> Pins:
-    """The pins after those of an owner are released."""
+    """Return the pins with those of one owner moved from `live` to `gone`."""
     mine = [each for each in pins.live if each != SHARED and owner_of(each) == owner]
     live = tuple(each for each in pins.live if each not in mine)
     gone = sorted({*pins.gone, *mine})

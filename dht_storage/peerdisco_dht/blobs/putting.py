@@ -55,7 +55,7 @@ class BlobInfo:
     """A blob that was stored.
 
     Attributes:
-        id: Without the scheme of its URL.
+        id: The blob's id, without the scheme of its URL.
         copies: Nodes that had a synced copy when the put was acknowledged.
     """
 
@@ -100,7 +100,6 @@ class Putter:
         self._writing = asyncio.Semaphore(site.config.transfers_max)
 
     async def put(self, source: AsyncIterator[bytes], options: PutOptions) -> BlobInfo:
-        """Store a stream; see Blobs.put."""
         self._check_layout()
         pieces: list[bytes] = []
         size = 0
@@ -120,7 +119,6 @@ class Putter:
         return await self._put_whole(data, options)
 
     async def adopt(self, path: str, size: int, options: PutOptions) -> BlobInfo:
-        """Store a file of this node's disk; see Blobs.adopt."""
         self._check_layout()
         disk = self._site.disk
         if size <= INLINE_BYTES_MAX:
@@ -143,7 +141,6 @@ class Putter:
             raise Unavailable("this node has not received the storage layout yet")
 
     async def _put_whole(self, data: bytes, options: PutOptions) -> BlobInfo:
-        """Store a blob from memory."""
         whole = replace(self._blob_store.whole_copy(data, self._pins(options)), vital=options.vital)
         targets = self._targets(whole.id, options)
         return await self._spread(whole.id, len(data), whole.pins, targets, whole)
@@ -185,7 +182,6 @@ class Putter:
         return Pins((pin(options.owner, self._site.unique()),))
 
     def _role(self, targets: Targets) -> Role:
-        """The role of the local copy."""
         return Role.REPLICA if self._site.me in targets.now else Role.CACHE
 
     async def _write(self, spool: Spool, chunker: Chunker, piece: bytes) -> None:
@@ -263,7 +259,7 @@ class Putter:
         return BlobInfo(blob, size, len(holders))
 
     async def _next(self, results: _Results, *, hurry: bool) -> tuple[NodeId, Stored | None]:
-        """The next response, or None when a spare should be asked meanwhile."""
+        """Wait for the next response; with `hurry`, return None after a call timeout."""
         try:
             async with asyncio.timeout(self._site.config.call_timeout_s if hurry else None):
                 return await results.get()
@@ -296,7 +292,7 @@ class Putter:
             stored = await self._sender.send_whole(node, whole)
         results.put_nowait((node, stored))
         if stored.copy in (Copy.FAILED, Copy.FULL):
-            await self._blob_store.settle()  # repair copies from here
+            await self._blob_store.settle()  # repair needs this node's copy to be durable
             self._repair(blob)
 
 

@@ -97,7 +97,7 @@ class BlobReader:
         return self._pump.chunks.size
 
     async def pieces(self, offset: int, size: int | None) -> AsyncGenerator[bytes, None]:
-        """The bytes of the range, after `open`."""
+        """Yield the bytes of the range; call `open` first."""
         assert self._pump is not None
         assert self._pump.chunks is not None
         whole = self._pump.chunks.size
@@ -124,7 +124,7 @@ class BlobReader:
             self._pump = await self._connect()
 
     async def _connect(self) -> _Pump:
-        """A pump that has delivered its header and, if the range has any, its first chunk."""
+        """Try sources until one delivers its header and any first chunk; return its pump."""
         ready: asyncio.Queue[_Pump] = asyncio.Queue()
         pending: list[_Pump] = []
         while True:
@@ -148,7 +148,7 @@ class BlobReader:
             self._note_failure(pump, pump.error)
 
     def _note_failure(self, pump: _Pump, error: Exception | None) -> None:
-        """A source with a transient failure may be retried when all others have failed."""
+        """Remember a source whose failure may be transient, to retry it after all others."""
         if error is None or isinstance(error, OSError):
             self._again.append(pump.node)
 
@@ -195,7 +195,6 @@ class BlobReader:
             await pump.queue.put(None)
 
     async def _read(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
-        """Verified chunks of the range from this node or from a peer."""
         reading = self._local(pump) if pump.node == self._site.me else self._remote(pump)
         async with aclosing(reading) as chunks:
             async for chunk in chunks:
@@ -248,7 +247,7 @@ def _ended(pump: _Pump, ready: asyncio.Queue[_Pump]) -> None:
 
 
 class _Stream:
-    """Exact numbers of bytes from pieces of any size."""
+    """Reads exact numbers of bytes from a stream of pieces of any size."""
 
     def __init__(self, pieces: AsyncIterator[bytes]) -> None:
         self._pieces = pieces

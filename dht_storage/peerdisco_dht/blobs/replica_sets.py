@@ -30,7 +30,7 @@ USUAL = 0
 
 
 def check_replicas(value: str) -> int:
-    """The number of copies that an attribute asks for; raises Limit."""
+    """Parse the value of `ddfs:replicas` into a number of copies; raises Limit."""
     if not (value.isascii() and value.isdecimal() and 1 <= int(value[:4]) <= REPLICAS_MAX):
         raise Limit(f"invalid {ATTRIBUTE} {value!r:.40}: use a number from 1 to {REPLICAS_MAX}")
     return int(value)
@@ -53,7 +53,7 @@ def check_setting(key: str, value: str) -> None:
 
 
 def durability_of(attributes: Mapping[str, str]) -> Durability:
-    """What a put for a tag with these attributes waits for."""
+    """The durability of puts for a tag with these attributes; QUORUM by default."""
     value = attributes.get(DURABILITY, "")
     return Durability(value) if value in list(Durability) else Durability.QUORUM
 
@@ -92,7 +92,7 @@ class ReplicaSets:
         return (*replica_set, *self.others(blob)[: replicas - len(replica_set)])
 
     def others(self, blob: str) -> list[NodeId]:
-        """All nodes that store data outside the replica set of the blob, in its own order."""
+        """The storing nodes outside the blob's replica set, ranked by a hash of blob and node."""
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         nodes = [node.id for node in self._layouts.layout.nodes if node.state is NodeState.UP]
         return sorted(
@@ -100,7 +100,7 @@ class ReplicaSets:
         )
 
     def defers(self, node: NodeId, peer: NodeId, blob: str) -> bool:
-        """Whether a node accepts a blob's number of copies from a peer: only replicas know it."""
+        """Whether `node` takes a blob's number of copies from `peer`: only replicas know it."""
         replica_set = self._layouts.replica_set(partition_of_blob(blob))
         return node not in replica_set and peer in replica_set
 

@@ -75,7 +75,7 @@ class Sender:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_whole(self, peer: NodeId, keep: Keep) -> Stored:
-        """Send a blob of any size from memory; failures are returned as in `send`."""
+        """Send a blob of any size from memory; a failure is returned as Copy.FAILED."""
         if len(keep.data) <= INLINE_BYTES_MAX:
             return await self.send_small(peer, keep)
 
@@ -94,7 +94,7 @@ class Sender:
             return Stored(Copy.FAILED, reason=f"{peer}: {error}")
 
     async def send_small(self, peer: NodeId, keep: Keep) -> Stored:
-        """Send a small blob whole; failures are returned as in `send`."""
+        """Send a small blob in one call; a failure is returned as Copy.FAILED."""
         try:
             return await self._site.call(peer, KEEP, keep)
         except (OSError, BadMessage) as error:

@@ -65,7 +65,7 @@ class BlobService:
 
     Args:
         replica_sets: Which nodes should have copies, and which know the requested number.
-        refusal: Why this node accepts no new copy now, vital or not; empty when it does.
+        refusal: Takes whether a new copy is vital; returns why it is refused now, or "".
         throttle: Limits how fast background copies are received.
     """
 
@@ -140,7 +140,7 @@ class BlobService:
 
     @contextmanager
     def _arrival(self, blob: str) -> Iterator[None]:
-        """Report this blob as arriving meanwhile, so that others need not send it."""
+        """Report the blob as arriving during the block, so that other nodes need not send it."""
         self._arriving[blob] += 1
         try:
             yield
@@ -209,7 +209,7 @@ class BlobService:
     ) -> Stored:
         """Spool a stream, verifying each chunk as it arrives.
 
-        It need not stay in the page cache: the sender has it there already.
+        The file need not stay in the page cache: the sender has the blob in its own already.
         """
         spool = await self._blob_store.spool(cached=False)
         kept = False
@@ -256,7 +256,7 @@ class BlobService:
 
 
 def frame(header: Header) -> bytes:
-    """A header after its length."""
+    """Encode a header, preceded by its length."""
     data = encode(header)
     return LENGTH.pack(len(data)) + data
 

@@ -1,7 +1,7 @@
 """Reading copies to their end before others rely on them without verifying them.
 
-That is the case when a process opens the file itself, a tag names the blob, or another copy is
-deleted because this one counts from now on: in the trash, or as a cache, it may have become
+Others rely on a copy when a process opens the file itself, a tag names the blob, or another copy is
+deleted because this one counts from now on. In the trash, or as a cache, the copy may have become
 corrupt.
 
 A good copy is trusted for a day. That is remembered in memory only, so after a restart a copy is
@@ -50,8 +50,8 @@ class Verifier:
     async def is_good(self, blob: str, *, within_s: float = TRUSTED_S) -> bool:
         """Whether there is a copy here with the right bytes; a corrupt one is set aside.
 
-        It is read, unless it was good within the last `within_s` seconds. Concurrent callers share
-        one read.
+        The copy is read, unless it was found good within the last `within_s` seconds. Concurrent
+        callers share one read.
         """
         since = asyncio.get_running_loop().time() - within_s
         self._hurried[blob] += 1
@@ -78,7 +78,7 @@ class Verifier:
     async def may_count(self, blob: str, *, within_s: float = 0.0) -> bool:
         """Whether others may rely on a copy here; one that was not a replica so far is read first.
 
-        With `within_s` any copy is, unless it was read within this time.
+        With `within_s` a replica is read too, unless it was read within that many seconds.
         """
         row = self._blob_store.row(blob)
         counts = row is None or (row.role is Role.REPLICA and row.trashed is None)
@@ -88,7 +88,7 @@ class Verifier:
             return await self.is_good(blob, within_s=within_s or TRUSTED_S)
 
     async def may_replace(self, blob: str, *, within_s: float) -> bool:
-        """Whether another node may delete its copy, because the one here was read within this time.
+        """Verify the local copy, unless read within `within_s`, so a peer may delete its own.
 
         The time counts from now, not from when the read begins: a caller that timed out asks again,
         and one read serves all of its requests.
@@ -100,7 +100,7 @@ class Verifier:
     async def _read(self, blob: str, throttle: Throttle | None) -> bool:
         """Read a copy chunk by chunk; False when it is corrupt, or unreadable.
 
-        Either way others are asked for a good one.
+        In both cases other nodes are asked for a good copy.
         """
         chunks = self._blob_store.chunk_list(blob)
         if chunks is None:

@@ -37,7 +37,7 @@ class NodeInventory(Message, frozen=True, array_like=True):
             before this node may be removed.
         partitions: Number, blobs and bytes of the non-empty partitions of which this node is a
             replica.
-        since: The epoch that began the placement by which it counted; None from an older version.
+        since: The first epoch of the placement that the count used; None from an older release.
     """
 
     replicas: tuple[int, int] = (0, 0)
@@ -82,7 +82,7 @@ class Inventory:
         return ""
 
     def sizes(self) -> dict[int, Size]:
-        """The size of each partition, from the node that has most of it."""
+        """The size of each partition: the largest numbers that any of its replicas reports."""
         sizes: dict[int, Size] = {}
         for holding in self.holdings.values():
             for partition, blobs, size in holding.partitions:
@@ -101,7 +101,7 @@ class InventoryCounter:
         site.serve(COUNT, self._serve)
 
     async def inventory(self) -> Inventory:
-        """Ask all nodes that are in the layout or alive."""
+        """Collect the inventories of all live nodes."""
         layout = [node.id for node in self._site.layouts.layout.nodes]
         all_nodes = list(dict.fromkeys([*layout, *self._site.members.alive()]))
         timeout_s = self._site.config.mark_timeout_s

@@ -56,7 +56,7 @@ class Quota(Message, frozen=True, array_like=True):
     Attributes:
         name: The owner, or the prefix of tag names.
         bytes_max: Bytes, each blob once, without copies; None for no limit.
-        tags_max: Tags; None for no limit.
+        tags_max: The largest number of tags; None for no limit.
     """
 
     kind: QuotaKind
@@ -66,7 +66,6 @@ class Quota(Message, frozen=True, array_like=True):
 
     @property
     def query(self) -> UsageQuery:
-        """The query that counts the tags under this quota."""
         if self.kind is QuotaKind.OWNER:
             return UsageQuery(owner=self.name)
         return UsageQuery(self.name)
@@ -136,7 +135,6 @@ class Quotas:
         await self._change(quota.kind, quota.name, quota)
 
     async def remove(self, kind: QuotaKind, name: str) -> None:
-        """Delete a quota; a missing one is no error."""
         await self._change(kind, name, None)
 
     async def usage(self) -> list[tuple[Quota, Used]]:
@@ -150,7 +148,7 @@ class Quotas:
     async def covering(self, tag: str, owner: str) -> list[Quota]:
         """The quotas that apply to a tag of an owner, as of a moment ago.
 
-        Only the first caller waits for them, and only briefly.
+        Only the first caller waits for the quotas to be read, and only briefly.
         """
         now = asyncio.get_running_loop().time()
         if self._read_at is None or now - self._read_at >= TABLE_AGE_S:
@@ -165,8 +163,8 @@ class Quotas:
     ) -> None:
         """Admit additional bytes and tags under quotas, or raise OverQuota.
 
-        `named` are blobs that a tag is to name; their bytes are additional unless they are known
-        here.
+        `named` are blobs that a tag is to name; their sizes are added unless they were counted or
+        admitted before.
         """
         if not quotas:
             return
@@ -187,12 +185,12 @@ class Quotas:
             count.blobs_since |= dict.fromkeys(sizes)
 
     def note_put(self, quotas: Sequence[Quota], blob: str) -> None:
-        """A blob was stored whose size had been admitted: tagging it adds nothing."""
+        """Record a stored blob whose size was admitted already, so that tagging it adds nothing."""
         for _, count in self._counted(quotas):
             count.blobs_since[blob] = None
 
     async def _sizes_of_new(self, quotas: Sequence[Quota], named: Sequence[str]) -> dict[str, int]:
-        """Sizes of the blobs that are missing in some count; no request when there are none."""
+        """Fetch the sizes of the named blobs that some quota has not counted yet."""
         counts = [count for quota, count in self._counted(quotas) if quota.bytes_max is not None]
         new: dict[str, None] = {}
         async for blob in in_steps(named if counts else ()):
@@ -201,12 +199,11 @@ class Quotas:
         return await self._usage.sizes(list(new)) if new else {}
 
     def _counted(self, quotas: Sequence[Quota]) -> list[tuple[Quota, _Count]]:
-        """The quotas that have been counted, each with its newest count."""
         counts = self._counts.of if self._counts is not None else {}
         return [(quota, counts[key]) for quota in quotas if (key := _key(quota)) in counts]
 
     async def _count_if_due(self, quotas: Sequence[Quota]) -> None:
-        """Begin a count that is due, and wait only for a first one."""
+        """Start counting usage if that is due; wait only if a quota was never counted."""
         now, counts = asyncio.get_running_loop().time(), self._counts
         lacks = counts is None or any(_key(quota) not in counts.of for quota in quotas)
         due = counts is None or now - counts.at >= _valid_for_s(counts.took_s)
@@ -231,7 +228,7 @@ class Quotas:
             logger.warning(f"event=quotas_not_counted error={error}")
             self._uncountable_until = loop.time() + _valid_for_s(loop.time() - began)
             if not isinstance(error, Unavailable):
-                # Counting may never succeed again, and old counts only grow.
+                # Drop the old counts: they only grow, and counting may never succeed again.
                 self._counts = None
             return
         counts = _Counts(loop.time(), loop.time() - began)
@@ -239,7 +236,7 @@ class Quotas:
             key = _key(quota)
             count = counts.of[key] = _Count(one)
             if key in before:
-                # What was admitted during the count may not be in it.
+                # The new count may lack what was admitted while it ran.
                 count.bytes_since = before[key].bytes_since - admitted[key][0]
                 count.tags_since = before[key].tags_since - admitted[key][1]
                 count.blobs_since = dict.fromkeys(

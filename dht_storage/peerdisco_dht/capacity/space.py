@@ -51,8 +51,8 @@ class Space(Message, frozen=True, array_like=True):
     """The file system of a node's data directory.
 
     Attributes:
-        total: Bytes; 0 before the first measurement.
-        free: Bytes.
+        total: The size in bytes; 0 before the first measurement.
+        free: The free bytes.
     """
 
     total: int = 0
@@ -74,7 +74,7 @@ def _low_mark(total: int, config: StorageConfig) -> int:
 
 
 class DiskSpace:
-    """The space of one node."""
+    """Measures the free space of this node's disk, and says what must be refused."""
 
     def __init__(self, disk: Disk, config: StorageConfig) -> None:
         self._disk = disk
@@ -90,7 +90,7 @@ class DiskSpace:
         return max(0, free - _low_mark(total, self._config)) if total else -1
 
     async def measure(self) -> Space:
-        """The free space, measured at most AGE_S ago."""
+        """Return the disk's space, measuring it again if the last result is older than AGE_S."""
         now = asyncio.get_running_loop().time()
         if now - self._asked_at >= AGE_S:
             self._asked_at = now

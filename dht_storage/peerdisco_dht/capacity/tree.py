@@ -35,7 +35,7 @@ KEPT_S = 3600.0
 """A finished count is dropped after this time."""
 
 
-class Child(msgspec.Struct, frozen=True, gc=False):  # there may be a million
+class Child(msgspec.Struct, frozen=True, gc=False):  # gc=False: there may be a million instances
     """A tag, or a folder: all tags that begin with its name.
 
     Attributes:
@@ -60,7 +60,7 @@ class Level:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """What is known of a level.
+    """The latest result for one level of the tag tree, and the state of its count.
 
     Attributes:
         level: None until the first count has ended.
@@ -94,7 +94,7 @@ class _Count:
 
 
 class TagTree:
-    """The levels of the tree, from any node."""
+    """Counts tags and their sizes by folder, from any node."""
 
     def __init__(self, usage: Usage, background: Background) -> None:
         self._usage = usage
@@ -104,7 +104,7 @@ class TagTree:
     async def level(
         self, prefix: str, *, wait_s: float, refresh: bool = False, fresh_factor: float = 1.0
     ) -> Counted:
-        """The level below a prefix; waits up to `wait_s` for a count that is due or `refresh`ed.
+        """Return the level below a prefix, waiting up to `wait_s` if a new count is needed.
 
         With `fresh_factor`, for callers that poll, a count stays fresh longer by that factor.
         Raises BadName. Without any result, it raises why the count has failed.
@@ -235,7 +235,7 @@ class _Builder:
         return self._levels
 
     async def _enter(self, tag: str) -> None:
-        """Make the folders of a tag the open ones."""
+        """Close the open folders that do not contain the tag, and open those that do."""
         while not tag.startswith(self._open[-1].name):
             await self._close()
         while end := tag.find(SEPARATOR, len(self._open[-1].name)) + 1:

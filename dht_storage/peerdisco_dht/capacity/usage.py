@@ -29,9 +29,9 @@ TAGS_AT_A_TIME = 32
 PAGE = 1000
 """Maximum number of names in a request."""
 MANY_NODES, LARGE_PAGE = 20, 5000
-"""Every page asks all nodes, so with many of them a count for display takes larger ones."""
+"""Every page asks all nodes, so from MANY_NODES on a count for display uses LARGE_PAGE."""
 PAGE_BLOBS = 100_000
-"""A page of tags ends early once they name more blobs."""
+"""A page of tags ends early once they name more blobs than this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class UsageQuery:
     """Selects the tags to count.
 
     Attributes:
-        prefix: Names begin with it.
+        prefix: Only tags whose names begin with this.
         owner: Only tags of this owner; None for all.
     """
 
@@ -58,7 +58,7 @@ class Used:
         blobs: How many distinct blobs they reference.
         bytes: The size of these blobs, without replicas.
         unknown: Blobs whose size is unknown, since too few nodes responded.
-        ids: Which blobs these are; false positives are possible.
+        ids: The ids of the blobs; false positives are possible.
     """
 
     tags: int = 0
@@ -109,9 +109,9 @@ class Usage:
     async def page(
         self, prefix: str, after: str, *, is_for_display: bool = False
     ) -> tuple[dict[str, tuple[str, Sequence[str]]], str | None]:
-        """The owner and the blobs of the next tags, in order, and the name to continue after.
+        """Read the next tags; return each one's owner and blobs, and the name to continue after.
 
-        Raises Unavailable when one cannot be read.
+        Raises Unavailable when a tag cannot be read.
         """
         is_large = is_for_display and len(self._site.layouts.layout.nodes) >= MANY_NODES
         page = await self._tags.list(prefix, after=after, limit=LARGE_PAGE if is_large else PAGE)
@@ -144,7 +144,7 @@ class Usage:
         return tags, page.next
 
     async def sizes(self, blobs: Sequence[str]) -> dict[str, int]:
-        """Sizes, as far as known: asks the first live replica of each blob, then the next."""
+        """Ask the live replicas in turn for the sizes of blobs; unknown ones are left out."""
         sizes: dict[str, int] = {}
         alive = dict.fromkeys(self._site.members.alive())
         for turn in range(self._site.layouts.layout.replicas):

@@ -62,7 +62,7 @@ RETRY_S_MIN = 60.0
 
 
 class Aborted(Exception):
-    """The generation ended early, without marking anything for deletion wrongly."""
+    """A collection ended early; nothing was wrongly marked for deletion."""
 
 
 class Collector:
@@ -81,7 +81,7 @@ class Collector:
         site.epochs.serve(STATUS, self._serve_status)
 
     async def run(self) -> None:
-        """Start a collection whenever one is due and this node is the first, until cancelled."""
+        """Start collections when due, if this is the layout's first live node, until cancelled."""
         interval_s = self._site.config.collection_interval_s
         usual_s = min(DUE_CHECK_MAX_S, interval_s / DUE_CHECKS_PER_INTERVAL)
         retries = Backoff(min(RETRY_S_MIN, usual_s), interval_s)
@@ -109,7 +109,7 @@ class Collector:
         self._site.background.start(self._run(generation, dry_run=dry_run))
 
     async def collect(self, *, dry_run: bool = False) -> CollectionProgress:
-        """Run a collection to its end, however it ends; raises as `start`."""
+        """Run a collection and return its outcome; raises Conflict or Unavailable if it cannot."""
         await self._run(await self._claim(dry_run=dry_run), dry_run=dry_run)
         return self._progress
 
@@ -118,7 +118,7 @@ class Collector:
         return await self._change(lambda state: msgspec.structs.replace(state, held=held))
 
     async def state(self) -> CollectionState:
-        """The agreed state of collections."""
+        """Read the agreed state of collections from its register."""
         versioned = await self._registers.read(REGISTER)
         return (
             decode(versioned.value, CollectionState) if versioned is not None else CollectionState()
@@ -156,7 +156,8 @@ class Collector:
         if self._has_elapsed(self._began, TRASH_S_LOW) and await self._is_low():
             interval_s = min(interval_s, TRASH_S_LOW)
         if not self._has_elapsed(self._began, interval_s):
-            return False  # a newer collection would only postpone it
+            # No need to read the register: a newer collection would only postpone the next.
+            return False
         state = await self.state()
         if not state.began:
             now = self._site.wall_time()
@@ -184,7 +185,7 @@ class Collector:
         return abs(self._site.wall_time() - began) >= interval_s
 
     async def _claim(self, *, dry_run: bool) -> int:
-        """A new generation number, which no other collector gets."""
+        """Reserve a new generation number in the register, and return it."""
         if self._running:
             raise Conflict("garbage collection is already running on this node")
         self._running = True
@@ -249,7 +250,7 @@ class Collector:
                 logger.info(f"event=collection_unrecorded {error=}")
 
     async def _begin(self, generation: int) -> tuple[NodeId, ...]:
-        """Open the generation on every storage node; those that respond take part."""
+        """Open the generation on every live storage node; return the nodes that take part."""
         if self._site.layouts.layout.previous:
             raise Aborted(
                 "the storage layout is changing; garbage collection starts when this is complete"
@@ -278,7 +279,7 @@ class Collector:
         work = self._divide(participants)
         first_size = PARTITIONS_AT_A_TIME
         if await self._has_few_registers():
-            # Each marker asks all replicas and reports to all participants: one is cheapest.
+            # Each marker asks all replicas and reports to all participants, so use only one.
             marker = self._site.me if self._site.me in participants else participants[0]
             work, first_size = {marker: list(range(PARTITIONS))}, PARTITIONS
         await self._check(generation)
@@ -306,12 +307,13 @@ class Collector:
         _abort_on_failure(await ask_all(list(work), drive))
 
     def _divide(self, participants: Sequence[NodeId]) -> dict[NodeId, list[int]]:
-        """For each participant the partitions of which it is the first participating replica."""
+        """Assign each partition to the first of its replicas that takes part."""
         alike: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
             alike.setdefault(self._site.layouts.replica_set(partition), []).append(partition)
         work: dict[NodeId, list[int]] = {}
-        for replica_set in sorted(alike, key=sorted):  # partitions that are read together
+        # Keeps partitions with equal replicas together.
+        for replica_set in sorted(alike, key=sorted):
             marker = next((node for node in replica_set if node in participants), None)
             if marker is None:
                 raise Aborted(f"no replica of partition {alike[replica_set][0]} takes part")

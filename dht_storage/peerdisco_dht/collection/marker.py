@@ -69,7 +69,7 @@ class Incomplete(Exception):
 
 @dataclass(slots=True)
 class _Report:
-    """What was read and is still to be sent, by participant."""
+    """The marks that were read and are still to be sent, by participant."""
 
     generation: int
     participants: dict[NodeId, None]
@@ -118,7 +118,7 @@ class Marker:
         return Marked(report.registers, report.references)
 
     async def _names(self, partitions: Sequence[int]) -> list[tuple[str, QuorumSets]]:
-        """All registers of partitions, each with its replica sets."""
+        """List all registers of these partitions, each with its replica sets."""
         quorum_sets = {
             partition: self._site.layouts.quorum_sets(partition) for partition in partitions
         }
@@ -168,7 +168,7 @@ class Marker:
         report.references += len(references.blobs)
         report.owners.update(dict.fromkeys(references.owners))
         await self._note_blobs(references.blobs, references.replicas, report)
-        if references.replicas != USUAL:  # of two numbers the larger one counts
+        if references.replicas != USUAL:  # segments get at least the layout's number of copies
             await self._note_blobs(references.segments, USUAL, report)
 
     async def _note_blobs(self, blobs: Sequence[str], replicas: int, report: _Report) -> None:

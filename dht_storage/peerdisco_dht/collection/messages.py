@@ -34,7 +34,7 @@ class Marked(Message, frozen=True, array_like=True):
     Attributes:
         registers: How many registers were read.
         references: How many blobs they name.
-        failed: Why it is incomplete; empty when every participant got all marks.
+        failed: Why the marking is incomplete; empty when every participant got all marks.
     """
 
     registers: int = 0
@@ -43,7 +43,7 @@ class Marked(Message, frozen=True, array_like=True):
 
 
 class Marks(Message, frozen=True, array_like=True):
-    """Blobs that are named, and live owners.
+    """A report of blobs that registers reference, and of owners that are alive.
 
     Attributes:
         ids: The 32 bytes of each blob's id.
@@ -66,7 +66,7 @@ class Ack(Message, frozen=True, array_like=True):
 
 
 class Sweep(Message, frozen=True, array_like=True):
-    """Judge a page of the receiver's rows.
+    """Asks a node to judge one page of its blob rows: keep, trash or remove.
 
     Attributes:
         after: The page starts after this id.
@@ -78,7 +78,7 @@ class Sweep(Message, frozen=True, array_like=True):
 
 
 class Swept(Message, frozen=True, array_like=True):
-    """The result of a page.
+    """The response to Sweep, for one page of rows.
 
     Attributes:
         counts: For each verdict, copies and bytes.
@@ -97,7 +97,7 @@ class CollectionResult(Message, frozen=True, array_like=True):
     """How a generation ended.
 
     Attributes:
-        finished: Wall time.
+        finished: The wall time at which the collection ended.
         counts: For each verdict, copies and bytes, over all nodes.
         failed: Why it swept nothing, or not all nodes; empty when it was complete.
     """
@@ -113,10 +113,10 @@ class CollectionState(Message, frozen=True, array_like=True):
 
     Attributes:
         generation: The number of the newest collection.
-        began: Wall time at which the newest one began, dry runs excepted.
-        collector: The node that runs it.
+        began: Wall time at which the newest collection began, dry runs excepted.
+        collector: The node that runs the newest collection.
         held: Whether an operator has put collections on hold.
-        last: The last one that ended, dry runs excepted.
+        last: The result of the last collection that ended, dry runs excepted.
         dry_run: Whether the newest is a dry run.
     """
 
@@ -135,11 +135,11 @@ class CollectionProgress(Message, frozen=True, array_like=True):
         generation: The number of the collection; 0 when this node never ran one.
         phase: "begin", "mark", "sweep" or "done".
         partitions: Partitions of registers that were read, of 4096.
-        references: Blobs that they name.
+        references: How many blobs the registers that were read name.
         nodes: Nodes that were swept.
         participants: Nodes that take part.
         counts: For each verdict, copies and bytes so far.
-        failed: Why it ended early.
+        failed: Why the collection ended early; empty if it did not.
         sample: In a dry run: some (id, bytes, verdict, reason).
     """
 

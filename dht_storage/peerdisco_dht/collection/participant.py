@@ -97,8 +97,8 @@ class Participant:
             return Ack(f"generation {newest} has already started here")
         if self._site.layouts.layout.previous:
             return Ack("the storage layout is changing")
-        # Raised before it is durable, and acknowledged only when it is: what is touched from here
-        # on has the new number even if the node restarts.
+        # The generation is raised before it is durable, and acknowledged only afterwards: copies
+        # that are touched from here on get the new number even if the node restarts.
         self._leases.generation = number
         self._open = None
         await self._site.index.commit([(GENERATION_ROW, b"%d" % number)])
@@ -136,7 +136,7 @@ class Participant:
             return Swept({}, refused=f"{missing} partitions have not reported their references")
         self._compare_owners(current)
         rows = self._blob_store.scan(request.after, PAGE_ROWS)
-        # Only a cache needs a replica elsewhere to be deleted: ask about those that would be.
+        # A cache is deleted only if a replica has the blob: ask about those due for deletion.
         caches = [
             blob
             for blob, row in rows
@@ -172,7 +172,7 @@ class Participant:
     async def _apply(
         self, blob: str, row: BlobRow, current: _OpenGeneration, *, spare: bool, dry_run: bool
     ) -> Finding:
-        """Judge a row, and unless it is a dry run do so again under its lock and act.
+        """Judge a row; unless in a dry run, judge it again under its lock and carry that out.
 
         A lease that ends later than a fresh one comes from a wrong clock, and is shortened.
         """
@@ -193,7 +193,7 @@ class Participant:
 
         await self._blob_store.judge(blob, judgement)
         if latest.verdict is Verdict.TRASH:
-            # Otherwise a node with an extra copy would restore the replicas.
+            # Reset the requested copies, or a node with an extra copy would restore the replicas.
             await self._blob_store.set_replicas(blob, USUAL)
         if latest.verdict is not Verdict.KEEP:
             logger.info(

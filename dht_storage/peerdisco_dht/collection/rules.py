@@ -25,7 +25,7 @@ class Terms:
     """The parameters of a generation on one node.
 
     Attributes:
-        began: Wall time of this node when it began here.
+        began: This node's wall time when the generation began here.
         trash_s: How long a copy stays in the trash.
     """
 
@@ -51,7 +51,7 @@ class Finding:
 def judge(
     row: BlobRow, terms: Terms, *, is_replica: bool, named: bool, held: bool, spare: bool
 ) -> Finding:
-    """What to do with this node's row of a blob, after all partitions have reported.
+    """Decide what to do with this node's row of a blob, after all partitions have reported.
 
     `is_replica`: this node is in the blob's replica set. `named`: a register references the blob.
     `held`: a live owner pins it. `spare`: a replica has a copy besides this one.
@@ -84,10 +84,10 @@ def judge(
 
 
 def may_be_held(row: BlobRow, absences: Iterable[Terms | None]) -> bool:
-    """Whether a live owner may be among those of a row with too many to distinguish.
+    """Whether a live owner may have pinned a blob that has too many owners to track.
 
     `absences` has, for each live owner, a generation in which it was not alive yet, or None if none
-    is known. It cannot have put a copy that was neither leased nor touched by then.
+    is known. An owner cannot have put a copy that was neither leased nor touched since then.
     """
     return any(
         terms is None or row.touched >= terms.number or row.lease >= terms.began
@@ -96,7 +96,7 @@ def may_be_held(row: BlobRow, absences: Iterable[Terms | None]) -> bool:
 
 
 def _judge_extra_copy(row: BlobRow, terms: Terms, *, spare: bool) -> Finding:
-    """An extra copy, outside the replica set, where marks are not reported.
+    """Judge a copy outside the blob's replica set, for which this node receives no marks.
 
     Replicas are left to repair, which moves them to the replica set; they are in no trash, which
     repair would skip. A blob that was trashed here before its partition moved is trashed again

@@ -30,11 +30,11 @@ class CandidateState(enum.Enum):
     KNOWN = "known"
     ASKED = "asked"
     SLOW = "slow"
-    """Asked, and silent for longer than the hedge."""
+    """The candidate was asked, and has been silent for longer than `HEDGE_S`."""
     REPEATED = "repeated"
     RESPONDED = "responded"
     SILENT = "silent"
-    """Abandoned; a late response still counts."""
+    """The query was abandoned; a late response still counts."""
 
 
 _TIMEOUTS = {
@@ -105,11 +105,11 @@ class Crawl:
         return [c.contact for c in sorted(responded, key=lambda c: c.distance)[:count]]
 
     def start(self, now: float) -> list[Query]:
-        """The first queries."""
+        """Begin the lookup, and return the first queries to send."""
         return self._ask(now)
 
     def responded(self, key: bytes, contacts: Sequence[Contact], now: float) -> list[Query]:
-        """A candidate responded with its neighbours of the target."""
+        """Record a candidate's response with its contacts; return the next queries to send."""
         candidate = self._candidates.get(key)
         if candidate is None or candidate.state is CandidateState.KNOWN:
             return []
@@ -144,7 +144,7 @@ class Crawl:
         )
 
     def _prompt(self) -> list[_Candidate]:
-        """The nearest candidates without those that are slow: they are worth asking.
+        """The nearest candidates that are not slow to respond, from which the next are asked.
 
         The candidate after a slow one is asked at once, so that several dead ones near the target
         cost one timeout and not one each.

@@ -65,7 +65,7 @@ Datagram = Ping | Pong | FindNode | Nodes | FindReplicas | Replicas
 
 
 def encode_nodes(request: int, contacts: Sequence[Contact]) -> bytes:
-    """An encoded Nodes message with as many contacts as fit into a datagram."""
+    """Encode a Nodes message with as many contacts as fit into a datagram."""
     while True:
         data = encode(Nodes(request, tuple(contacts)))
         if len(data) <= NODES_BYTES_MAX or not contacts:

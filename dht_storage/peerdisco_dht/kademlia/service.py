@@ -103,7 +103,7 @@ class Kademlia:
         self._send(address, encode(Ping(self._number())))
 
     async def lookup(self, key: bytes, count: int = BUCKET_SIZE) -> list[Contact]:
-        """The contacts nearest to a key that respond, nearest first; this node is left out."""
+        """Find the responding contacts nearest to a key, nearest first, without this node."""
         crawl = Crawl(self._me, key, self._seeds(key))
         responses: asyncio.Queue[_Response] = asyncio.Queue()
         request = self._number()
@@ -118,7 +118,7 @@ class Kademlia:
         return crawl.result(count)
 
     async def find(self, key: bytes) -> LookupResult:
-        """Where a key is stored; raises Unavailable when no node that responds has a layout."""
+        """Look up a key's replica set; raises Unavailable if no responding node has a layout."""
         nearest = await self.lookup(key)
         names = tuple(node_of_key(contact.key) for contact in nearest)
         for contact in nearest:
@@ -171,11 +171,10 @@ class Kademlia:
             self._waiting.pop(request, None)
 
     def _seeds(self, key: bytes) -> list[Contact]:
-        """Contacts to begin with: the table, and members while it is empty."""
+        """The contacts that a lookup begins with; random members while the table is empty."""
         return self._table.nearest(key, BUCKET_SIZE) or self._member_contacts()
 
     def _member_contacts(self) -> list[Contact]:
-        """Some members, at random."""
         contacts = []
         for node in self._members.alive():
             address = self._members.address_of(node)
@@ -261,7 +260,7 @@ class Kademlia:
                 backoff.next()
 
     async def _refresh(self) -> None:
-        """Look up our own key, and one in each bucket unless the neighbours are all nodes."""
+        """Look up our own key, and then, unless that found all nodes, a key in each bucket."""
         neighbours = await self.lookup(self._me)
         is_small = len(neighbours) < BUCKET_SIZE
         for low, high in () if is_small else self._table.ranges()[:REFRESHED_BUCKETS_MAX]:

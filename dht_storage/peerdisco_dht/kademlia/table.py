@@ -18,9 +18,9 @@ from peerdisco_dht.kademlia.messages import Contact
 from peerdisco_dht.keys import KEY_BYTES
 
 BUCKET_SIZE = 20
-"""The paper's k."""
+"""The number of contacts in a bucket: Kademlia's k."""
 SPLIT_DEPTH = 5
-"""The paper's b: buckets away from us split until their depth is a multiple of it."""
+"""Kademlia's b: distant buckets split until their depth is a multiple of this."""
 KEY_BITS = 8 * KEY_BYTES
 
 
@@ -55,7 +55,7 @@ class RoutingTable:
             if not self._may_split(bucket):
                 oldest = bucket.head()
                 return Contact(oldest.id, oldest.ip, oldest.port)
-            # The newcomer waits among the replacements now and is sorted in by the split.
+            # The new contact now waits among the replacements, and the split sorts it in.
             self._buckets[index : index + 1] = bucket.split()
             if self._holds(node.long_id, contact.key):
                 return None

@@ -23,7 +23,7 @@ TABLES_MAX = 12
 """Placements whose tables are kept: all that may wait for a handover, and a few older ones."""
 
 QuorumSets = tuple[tuple[NodeId, ...], ...]
-"""Replica sets of each of which a majority is needed; the current one comes first."""
+"""The replica sets in each of which a majority is needed; the current one comes first."""
 
 ABSENT = ""
 """A member of a replica set that never responds."""
@@ -34,7 +34,7 @@ SETS_MAX = 8192
 
 @functools.lru_cache(SETS_MAX)
 def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumSets:
-    """The current replica set and what is needed of older ones, without sets of equal members."""
+    """The quorum sets for a current replica set and older ones, without duplicates."""
     needed = (
         replica_sets[0],
         *(each for replica_set in replica_sets[1:] for each in remaining_of(replica_set, lost)),
@@ -46,10 +46,10 @@ def distinct(replica_sets: QuorumSets, lost: tuple[NodeId, ...] = ()) -> QuorumS
 
 
 def remaining_of(replica_set: tuple[NodeId, ...], lost: tuple[NodeId, ...]) -> QuorumSets:
-    """What is needed of an older replica set of which some members were given up.
+    """The quorum sets that an older replica set needs after the `lost` nodes were given up.
 
-    A majority, while one is left. Otherwise all remaining members, each as a set of its own.
-    Members that were given up are replaced by ABSENT: they may be back, and must not be asked.
+    While a majority is left, that is the set itself, with ABSENT for each lost node: it may be
+    back, and must not be asked. Otherwise each remaining member is a set of its own.
     """
     left = [node for node in replica_set if node not in lost]
     if len(left) <= len(replica_set) // 2:
@@ -84,7 +84,6 @@ class LayoutCache:
         return self.layout.epoch
 
     def subscribe(self, listener: Callable[[Layout], None]) -> None:
-        """Call the listener with every layout that is adopted from now on."""
         self._listeners.append(listener)
 
     def adopt(self, layout: Layout) -> bool:
@@ -103,7 +102,6 @@ class LayoutCache:
         return self._current[partition]
 
     def replica_set_of_key(self, key: bytes) -> tuple[NodeId, ...]:
-        """The replica set of a 160-bit key."""
         return self.replica_set(partition_of_key(key))
 
     def quorum_sets(self, partition: int) -> QuorumSets:
@@ -153,7 +151,7 @@ class LayoutCache:
         self._saved_epoch = max(self._saved_epoch, epoch)
 
     def _compute(self) -> None:
-        """Compute missing tables, newest last, and drop the oldest that nothing needs."""
+        """Compute the tables of new placements, and drop the oldest that nothing needs."""
         self._moving = None
         wanted = [*self.layout.previous, self.layout.placement]
         for placement in wanted:

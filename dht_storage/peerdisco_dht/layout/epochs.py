@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 
 class StaleEpoch(Exception):
-    """The peer knew a newer layout, which is adopted now; nothing was done. Route again."""
+    """The peer did nothing, as it knew a newer layout. That is adopted now: route again."""
 
 
 class Status(enum.StrEnum):
@@ -37,7 +37,7 @@ class Status(enum.StrEnum):
 
 
 class EpochRequest(Message, frozen=True, array_like=True):
-    """A body that is valid in one epoch."""
+    """An encoded request, with the layout epoch in which it is valid."""
 
     epoch: int
     body: bytes
@@ -45,7 +45,7 @@ class EpochRequest(Message, frozen=True, array_like=True):
 
 
 class EpochResponse(Message, frozen=True, array_like=True):
-    """The response, or why there is none."""
+    """An encoded response, or the status that says why the request was refused."""
 
     status: Status
     body: bytes = b""
@@ -72,9 +72,9 @@ class EpochRpc:
         timeout_s: float,
         epoch: int | None = None,
     ) -> A:
-        """A peer's response; raises StaleEpoch, OSError or BadMessage.
+        """Call a peer and return its response; raises StaleEpoch, OSError or BadMessage.
 
-        With `epoch` the request is valid in that one even if the layout changes meanwhile.
+        With `epoch` the request is sent in that epoch even if the layout changes meanwhile.
         """
         layout = b""
         for _ in range(2):
@@ -111,7 +111,7 @@ class EpochRpc:
         self._rpc.serve(method.name, guarded)
 
     def _refusal(self, request: EpochRequest) -> EpochResponse | None:
-        """The response to a request of another epoch; adopts a newer layout that comes with it."""
+        """Adopt a request's newer layout; return a refusal if the epochs still differ, or None."""
         if request.epoch > self._layouts.epoch and request.layout:
             self._layouts.adopt(decode(request.layout, Layout))
         if request.epoch > self._layouts.epoch:

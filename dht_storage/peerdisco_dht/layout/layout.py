@@ -56,10 +56,10 @@ class StorageNode(Message, frozen=True, array_like=True):
 
 
 class Placement(Message, frozen=True, array_like=True):
-    """All that replica sets depend on.
+    """The part of a layout that replica sets are computed from.
 
     Attributes:
-        since: The epoch in which it took effect.
+        since: The epoch in which the placement took effect.
         nodes: Sorted by id.
         replicas: Size of a replica set when there are enough nodes.
     """
@@ -110,7 +110,6 @@ class Layout(Message, frozen=True, array_like=True):
         return (min(self.replicas, len(self.placement.candidates())) - 1) // 2
 
     def node(self, node: str) -> StorageNode | None:
-        """The entry of a node, or None."""
         return next((entry for entry in self.nodes if entry.id == node), None)
 
 
@@ -177,7 +176,7 @@ class LayoutChange:
     """The result of a command.
 
     Attributes:
-        layout: The layout after it.
+        layout: The layout after the command.
         refused: Why the command changed nothing; empty when it succeeded.
     """
 
@@ -186,7 +185,7 @@ class LayoutChange:
 
 
 def change(layout: Layout, command: Command) -> LayoutChange:
-    """The effect of a command, a pure function. A command without effect keeps the epoch."""
+    """Apply a command to a layout, without I/O. A command without effect keeps the epoch."""
     match command:
         case AddNodes(nodes):
             if any(not 1 <= node.capacity <= CAPACITY_MAX for node in nodes):
@@ -234,7 +233,7 @@ def _placed(
     replicas: int,
     previous_max: int = PREVIOUS_MAX,
 ) -> LayoutChange:
-    """A layout with other nodes; the old placement stays until it was handed over."""
+    """Replace a layout's nodes and replica count, keeping the old placement for the handover."""
     nodes = tuple(sorted(nodes, key=lambda node: node.id))
     if (nodes, replicas) == (layout.nodes, layout.replicas):
         return LayoutChange(layout)
@@ -256,7 +255,7 @@ def _placed(
 
 
 def _without(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
-    """A layout that no longer waits for these nodes."""
+    """Remove nodes that were given up, so that no handover waits for them any more."""
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # No limit on pending handovers: most likely they are waiting for these very nodes.
     result = _placed(layout, kept, layout.replicas, previous_max=sys.maxsize)
@@ -291,7 +290,6 @@ class LayoutMachine:
         return encode(self.layout)
 
     def restore(self, data: bytes) -> None:
-        """Replace the state by a snapshot."""
         self._become(decode(data, Layout))
 
     def _become(self, layout: Layout) -> None:

@@ -24,7 +24,7 @@ class Share:
     """One node before and after a change.
 
     Attributes:
-        partitions_before: Partitions that it stores.
+        partitions_before: Partitions that the node stores now.
         partitions_after: Partitions that it stores after the change.
         blobs_in: Blobs that it has to receive.
         bytes_in: The size of those blobs.
@@ -48,7 +48,7 @@ class Movement:
         replicas: All replicas of partitions: partitions times replicas.
         stale: Partitions whose registers may lack their last changes, since most of their replicas
             are given up.
-        lost: Partitions whose registers are lost, since all of their replicas are.
+        lost: Partitions whose registers are lost, since all of their replicas are given up.
     """
 
     refused: str = ""
@@ -78,7 +78,7 @@ def movement(layout: Layout, command: Command, sizes: Mapping[int, Size]) -> Mov
 
 
 def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
-    """What moves from one table to another."""
+    """Compute what moves when one table of replica sets is replaced by another."""
     held: dict[NodeId, list[int]] = {}
     moved = 0
     for partition in range(PARTITIONS):
@@ -97,7 +97,7 @@ def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
 
 
 def _given_up(layout: Layout) -> tuple[int, int]:
-    """Partitions of which most replicas are gone permanently, and those of which all are."""
+    """Count the partitions that lost most of their replicas, and those that lost all."""
     tables = [place(each.candidates(), each.replicas) for each in layout.previous]
     stale = lost = 0
     for replica_sets in zip(*tables, strict=True):

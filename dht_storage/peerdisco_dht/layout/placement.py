@@ -27,7 +27,7 @@ LOAD_SLACK = 1.05
 ZONES_ALWAYS = 2
 POINT_BITS = 64
 IDS_PER_BLOCK = 6
-"""Virtual ids that a partition sorts first, at least on average: enough for most replica sets."""
+"""The least average number of virtual ids in a block of the ring: enough for most replica sets."""
 NODES_CACHED_MAX = 512
 TABLES_CACHED_MAX = 16
 
@@ -50,7 +50,7 @@ class Candidate:
 
 
 def place(candidates: Sequence[Candidate], replicas: int) -> Table:
-    """The replica set of each of the 4096 partitions: min(replicas, nodes) distinct nodes."""
+    """Compute the replica sets of all 4096 partitions, of min(replicas, nodes) nodes each."""
     return _table(tuple(sorted(candidates, key=lambda candidate: candidate.id)), replicas)
 
 
@@ -62,7 +62,7 @@ def _table(nodes: tuple[Candidate, ...], replicas: int) -> Table:
 
 
 class _TableBuilder:
-    """One computation of a table.
+    """Computes the replica sets of all partitions for one placement.
 
     A node is a power of two in here, so that a set of nodes is an integer and one operation finds
     the eligible nodes of a partition. Lists of partitions are in the order in which they choose.
@@ -90,9 +90,9 @@ class _TableBuilder:
         self._open = all_nodes
         """The nodes that have free capacity."""
         self._apart = [all_nodes] * PARTITIONS
-        """For each partition the nodes in zones of which it has none yet."""
+        """For each partition, the nodes of the zones in which it has no replica yet."""
         self._chosen: list[list[int]] = []
-        """For each round the choices so far."""
+        """For each replica position, the node that each partition has chosen so far."""
         self._ring = _Ring(nodes)
         self._ranked = [self._ring.rank(partition, 0) for partition in _PARTITION_ORDER]
         self._distance = [0] * PARTITIONS
@@ -130,7 +130,7 @@ class _TableBuilder:
                 self._open ^= node
 
     def _search_further(self, turn: int, eligible: int) -> int:
-        """The nearest eligible node, when none is among those ranked so far."""
+        """Rank further blocks of the ring until an eligible node appears, and return it."""
         while True:
             self._distance[turn] += 1
             more = self._ring.rank(_PARTITION_ORDER[turn], self._distance[turn])
@@ -150,7 +150,7 @@ class _TableBuilder:
         return self._least_loaded(others)
 
     def _least_loaded(self, eligible: int) -> int:
-        """All eligible nodes are full: overload the one with the lowest relative load."""
+        """Choose the eligible node with the lowest relative load, when all of them are full."""
         return min(
             [node for node in self._names if node & eligible],
             key=lambda node: (self._load[node] / self._share[node], node),
@@ -182,7 +182,7 @@ def fair_shares(capacities: Sequence[int], zones: Sequence[int], replicas: int) 
 
 
 def _divide(total: float, weights: Sequence[int], limits: Sequence[int]) -> list[float]:
-    """Divide by weight, up to the limit of each."""
+    """Divide `total` into parts in proportion to the weights, none above its limit."""
     parts = [0.0] * len(weights)
     takers = list(range(len(weights)))
     while takers:
@@ -248,7 +248,7 @@ class _Ring:
 
 
 def _forks(ids: Sequence[int]) -> int:
-    """The bits of a point on which the order of sorted ids depends: where two neighbours differ."""
+    """A mask of the bits that decide the XOR order of sorted ids: where neighbours first differ."""
     forks = 0
     for one, other in pairwise(ids):
         forks |= 1 << (one ^ other).bit_length() - 1

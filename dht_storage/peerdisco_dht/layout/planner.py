@@ -25,7 +25,7 @@ from peerdisco_dht.layout.layout import (
 
 DEAD_AFTER_S = 600.0
 AUTO_REMOVED_SHARE = 5
-"""At most one in this many nodes is missing at a time because it was removed automatically."""
+"""At most one node in this many may be missing at a time through automatic removal."""
 REBUILD_TIMEOUTS = 6
 """A removed node counts as missing for this multiple of `dead_after_s`, while it is rebuilt."""
 
@@ -36,7 +36,7 @@ class MemberView:
 
     Attributes:
         node: The member's entry for the layout.
-        alive: Whether gossip believes it alive.
+        alive: Whether gossip believes the member alive.
         since: Since when it has been alive, or dead.
         stores: Whether it offers storage.
         is_drained: Whether its last report said that all its data has moved to others.
@@ -76,7 +76,7 @@ class LostNodes:
         self._lost: dict[str, tuple[StorageNode, float]] = {}
 
     def watch(self, layout: Layout, members: Sequence[MemberView], now: float) -> None:
-        """Compare the layout with the last one that was seen."""
+        """Record the nodes that have left the layout while silent, since the last call."""
         present = {node.id: node for node in layout.nodes}
         living = {member.node.id: member for member in members if member.alive}
         for node in self._holding:
@@ -115,7 +115,8 @@ def plan(
     for member in members:
         entry = layout.node(member.node.id) if member.is_drained and not member.alive else None
         if entry is not None and entry.state is NodeState.DRAINING:
-            return SetState(entry.id, NodeState.GONE)  # not removed: a reboot would add it again
+            # A removed node would be added again after a reboot.
+            return SetState(entry.id, NodeState.GONE)
     silent = _silent(layout, members, now, config, lost)
     return RemoveNodes(silent) if silent else None
 
@@ -123,7 +124,7 @@ def plan(
 def _joining(
     layout: Layout, members: Sequence[MemberView], now: float, config: PlannerConfig
 ) -> tuple[StorageNode, ...]:
-    """All waiting nodes, as soon as one has waited long enough: they share one epoch.
+    """The nodes to add: all that wait, once one has waited long enough, to share one epoch.
 
     An entry that its node changed (zone, capacity) is renewed the same way. Nodes that an operator
     drained or removed stay as they are.
@@ -140,7 +141,7 @@ def _joining(
 
 
 def _with_zone(layout: Layout, node: StorageNode) -> StorageNode:
-    """A node without a zone keeps its earlier one; a new node gets the zone that all others share.
+    """Give a node without a zone its earlier one, or if new the zone that all others share.
 
     As a zone of its own it would be given a copy of everything that the others hold.
     """
@@ -162,7 +163,7 @@ def _silent(
     config: PlannerConfig,
     lost: Sequence[StorageNode],
 ) -> tuple[str, ...]:
-    """Nodes that were silent for too long, the longest silent first, within limits.
+    """Choose the nodes to remove for being silent too long, preferring the longest silent.
 
     A node is removed only if its data can be rebuilt: with no more than `replicas` nodes there is
     no other node for it, and a smaller replica set would tolerate fewer failures.
@@ -182,7 +183,7 @@ def _silent(
 
 
 def _is_tolerable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode]) -> bool:
-    """Whether these may be missing at once: a fifth, or one zone where two others remain.
+    """Whether these nodes may be missing at once: up to a fifth, or one of at least three zones.
 
     More silent nodes suggest a network failure, and the rest could not store all their data.
     """

@@ -38,7 +38,7 @@ def accept(row: AcceptorRow, request: Accept) -> tuple[AcceptorRow, AcceptorResp
 
 
 def peek(row: AcceptorRow) -> AcceptorResponse:
-    """What the acceptor holds."""
+    """The response that reports an acceptor's row, without promising anything."""
     return AcceptorResponse(
         granted=True, promised=row.promised, accepted=row.accepted, value=row.value
     )

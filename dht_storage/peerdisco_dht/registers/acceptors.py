@@ -91,8 +91,8 @@ class Acceptors:
             return response is None or not response.granted
 
         done = self._poll(sets, ask, collect)
-        # An acceptor without a response has not granted it. Each new register needs this timeout,
-        # and a bare timer costs a third of `asyncio.timeout`.
+        # An acceptor that misses this timeout has not granted the request. Every new register needs
+        # the timeout, and a bare timer costs a third of `asyncio.timeout`.
         timer = asyncio.get_running_loop().call_later(UNANIMITY_S, _end, done)
         try:
             await done

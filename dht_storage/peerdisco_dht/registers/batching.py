@@ -57,7 +57,7 @@ class Batcher(Generic[Q, A]):
         self._started = 0
 
     def ask(self, peer: NodeId, request: Q) -> asyncio.Future[A]:
-        """The future of the response; it fails with OSError, StaleEpoch or BadMessage.
+        """Queue a request; return its future, which fails with OSError, StaleEpoch or BadMessage.
 
         Raises Unavailable when the service does not run.
         """
@@ -84,14 +84,14 @@ class Batcher(Generic[Q, A]):
     async def _work(
         self, peer: NodeId, number: int, waiting: deque[tuple[Q, asyncio.Future[A]]]
     ) -> None:
-        """Call until no request is waiting."""
+        """Send batches to a peer until no request is waiting."""
         try:
             await self._call_all(peer, number, waiting)
         except asyncio.CancelledError:
             self._stop()
             raise
         finally:
-            # At once: a request that arrives before the task counts as done needs a new worker.
+            # Remove the worker now: a request that arrives before its task is done needs a new one.
             self._ended(peer, number)
 
     async def _call_all(
@@ -122,7 +122,7 @@ class Batcher(Generic[Q, A]):
         return batch
 
     def _ended(self, peer: NodeId, number: int) -> None:
-        """A worker has ended, perhaps before its first step; the last one fails what waits."""
+        """Remove a worker that has ended; if it was the peer's last, fail the waiting requests."""
         workers = self._workers.get(peer, {})
         if number not in workers:
             return

@@ -26,7 +26,7 @@ BYTES_MAX = 32 << 20
 
 
 async def glance(site: Site, names: Sequence[str]) -> dict[str, bytes]:
-    """The encoded values of most of these registers; the others have to be read one by one."""
+    """Read the encoded values of many registers; those left out must be read one by one."""
     alive, epoch = dict.fromkeys(site.members.alive()), site.epochs.epoch
     asks: dict[NodeId, list[Peek]] = {}
     lacking: dict[str, int] = {}

@@ -40,7 +40,7 @@ PARTITIONS_AT_A_TIME = 1024
 
 
 class HandedOver(Message, frozen=True, array_like=True):
-    """Partitions that a node has handed over, as a bit map, for the placement of an epoch."""
+    """A bit map of the partitions that a node has handed over to the placement of `since`."""
 
     since: int
     bits: bytes
@@ -50,7 +50,7 @@ DONE = Method("dht/handover/done", Nothing, HandedOver)
 
 
 class Handover:
-    """One node's share of every handover."""
+    """Moves this node's share of the registers to their new replica sets."""
 
     def __init__(self, site: Site, proposer: Proposer) -> None:
         self._site = site
@@ -61,7 +61,7 @@ class Handover:
         self._left = 0
         """Partitions that this node has yet to hand over."""
         self._settled_with: list[NodeId] | None = None
-        """While exactly these nodes are alive, this node has nothing left to do."""
+        """The live nodes when this node finished its share; other live nodes may mean more work."""
         self._changed = asyncio.Event()
         site.layouts.subscribe(self._on_layout)
         site.epochs.serve(DONE, self._serve_done)
@@ -94,7 +94,7 @@ class Handover:
         return all(union >> partition & 1 for partition in self._site.layouts.moving_partitions())
 
     def left_s(self) -> float:
-        """How long this node's share still takes, at the speed so far; -1 while unknown."""
+        """Estimate the seconds left for this node's share of the handover; -1 while unknown."""
         if not self._site.layouts.layout.previous:
             return 0.0
         if not self._done:
@@ -126,7 +126,7 @@ class Handover:
         return HandedOver(self._since, bits.to_bytes(PARTITIONS // 8, "big"))
 
     async def _work(self) -> bool:
-        """One pass over this node's partitions; True when something is left to retry."""
+        """Hand over this node's partitions once; return whether the handover is still going on."""
         layout = self._site.layouts.layout
         if layout.since != self._since:
             self._since, self._done, self._settled_with = layout.since, {}, None
@@ -181,9 +181,9 @@ class Handover:
         return [partition for partition, sets in old.items() if is_done.get(sets)]
 
     def _nodes_to_ask(self, old: QuorumSets) -> tuple[NodeId, ...]:
-        """The old replicas; only the live ones when they suffice.
+        """The old replicas to ask: only the live ones if they make a quorum.
 
-        A call to a dead one takes until its timeout.
+        A call to a dead node would last until its timeout.
         """
         asked, alive = quorum.acceptors(old), dict.fromkeys(self._site.members.alive())
         living = tuple(node for node in asked if node in alive)
@@ -212,7 +212,7 @@ class Handover:
 async def names_at_replicas(
     epochs: EpochRpc, replica_sets: Mapping[int, Sequence[NodeId]], timeout_s: float
 ) -> dict[NodeId, list[str] | Exception]:
-    """The registers that each replica knows in its partitions, or its error.
+    """Ask the replicas of partitions for their registers; return each node's names or error.
 
     Partitions share their replica sets in many combinations; each node is asked once for all of
     them.
@@ -229,7 +229,7 @@ async def names_at_replicas(
 async def _names_of(
     epochs: EpochRpc, node: NodeId, partitions: tuple[int, ...], timeout_s: float
 ) -> list[str]:
-    """All registers that a replica knows in partitions, complete as of the current epoch."""
+    """Fetch the names of all registers that a replica has in partitions, in the current epoch."""
     names: list[str] = []
     after = b""
     while True:

@@ -29,7 +29,7 @@ from peerdisco_dht.registers.messages import Ballot, NameEntry, NamesPage, Names
 from peerdisco_dht.registers.service import NAMES
 
 CORRUPT = NameEntry(Ballot(-1), listed=False)
-"""An entry that cannot be read: one from any other node outranks it."""
+"""Stands for a listing entry that cannot be decoded; any other node's entry outranks it."""
 SHARE_SLACK, SHARE_MIN = 2, 10
 """A node is first asked for this multiple of its usual share of a page, plus SHARE_MIN."""
 
@@ -57,7 +57,7 @@ async def list_names(
     *,
     hidden: bool = False,
 ) -> Page:
-    """One page of existing registers; raises Unavailable when no node responds at all.
+    """List one page of existing registers; raises Unavailable when no node responds at all.
 
     With `hidden`, lists registers that are deleted for their users but still have a content.
     """
@@ -101,7 +101,7 @@ def _cut_short(pages: Mapping[NodeId, NamesPage], limit: int) -> list[NodeId]:
 def merge(
     pages: Mapping[NodeId, NamesPage], limit: int, *, hidden: bool = False
 ) -> tuple[tuple[str, ...], str | None]:
-    """Existing or hidden names, as far as all pages reach, and the name to continue after."""
+    """Merge the nodes' pages as far as all reach; return names, and the name to continue after."""
     best: dict[str, bytes] = {}
     ends: list[str] = []
     read: dict[bytes, NameEntry] = {}

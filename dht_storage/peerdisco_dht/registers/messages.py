@@ -1,8 +1,8 @@
 """The messages of the register service between nodes, and its rows on disk.
 
 A register is named by a string; its partition follows from the name. Requests travel inside
-`epochs.Request`, which carries the epoch. Messages hold tuples of items, so that many registers
-can share one call.
+`EpochRequest`, which carries the epoch. Messages hold tuples of items, so that many registers can
+share one call.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NAME_BYTES_MAX = 1024
 class Ballot(Message, frozen=True, array_like=True, order=True):
     """The number of a proposal; unique, since it ends with its proposer.
 
-    In round 0 that is a name of this one proposal, which begins with the epoch.
+    In round 0, `node` is instead a name for this one proposal, which begins with the epoch.
     """
 
     round: int = 0
@@ -59,7 +59,7 @@ class Accept(Message, frozen=True, array_like=True, tag="accept"):
         value: An encoded RegisterValue.
         upcoming: The proposer's next ballot.
         listed: Whether the register exists with this value, for listings.
-        hidden: Whether it is deleted for its users, but still has a content.
+        hidden: Whether the register is deleted for its users, but still has a content.
     """
 
     name: str
@@ -89,7 +89,7 @@ class AcceptorResponse(Message, frozen=True, array_like=True):
     """An acceptor's response.
 
     Attributes:
-        granted: Whether the promise or the acceptance was given; for Peek, whether it can be read.
+        granted: Whether the acceptor promised or accepted; for Peek, whether its row is readable.
         promised: The acceptor's current promise.
         accepted: The ballot that it has accepted.
         value: The value of that ballot; left out in responses to Accept.
@@ -123,7 +123,7 @@ class Session(Message, frozen=True, array_like=True):
         sequences: The operations that succeeded and are remembered, ascending.
         versions: The version that each of them made, or found.
         refusals: The refused operations, oldest first. Older nodes evaluate them again.
-        used: When its last operation was sent, as in Operation.
+        used: The wall time in seconds at which the session's last operation was sent.
     """
 
     name: str
@@ -155,12 +155,12 @@ class Operation(Message, frozen=True, array_like=True):
     """A change of one register, or a read of it.
 
     Attributes:
-        action: Encoded; which actions exist depends on the kind of register.
+        action: The encoded action; which actions exist depends on the kind of register.
         session: Session of the client, or empty when repeating the action is harmless by itself,
             which it must be when it returns an output.
         sequence: Number within the session.
-        at: Wall time in seconds at the node that sends it; 0 when that does not matter. Sessions
-            are remembered longer by it.
+        at: The sender's wall time in seconds, which keeps the session from being forgotten as idle;
+            0 when that does not matter.
     """
 
     action: bytes
@@ -235,7 +235,7 @@ class NamesRequest(Message, frozen=True, array_like=True):
 
 
 class NameEntry(Message, frozen=True, array_like=True):
-    """What an acceptor's listing says of a name as of a ballot; see `Accept` for the rest."""
+    """A register's entry in an acceptor's listing: whether it exists or is hidden at a ballot."""
 
     ballot: Ballot
     listed: bool
@@ -258,7 +258,7 @@ class PartitionsRequest(Message, frozen=True, array_like=True):
     """List the names of all registers in some partitions.
 
     Attributes:
-        partitions: Ascending.
+        partitions: The partitions, in ascending order.
         after: Only rows after this storage key; empty to begin.
     """
 
@@ -267,7 +267,7 @@ class PartitionsRequest(Message, frozen=True, array_like=True):
 
 
 class PartitionsPage(Message, frozen=True, array_like=True):
-    """Names, and where to continue; `after` is empty at the end."""
+    """A page of register names, and the key to continue after, which is empty at the end."""
 
     names: tuple[str, ...]
     after: bytes = b""

@@ -39,12 +39,10 @@ class PlainKind:
         return content
 
     def is_hidden(self, content: object) -> bool:
-        """Always False: a plain register has no quarantine."""
         del content
         return False
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
-        """Create, compare and set, or delete."""
         request: Action = decode(action, Action)  # type: ignore[arg-type]  # mypy has no type of union types
         if not isinstance(request, Delete) and len(request.value) > VALUE_BYTES_MAX:
             raise BadMessage(f"value too long: a register can hold at most {VALUE_BYTES_MAX} bytes")

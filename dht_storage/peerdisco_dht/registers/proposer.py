@@ -53,7 +53,7 @@ SILENCE_BACKOFF_S_MAX = 0.5
 NO_UNANIMITY_S = 5.0
 """How long nothing is proposed in round 0 after an acceptor failed to respond there."""
 TIMEOUT_SHARE = 0.75
-"""The part of a caller's timeout after which an undecided operation is reported as such."""
+"""The share of a caller's timeout after which an undecided operation is reported as unknown."""
 NEVER_WRITTEN = DecodedValue(0, None, ())
 
 KindOf = Callable[[str], Kind]
@@ -120,7 +120,7 @@ class Proposer:
     async def respond(
         self, requests: Sequence[Submit], timeout_s: float
     ) -> tuple[SubmitResponse, ...]:
-        """The responses to each request, or why there are none.
+        """Perform the requests of a peer; return each one's results, or why there are none.
 
         Requests that share a call do not wait for each other indefinitely: those that are undecided
         after `timeout_s` are reported as such.
@@ -141,7 +141,7 @@ class Proposer:
                 outcome.cancel()
 
     def _begin(self, name: str, operations: Sequence[Operation]) -> _Outcome:
-        """Let operations wait for the next round of a register; raises like `submit`."""
+        """Queue operations for a register's next round; raises Unavailable or BadMessage."""
         self._kind_of(name)
         row_key(name)
         queue = self._queues.get(name)
@@ -188,7 +188,7 @@ class Proposer:
             _fail(future, "the storage is stopping", unknown=True)
 
     async def _commit(self, name: str, operations: Sequence[Operation]) -> list[OperationResponse]:
-        """Get a batch chosen, in at most ROUNDS_MAX rounds."""
+        """Propose a batch until it is chosen, in at most ROUNDS_MAX rounds; return its results."""
         kind = self._kind_of(name)
         partition = partition_of_name(name)
         proposed = False
@@ -231,11 +231,12 @@ class Proposer:
         )
 
     def _first_promise(self, sets: QuorumSets) -> Promise:
-        """A ballot of round 0; it is unique, so equal ballots mean equal values.
+        """Make a promise for round 0, with a unique ballot: equal ballots must mean equal values.
 
-        The replica set that must accept it depends on the epoch, so that comes first: what was
-        chosen outranks leftovers of earlier replica sets. It is proposed before anything else can
-        happen, hence in this epoch. The tilde sorts after ballots that were made without an epoch.
+        The ballot begins with the epoch, which determines the replica set that must accept it: a
+        chosen value then outranks leftovers of earlier replica sets. The ballot is proposed without
+        an await in between, hence in this epoch. The tilde sorts after ballots made without an
+        epoch.
         """
         self._firsts += 1
         proposer = f"~{self._site.layouts.epoch:016d}/{self._session}/{self._firsts}"
@@ -244,7 +245,7 @@ class Proposer:
     async def _prepare(
         self, name: str, kind: Kind, sets: QuorumSets, floor: int
     ) -> tuple[int, Promise | None]:
-        """Phase one with a ballot above `floor`; returns the highest round seen and the promise."""
+        """Run phase one above round `floor`; return the highest round seen and any promise."""
         ballot = Ballot(floor + 1, self._site.me)
         responses = await self._acceptors.ask(sets, Prepare(name, ballot))
         highest = max([floor + 1, *(held.promised.round for held in responses.values())])
@@ -264,7 +265,7 @@ class Proposer:
         return highest, Promise(sets, ballot, opened)
 
     async def _accept(self, name: str, kind: Kind, promise: Promise, opened: DecodedValue) -> bool:
-        """Phase two; on success the next ballot is ours already."""
+        """Run phase two; return whether the value was chosen, and keep the next promise."""
         upcoming = Ballot(promise.ballot.round + 1, self._site.me)
         value = close_value(opened, kind)
         hidden = opened.content is not None and kind.is_hidden(opened.content)
@@ -280,7 +281,7 @@ class Proposer:
         return True
 
     async def _accept_first(self, sets: QuorumSets, request: Accept) -> bool:
-        """Round 0: all acceptors or nothing."""
+        """Propose in round 0; return whether all acceptors accepted."""
         responses = await self._acceptors.ask_unanimous(sets, request)
         granted = [node for node, held in responses.items() if held.granted]
         if quorum.unanimous(granted, sets):
@@ -343,7 +344,7 @@ class Promise:
     """A ballot that a quorum has promised us, and the value chosen before it.
 
     Attributes:
-        sets: A quorum of these has promised it.
+        sets: The replica sets whose majorities have promised the ballot.
         ballot: The next ballot.
         size: Bytes of the encoded value.
     """
@@ -377,7 +378,7 @@ class Promises:
             self.take(next(iter(self._promises)))
 
     def take(self, name: str) -> Promise | None:
-        """The promise of a register, which is good for one round."""
+        """Remove and return a register's promise, which is good for one round only."""
         promise = self._promises.pop(name, None)
         if promise is not None:
             self._bytes -= promise.size

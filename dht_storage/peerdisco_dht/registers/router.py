@@ -81,9 +81,10 @@ class Router:
     async def _try(
         self, node: NodeId, request: Submit, failures: list[str]
     ) -> tuple[OperationResponse, ...] | None:
-        """The proposer's responses, or None with the reason noted."""
+        """Submit to one proposer; return its responses, or add the reason to `failures`."""
         try:
-            if node == self._site.me:  # saves a fifth of the CPU time that batched calls take
+            # A direct call saves a fifth of the CPU time of a batched one.
+            if node == self._site.me:
                 async with asyncio.timeout(TIMEOUT_SHARE * self._site.config.call_timeout_s):
                     return await self._proposer.submit(request.name, request.operations)
             responses = await self._batcher.ask(node, request)
@@ -113,7 +114,7 @@ class Router:
         return [node for node in replica_set if node in alive] or list(replica_set)
 
     async def read(self, name: str) -> RegisterValue:
-        """The newest value, linearizable; version 0 when nothing was ever written.
+        """Read the newest value, linearizably; its version is 0 when nothing was ever written.
 
         One round trip when a majority agrees already, else a round of the proposer. If no majority
         responds, that round has a short timeout: the reader can retry, and another replica, which
@@ -133,7 +134,7 @@ class Router:
         return _value(name, response.output)
 
     async def read_stale(self, name: str) -> RegisterValue:
-        """The newest value among the replicas that respond.
+        """Read the newest value among the replicas that respond, without a quorum.
 
         It may be old, or contain a write that was never acknowledged and may still be undone.
         Raises Unavailable when no replica responds.
@@ -148,7 +149,7 @@ class Router:
         return _value(name, quorum.newest(held).value)
 
     def _sets(self, name: str) -> QuorumSets:
-        """The acceptors; raises Unavailable when there are none, as without a layout."""
+        """A register's quorum sets; raises Unavailable while this node has no layout."""
         sets = self._site.layouts.quorum_sets(partition_of_name(name))
         if not sets[0]:
             raise Unavailable("this node has not received the storage layout yet")

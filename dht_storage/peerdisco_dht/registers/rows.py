@@ -47,7 +47,7 @@ PAGE_ROWS = 500
 SCAN_ROWS = 50
 """Rows that are read before other tasks get a turn: some of their values are large."""
 UNREADABLE = AcceptorResponse(granted=False, accepted=Ballot(0, "?"))
-"""The response for a corrupt row. Its ballot is unused, so it does not look like a new register."""
+"""The response for a corrupt row, with an unused ballot so that the register does not seem new."""
 _HEAD = struct.Struct(">IIH")
 ROWS_CACHED_MAX = 4096
 """Maximum number of cached rows, including missing ones; then the cache is cleared."""
@@ -107,7 +107,7 @@ class AcceptorRows:
                     held.append(acceptor.peek(decode_row(key, self._store.get(key))))
                     continue
                 row = changed.get(key) or self._row(key)
-            except BadMessage as error:  # its promises are unknown
+            except BadMessage as error:  # the promises of a corrupt row are unknown
                 logger.warning(f"event=corrupt_register name={ask.name} {error=}")
                 held.append(UNREADABLE)
                 continue
@@ -117,8 +117,8 @@ class AcceptorRows:
                 changed[key] = after
                 writes.append((key, encode_row(key, after)))
                 if isinstance(ask, Accept):
-                    # In round 0 entries of different proposals differ, and only the chosen one
-                    # matters.
+                    # Ballots of round 0 are listed as ZERO: they differ between proposals, and only
+                    # the chosen proposal matters.
                     ballot = ask.ballot if ask.ballot.round else ZERO
                     entry = _encoded(NameEntry(ballot, ask.listed, ask.hidden))
                     writes.append((NAMES + ask.name.encode(), entry))
@@ -140,8 +140,8 @@ class AcceptorRows:
     async def partitions(self, request: PartitionsRequest) -> PartitionsPage:
         """Names of registers in partitions, complete as of the current epoch.
 
-        The commit is the barrier: what older epochs accepted was handed to the store before, and
-        nothing of an older epoch is accepted after.
+        Saving the layout is a barrier: what older epochs accepted was handed to the store before,
+        and nothing of an older epoch is accepted after.
         """
         await self._layouts.save()
         names: list[str] = []
@@ -158,7 +158,7 @@ class AcceptorRows:
         return PartitionsPage(tuple(names), after)
 
     def names(self, request: NamesRequest) -> NamesPage:
-        """Rows of the listing, committed ones only."""
+        """List one page of register names from the committed rows."""
         start = NAMES + max(request.prefix, request.after + "\0" if request.after else "").encode()
         end = NAMES + request.prefix.encode() + b"\xff"
         limit = max(1, min(request.limit, NAMES_PAGE_MAX))
@@ -220,14 +220,14 @@ def _encoded(entry: NameEntry) -> bytes:
 
 
 def encode_row(key: bytes, row: AcceptorRow) -> bytes:
-    """A row as it is stored: CRC-32 of its ballots and of its value, then these."""
+    """Encode a row for the store: the CRC-32s of its ballots and value, then ballots and value."""
     ballots = encode((row.promised, row.accepted))
     head = _HEAD.pack(crc32(ballots, crc32(key)), crc32(row.value), len(ballots))
     return b"".join((head, ballots, row.value))
 
 
 def decode_row(key: bytes, data: bytes | None) -> AcceptorRow:
-    """The row that was stored under a key.
+    """Decode and verify the row that was stored under a key.
 
     Raises BadMessage when the ballots are corrupt: one wrong bit could break a promise. A corrupt
     value is replaced by one that cannot be decoded, so that the next agreed value replaces it.
@@ -261,13 +261,12 @@ def _number(key: bytes) -> int:
 
 
 def _name_in(key: bytes) -> str:
-    """The register whose row this is, by its storage key; empty when that is corrupt."""
+    """The register's name in a row's storage key; empty when the key is corrupt."""
     name = _text(key[len(start_of(0)) :])
     return name if partition_of_name(name) == _number(key) else ""
 
 
 def _text(name: bytes) -> str:
-    """The decoded name; empty when it is not UTF-8."""
     try:
         return name.decode()
     except UnicodeDecodeError:

@@ -26,7 +26,7 @@ from peerdisco_dht.registers.messages import (
 )
 
 READ = b""
-"""The action that every kind has: change nothing, return the RegisterValue without sessions."""
+"""The read action of every kind of register; returns the RegisterValue without sessions."""
 
 SESSIONS_KEPT = 64
 """Sessions that a register always remembers; beyond them those idle for IDLE_S are dropped."""
@@ -34,11 +34,11 @@ IDLE_S = 3600
 SESSIONS_MAX = 1024
 """Sessions that a register remembers at most; the least recently used one is forgotten first."""
 RECENT_MAX = 128
-"""Operations of a session that are recognised in any order."""
+"""How many successful operations of a session are remembered, to recognise their retries."""
 REASON_CHARACTERS_MAX = 80
 """Maximum length of the stored reason of a refusal."""
 REFUSALS_MAX = 32
-"""Refusals of a session that are recognised."""
+"""How many refusals of a session are remembered, to recognise their retries."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Refuse:
     """The action's condition does not hold.
 
     Attributes:
-        permanent: True when it can never hold again, so that this response need not be remembered.
+        permanent: Whether the condition can never hold again, so the refusal need not be stored.
     """
 
     reason: str
@@ -99,7 +99,7 @@ class Kind(Protocol):
         """Whether the register does not exist for its users although it has this content."""
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
-        """What an action does to the content; raises BadMessage for an unknown action."""
+        """Decide what an action does to the content; raises BadMessage for an unknown action."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,12 +44,12 @@ class Watch(Generic[T]):
         self._select = select
         self._found: dict[str, T] = {}
         self._changed: dict[str, None] = {}
-        """Registers that are decoded on the next access, so that a write does not wait for that."""
+        """Changed registers; they are decoded on the next access, so that writes do not wait."""
         rows.subscribe(self._accepted)
 
     @property
     def found(self) -> Mapping[str, T]:
-        """What was selected, by name without the prefix."""
+        """The results of `select`, by register name without the prefix."""
         changed, self._changed = self._changed, {}
         for name in changed:
             self._read(name)

@@ -20,7 +20,7 @@ BACKLOG_MAX = 100_000
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 30.0
 """The pause after a failed transfer of a copy to a node; it doubles with each failure."""
 REMEMBERED_MAX = 10_000
-"""Deliveries, and failures, that are remembered; forgetting one costs a message, or a copy."""
+"""How many deliveries and failures are remembered; forgetting one costs a message or a copy."""
 
 _Copy = tuple[str, NodeId]
 
@@ -28,10 +28,10 @@ _Copy = tuple[str, NodeId]
 class Transfer(Struct, frozen=True, order=True, gc=False):
     """One copy of one blob for one node. Transfers sort by urgency.
 
-    Python's garbage collector skips them: a full backlog would block the event loop.
+    Python's garbage collector skips transfers: walking a full backlog would block the event loop.
 
     Attributes:
-        copies: Nodes that are known to have it.
+        copies: How many nodes are known to have the blob.
         stand_in: The receiver replaces a full node of the replica set.
         asked: When the node was asked whether it has the blob.
     """
@@ -48,17 +48,16 @@ class RepairProgress(Message, frozen=True, array_like=True):
     """The progress of one node's repair.
 
     Attributes:
-        walking: Whether it is scanning its blobs; those that it has not reached are not counted
-            yet.
+        walking: Whether the node is scanning its blobs; those not reached are not counted yet.
         checked: Blobs checked by the current or last scan.
         blobs_left: Copies that it knows it has to send.
         bytes_left: The size of those copies.
         blobs_sent: Copies sent since it was last idle.
         bytes_sent: The size of the copies sent.
-        bytes_per_s: The average speed since then.
+        bytes_per_s: The average speed since the repair was last idle.
         since: The epoch of the newest placement for which it has scanned all its blobs; -1 from an
             older version.
-        fewest: The copies of its rarest blob without a majority of them; 0 when all have one.
+        fewest: The fewest copies of any blob here that has at most half of its copies; 0 if none.
         walk_s: How long the rest of the scan takes; -1 while that is unknown.
     """
 
@@ -75,7 +74,7 @@ class RepairProgress(Message, frozen=True, array_like=True):
 
     @property
     def left_s(self) -> float | None:
-        """Seconds that the rest takes at this speed; None while that is unknown."""
+        """Seconds that the remaining transfers take at this speed; None while that is unknown."""
         if not self.blobs_left:
             return 0.0
         return self.bytes_left / self.bytes_per_s if self.bytes_per_s else None
@@ -86,13 +85,13 @@ class Backlog:
 
     def __init__(self) -> None:
         self.dropped = False
-        """Whether some were dropped because the backlog was full."""
+        """Whether transfers were dropped because the backlog was full."""
         self._waiting: list[Transfer] = []
-        """The most urgent first."""
+        """The transfers that are not under way yet, the most urgent first."""
         self._known: dict[_Copy, Transfer] = {}
         self._delivered: BoundedDict[_Copy, float] = BoundedDict(REMEMBERED_MAX)
         self._failed: BoundedDict[_Copy, tuple[float, float]] = BoundedDict(REMEMBERED_MAX)
-        """The pause after the last failure of each, and when it ends."""
+        """For each copy that failed, the length of its latest pause, and when that ends."""
         self._nodes: dict[str, int] = {}
         self._bytes_left = 0
         self._blobs_sent = 0
@@ -101,7 +100,6 @@ class Backlog:
         self._latest = 0.0
 
     def __len__(self) -> int:
-        """Transfers that wait or are under way."""
         return len(self._known)
 
     def __contains__(self, blob: str) -> bool:
@@ -115,8 +113,8 @@ class Backlog:
     def add(self, transfer: Transfer, now: float) -> bool:
         """Enqueue a transfer, unless the copy has arrived since the node was asked.
 
-        One that waits already becomes more urgent when fewer copies are left. False when the last
-        one failed a moment ago: check later whether it is still needed.
+        A waiting transfer becomes more urgent when fewer copies are left. Returns False when the
+        same transfer failed a moment ago: check later whether it is still needed.
         """
         key = transfer.blob, transfer.node
         known = self._known.get(key)
@@ -138,13 +136,13 @@ class Backlog:
         return True
 
     def take(self) -> Transfer | None:
-        """The most urgent transfer; it is under way until `finish`."""
+        """Remove and return the most urgent transfer; it counts as under way until `finish`."""
         return self._waiting.pop(0) if self._waiting else None
 
     def finish(self, transfer: Transfer, now: float, *, sent: bool, failed: bool = False) -> None:
-        """A transfer that was taken has ended; `sent`: the node has its copy now.
+        """Record the end of a transfer; `sent` means that the node has its copy now.
 
-        `failed`: it could not be sent, and the next one is delayed.
+        After one that `failed`, the next transfer of this copy is delayed.
         """
         key = transfer.blob, transfer.node
         self._forget(transfer)

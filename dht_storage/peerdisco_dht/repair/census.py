@@ -21,7 +21,7 @@ RESPONSE_TIMEOUT_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Copies:
-    """The result of a count.
+    """How many copies some blobs have, and should have.
 
     Attributes:
         found: For each blob, its copies on nodes that have responded. Caches do not count.
@@ -34,7 +34,7 @@ class Copies:
 
 
 async def count_copies(site: Site, blobs: Sequence[str], attributes: Mapping[str, str]) -> Copies:
-    """The copies of at most BATCH_MAX different blobs of a tag with these attributes."""
+    """Count the copies of at most BATCH_MAX different blobs of a tag with these attributes."""
     assert len(blobs) <= BATCH_MAX
     sets, replicas = ReplicaSets(site.layouts), replicas_of(attributes)
     wanted, alive = sets.count(replicas), set(site.members.alive())
@@ -52,7 +52,7 @@ async def count_copies(site: Site, blobs: Sequence[str], attributes: Mapping[str
         except (OSError, StaleEpoch, BadMessage):
             silent.add(node)
 
-    # Others are asked only for what is missing: they stand in for the dead, or have yet to send it.
+    # Non-replicas are asked only for scarce blobs: they may stand in, or have yet to send a copy.
     for is_home in (True, False):
         lacking = [blob for blob in blobs if found[blob] < wanted]
         tasks = [

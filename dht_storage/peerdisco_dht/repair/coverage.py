@@ -16,7 +16,7 @@ from peerdisco_dht.repair.backlog import RepairProgress
 
 CHECKED_MAX = 1000
 SCARCE_MAX = 100_000
-"""Blobs with few copies that are remembered."""
+"""Maximum number of blobs with few copies that are remembered."""
 
 
 class ScarceBlobs:
@@ -32,7 +32,7 @@ class ScarceBlobs:
         """Blobs by the number of their copies."""
 
     def note(self, blob: str, copies: int, wanted: int) -> bool:
-        """Record how many nodes have a blob, of how many; False when it cannot be recorded."""
+        """Record a blob's number of copies if it is scarce; False if there is no room for it."""
         self._forget(blob)
         if copies > wanted // 2:
             return True
@@ -47,7 +47,7 @@ class ScarceBlobs:
         return self._copies.get(blob)
 
     def fewest(self, matters: Callable[[str], bool]) -> int:
-        """How many copies the rarest has, 0 when there is none. Irrelevant blobs are forgotten.
+        """The copies of the rarest blob that `matters`, or 0; forgets blobs that do not matter.
 
         At most CHECKED_MAX are checked at a time; until the next call the others are assumed to
         matter.
@@ -82,29 +82,28 @@ class Coverage:
         self._rarest = ScarceBlobs()
 
     def scan_begins(self, now: float, since: int) -> None:
-        """A scan of all blobs begins, under the placement of this epoch."""
+        """Record that a scan of all blobs begins, under the placement of the epoch `since`."""
         self._scanning, self._checked = True, 0
         self._began, self._passed, self._next_since = now, 0.0, since
         self._overflowed = False
 
     def scan_passes(self, blob: str, count: int) -> None:
-        """More blobs were checked, this one last; ids are hashes, so it shows the progress."""
+        """Record `count` more checked blobs, up to `blob`, whose hash shows the scan's progress."""
         self._checked += count
         self._passed = (partition_of_blob(blob) + 1) / PARTITIONS
 
     def scan_ends(self) -> None:
-        """All blobs were checked; those that could not be recorded are found by the next scan."""
+        """Record the end of a scan; it counts for its placement unless scarce blobs overflowed."""
         self._scanning = False
         if not self._overflowed:
             self._since = self._next_since
 
     def note(self, blob: str, copies: int, wanted: int) -> None:
-        """Record how many nodes are known to have a blob, of how many."""
         if not self._rarest.note(blob, copies, wanted):
             self._overflowed = True
 
     def sent(self, blob: str, wanted: int) -> None:
-        """One more node has a copy."""
+        """Record that one more node has a copy of the blob."""
         copies = self._rarest.copies(blob)
         if copies is not None:
             self.note(blob, copies + 1, wanted)
@@ -112,9 +111,10 @@ class Coverage:
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
     ) -> RepairProgress:
-        """Complete the backlog's progress. Blobs that do not matter any more are forgotten.
+        """Add the state of the scan, and the rarest blob's copies, to the backlog's progress.
 
-        `lost`: how many nodes have the rarest blob that this one has lost, 0 when none is rare.
+        `lost` is how many nodes have the rarest blob that this node has lost, 0 when none is rare.
+        Blobs that no longer matter are forgotten.
         """
         left_s = 0.0
         if self._scanning:

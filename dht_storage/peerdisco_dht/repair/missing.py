@@ -43,7 +43,7 @@ class MissingCopies:
         self._site = site
         self._blob_store = blob_store
         self._lost: dict[str, tuple[float, float]] = {}
-        """When to ask for each, and how long to wait after that."""
+        """For each lost copy, when to ask for it next, and how long to wait after that."""
         self._rarest = ScarceBlobs()
         self._due = asyncio.Event()
         self.news = asyncio.Event()
@@ -72,7 +72,7 @@ class MissingCopies:
         )
 
     async def replicated_elsewhere(self, blobs: Sequence[str]) -> set[str]:
-        """The blobs, of at most BATCH_MAX, that a replica besides this node has."""
+        """Ask which of at most BATCH_MAX blobs are held by a replica other than this node."""
         replica_sets = {
             blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
@@ -81,7 +81,7 @@ class MissingCopies:
     async def replicas_among(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]]
     ) -> dict[str, list[NodeId]]:
-        """Which of some nodes besides this one have a replica of each blob."""
+        """Ask the given nodes, except this one; return for each blob those with a replica."""
         held, _ = await self._ask(nodes_by_blob, report_only=True)
         return held
 
@@ -92,7 +92,7 @@ class MissingCopies:
             self._due.set()
 
     async def _find_copies(self, blobs: Sequence[str]) -> None:
-        """Find a node that has a copy of each; what is unresolved is tried again later."""
+        """Ask other nodes to send the lost blobs; unresolved ones are tried again later."""
         replica_sets = {
             blob: self._site.layouts.replica_set(partition_of_blob(blob)) for blob in blobs
         }
@@ -121,7 +121,7 @@ class MissingCopies:
         self.news.set()
 
     def _note(self, blob: str, copies: int) -> bool:
-        """Record how many other nodes have a copy; False when that is enough."""
+        """Record how many other nodes have a lost blob; return whether that is too few."""
         replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
         self._rarest.note(blob, copies, len(replica_set))
         return self._rarest.copies(blob) is not None
@@ -129,7 +129,7 @@ class MissingCopies:
     async def _ask(
         self, nodes_by_blob: Mapping[str, Sequence[NodeId]], *, report_only: bool = False
     ) -> tuple[dict[str, list[NodeId]], list[str]]:
-        """The nodes that have each blob, if any; and the blobs for which a node was silent."""
+        """Ask nodes for blobs; return the holders of each, and those a silent node may have."""
         asks: dict[NodeId, list[str]] = {}
         for blob, nodes in nodes_by_blob.items():
             for node in nodes:

@@ -78,7 +78,7 @@ RECENTLY_READ_S = 86400.0
 
 
 class Repair:
-    """One node's share of the repair of all blobs, and the copies that it has lost: `missing`."""
+    """One node's share of the repair of all blobs; `missing` tracks the copies lost here."""
 
     def __init__(
         self,
@@ -143,7 +143,7 @@ class Repair:
             self._scan_due.set()
 
     async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
-        """A peer reports blobs that lack copies; check them, and return which of them are here."""
+        """Queue a peer's blobs for a check, unless `report_only`; return which of them are here."""
         blobs = request.ids[:BATCH_MAX]
         if request.report_only:
             return Held(tuple(self._blob_store.counts(blob) for blob in blobs))
@@ -157,7 +157,8 @@ class Repair:
     async def _scan_periodically(self) -> None:
         """Scan at once, after a change of the layout, and periodically.
 
-        After a change of the layout caches are skipped: it removes no replica's copy.
+        A scan after a change of the layout skips caches, since the change removes no replica's
+        copy.
         """
         pause_s = 0.0
         while True:
@@ -198,7 +199,7 @@ class Repair:
             await asyncio.sleep(retry_s)
 
     async def _wait_for_news(self, seconds: float) -> bool:
-        """Wait for `seconds` or for news; True when the set of live nodes has changed."""
+        """Wait up to `seconds` for a reported blob; return whether the live nodes have changed."""
         loop, alive = asyncio.get_running_loop(), self._site.members.alive()
         until = loop.time() + seconds
         while not self._news.is_set() and loop.time() < until:
@@ -233,7 +234,7 @@ class Repair:
         """Check a batch of blobs; those whose replicas did not all respond are tried again.
 
         A scan skips caches of which a replica has a copy: the replicas repair each other. With
-        `take_over` this node sends although it is another's turn.
+        `take_over` this node sends the copies even if another node was chosen to.
         """
         mine = {
             blob: row
@@ -261,7 +262,7 @@ class Repair:
             except OSError as error:  # this node's own disk or index has failed
                 logger.warning(f"event=repair_failed {blob=} {error=}")
                 self._try_again(blob)
-        # The chosen sender may not know: it may have received its own copy a moment ago.
+        # Tell the chosen senders: one that received its own copy a moment ago may not know.
         await ask_all(
             list(others),
             lambda node: self._site.call(node, CHECK, CheckRequest(tuple(others[node]))),
@@ -301,7 +302,7 @@ class Repair:
             self._leave_to_others(blob)
         elif (
             len(holding) >= len(state)
-            # Otherwise all that replace full nodes would rely on each other.
+            # Only a leaving node may rely on stand-ins: they would all rely on each other.
             and (not full or self._excess.leaves)
             and self._site.me not in self._nodes(blob, row)
         ):
@@ -316,7 +317,7 @@ class Repair:
     async def _standing_in(
         self, rows: Mapping[str, BlobRow], responses: Mapping[NodeId, Mapping[str, Stored]]
     ) -> Mapping[str, Sequence[NodeId]]:
-        """Other nodes that store each blob in place of full replicas."""
+        """Ask which other nodes store each blob in place of its full replicas."""
         reported = [each for response in responses.values() for each in response.items()]
         full = dict.fromkeys(blob for blob, stored in reported if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
@@ -324,7 +325,7 @@ class Repair:
         )
 
     async def _adopted(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
-        """Adopt the requested number of copies from a replica, outside the replica set."""
+        """Outside the replica set, adopt a replica's number of copies; True if that changed it."""
         replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
         if self._site.me in replica_set:
             return False
@@ -335,20 +336,21 @@ class Repair:
         return True
 
     async def _is_garbage(self, blob: str, row: BlobRow, reported: Iterable[Stored | None]) -> bool:
-        """Delete an extra copy when those of the replicas are trashed: it would outlive them."""
+        """Delete an extra copy if the replicas have trashed theirs; True if it was deleted."""
         held = [s.trashed for s in reported if s and s.copy is Copy.HELD]
         if self._site.me in self._nodes(blob, row) or not held or not all(held):
             return False
 
         def judgement(_: str, now: BlobRow) -> tuple[Verdict, BlobRow]:
-            return (Verdict.REMOVE if now == row else Verdict.KEEP), now  # else it was just pinned
+            # A changed row was just pinned.
+            return (Verdict.REMOVE if now == row else Verdict.KEEP), now
 
         return await self._blob_store.judge(blob, judgement) is Verdict.REMOVE
 
     def _spill(
         self, blob: str, row: BlobRow, holding: Sequence[NodeId], full: int, asked: float
     ) -> None:
-        """Let other nodes replace full replicas, as far as none does yet."""
+        """Queue copies for stand-ins, until each full replica has one in its place."""
         having = (self._site.me, *holding)
         stand_ins = self._stand_ins(blob, row)
         free = [node for node in stand_ins if node not in having]
@@ -359,7 +361,7 @@ class Repair:
         )
 
     def _stand_ins(self, blob: str, row: BlobRow) -> list[NodeId]:
-        """Live nodes that need no copy of the blob, in the order of all writers."""
+        """Live nodes that could replace a full replica of the blob, in the order that puts use."""
         nodes, alive = self._nodes(blob, row), self._site.members.alive()
         return [
             each for each in self._replica_sets.others(blob) if each in alive and each not in nodes
@@ -373,7 +375,7 @@ class Repair:
             self._overflowed = True
 
     def _leave_to_others(self, blob: str) -> None:
-        """Another node should send the blob; this one checks it again when it is idle."""
+        """Leave a blob for another node to send, and check it again when this node is idle."""
         if len(self._left_to_others) < URGENT_MAX:
             self._left_to_others[blob] = asyncio.get_running_loop().time()
             self._filled.set()  # wakes idle workers
@@ -397,7 +399,7 @@ class Repair:
         return min(able, key=lambda replica: rank(blob, replica), default=self._site.me)
 
     async def _ask_replicas(self, rows: dict[str, BlobRow]) -> dict[NodeId, dict[str, Stored]]:
-        """The response of each replica for each blob; nothing where it does not respond."""
+        """Ask the live replicas to hold blobs; return their responses, by replica and blob."""
         asks: dict[NodeId, list[Hold]] = {}
         for blob, row in rows.items():
             hold = Hold(blob, row.pins, row.lease, row.replicas)
@@ -425,11 +427,11 @@ class Repair:
         self._filled.set()
 
     async def _send_transfers(self) -> None:
-        """Send one copy after the other."""
+        """Send the backlog's transfers, one after the other, until cancelled."""
         while True:
             transfer = self._backlog.take()
             if transfer is None:
-                if self._backlog.dropped:  # a scan finds them again
+                if self._backlog.dropped:  # a scan finds the dropped transfers again
                     self._backlog.dropped = False
                     self._scan_due.set()
                 self._filled.clear()
@@ -453,7 +455,7 @@ class Repair:
                     self.check_soon(transfer.blob)
 
     def _send_on(self, transfer: Transfer) -> None:
-        """Try the next stand-in; when there is none, the next scan tries all of them again."""
+        """Queue a refused transfer for the next stand-in; after the last, it waits for a scan."""
         row = self._blob_store.row(transfer.blob)
         if row is None:
             return
@@ -467,7 +469,7 @@ class Repair:
     async def _idle(self) -> None:
         """Wait for work, or take over what others should have sent and have not.
 
-        They go through it in order of ids, so this begins at the end.
+        The other nodes send blobs in the order of their ids, so this node begins at the end.
         """
         now, delay_s = asyncio.get_running_loop().time(), 2 * self._site.config.retry_s
         chosen: list[tuple[str, BlobRow]] = []
@@ -543,7 +545,7 @@ class ExcessCopies:
         return entry is not None and entry.state is not NodeState.UP
 
     def add(self, blob: str, row: BlobRow, replica: NodeId) -> None:
-        """Remove a copy when that replica has read its own; a cache only if this node leaves."""
+        """Queue a copy for removal once `replica` has verified its own; a cache only if leaving."""
         if row.role is Role.CACHE and not self.leaves:
             return
         waiting = self._waiting.setdefault(replica, {})
@@ -565,7 +567,7 @@ class ExcessCopies:
                     group.create_task(self._remove_all(replica, list(rows.items())))
 
     def _on_layout(self, layout: Layout) -> None:
-        """Forget which copies were read, once the replica sets have changed."""
+        """Note when the replica sets changed: earlier reads of copies no longer count."""
         if layout.since != self._since:
             self._since = layout.since
             self._settled_at = asyncio.get_running_loop().time()
@@ -575,7 +577,7 @@ class ExcessCopies:
             some = copies[start : start + EXCESS_AT_A_TIME]
             read = await self._read(replica, some)
             for blob, row in some:
-                # Meanwhile it may have been pinned, or this node may need it after all.
+                # Meanwhile the copy may have been pinned, or this node may need it after all.
                 needed = self._site.me in self._replica_sets.nodes(blob, row.replicas)
                 if blob in read and not needed and self._blob_store.row(blob) == row:
                     await self._remove(blob)
@@ -585,7 +587,7 @@ class ExcessCopies:
                 await asyncio.sleep(self._site.config.retry_s)
 
     async def _read(self, replica: NodeId, copies: Sequence[tuple[str, BlobRow]]) -> list[str]:
-        """The copies that the replica has too, and has read recently."""
+        """Ask a replica to verify its copies of these blobs; return the ids of the good ones."""
         within_s = min(RECENTLY_READ_S, asyncio.get_running_loop().time() - self._settled_at)
         holds = [
             Hold(blob, row.pins, row.lease, row.replicas, read_within_s=within_s)

@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 REQUEST = Method("dht/blob/wish", ReplicaRequest, Nothing)
 SENT_MAX = 50_000
-"""Blobs remembered as requested; forgetting one costs a message."""
+"""How many requested blobs are remembered; forgetting one costs a message."""
 
 
 class ReplicaRequests:
@@ -58,7 +58,7 @@ class ReplicaRequests:
         site.serve(REQUEST, self._serve)
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Handle a head that was just chosen."""
+        """Request more copies in the background if a tag's new head sets their number."""
         if replicas_of(dict(head.attributes)) == USUAL:
             return
         busy = register in self._newest
@@ -86,10 +86,11 @@ class ReplicaRequests:
             del self._newest[register]
 
     def _unsent(self, head: TagHead, replicas: int) -> TagHead:
-        """The head without the segments that were requested already, with all their blobs."""
+        """The head without the segments whose blobs were all requested already."""
         sent = dict.fromkeys(blob for blob in segments(head) if (blob, replicas) in self._sent)
         for blob in sent:
-            self._sent.move_to_end((blob, replicas))  # forgetting one costs reading it again
+            # A forgotten segment would have to be read again.
+            self._sent.move_to_end((blob, replicas))
         items = [i for i in head.items if not (isinstance(i, Segment) and i.blob in sent)]
         return msgspec.structs.replace(head, items=tuple(items))
 

@@ -37,8 +37,8 @@ class ScrubPass(Message, frozen=True, array_like=True):
     """One pass over all copies.
 
     Attributes:
-        began: Wall time; 0 when there was none.
-        finished: Wall time; 0 while it runs.
+        began: The wall time at which the pass began; 0 when there was none.
+        finished: The wall time at which the pass ended; 0 while it runs.
         blobs: Copies that were read to their end.
         bytes: The size of those copies.
         corrupt: Copies that had changed, and were set aside.
@@ -59,8 +59,8 @@ class ScrubState(Message, frozen=True, array_like=True):
     Attributes:
         since: Wall time from which the period of the first pass counts.
         after: The running pass continues after this id.
-        running: The current pass; None between two.
-        last: The last one that was finished.
+        running: The current pass; None between passes.
+        last: The last pass that was finished.
         aside: Copies that are set aside because this node has no good one in their place.
     """
 
@@ -111,7 +111,7 @@ class Scrub:
         return self._asked.is_set() or not 0.0 <= self._site.wall_time() - since < self._period_s
 
     async def _pass(self) -> None:
-        """Read everything after the saved position."""
+        """Verify all copies after the saved position, and finish the pass."""
         loop = asyncio.get_running_loop()
         if self.state.running is None:
             self._change(running=ScrubPass(self._site.wall_time()), after="")
@@ -137,7 +137,7 @@ class Scrub:
         )
 
     async def _check(self, blob: str) -> None:
-        """Read one copy to its end."""
+        """Verify one copy and count the result; a corrupt copy is set aside."""
         chunks = self._blob_store.chunk_list(blob)
         if chunks is None:
             return
@@ -155,7 +155,7 @@ class Scrub:
             self._count(corrupt=1)
 
     async def _find_corrupt(self, blob: str, chunks: ChunkList) -> int | None:
-        """The first chunk that does not match its hash."""
+        """Return the index of the first chunk that does not match its hash, or None."""
         if not chunks.matches(blob):
             return 0
         for index in range(chunks.count):

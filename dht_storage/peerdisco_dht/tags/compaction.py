@@ -39,10 +39,10 @@ READ_S = 10.0
 UNREADABLE_S = 3600.0
 """How long a segment that could not be read is left as it is."""
 UNREADABLE_MAX = 1000
-"""Maximum number of such segments that are remembered; the oldest are forgotten first."""
+"""Maximum number of unreadable segments that are remembered; the oldest are forgotten first."""
 
 Run = tuple[int, tuple[Item, ...]]
-"""How many items are older than a run, and the run: entries only, or segments only."""
+"""The number of older items, and a run of adjacent items: entries only, or segments only."""
 
 
 class Compactor:
@@ -54,10 +54,10 @@ class Compactor:
         self._segments = segments
         self._busy: dict[str, None] = {}
         self._unreadable: dict[str, float] = {}
-        """Blobs of segments, and until when they are left as they are."""
+        """The blobs of unreadable segments, and until when compaction skips each."""
 
     def observe(self, register: str, head: TagHead) -> None:
-        """Handle a head that was just chosen."""
+        """Start a compaction in the background if a tag's new head needs one."""
         if register in self._busy:
             return
         now = asyncio.get_running_loop().time()
@@ -104,7 +104,7 @@ class Compactor:
         return Compact(behind, (), segment, merged)
 
     async def _read(self, blob: str, deadline: float) -> tuple[Urls, ...]:
-        """The entries of a segment; one that cannot be read is skipped for a while."""
+        """Read the entries of a segment; one that cannot be read is skipped for a while."""
         try:
             async with asyncio.timeout_at(deadline):
                 data = await self._segments.read(blob, limit_bytes=SEGMENT_BYTES_MAX)
@@ -153,7 +153,8 @@ def run_to_merge(head: TagHead, unreadable: Container[str] = ()) -> Run | None:
     entries = 0
     for behind, item in enumerate(reversed(head.items)):
         is_closed = isinstance(item, Segment) and (item.full or item.blob in unreadable)
-        if isinstance(item, Entry):  # it will be a segment itself, and may still belong to the run
+        # An entry becomes a segment later, which may still join the run.
+        if isinstance(item, Entry):
             run, entries = [], 0
         elif not is_closed and entries + item.count <= SEGMENT_ENTRIES_MAX:
             run.append(item)

@@ -32,7 +32,7 @@ TAIL_MAX = 256
 """Entries in a head before the oldest of them are compacted into a segment."""
 SEGMENT_ENTRIES_MAX = 4096
 SEGMENT_CHARACTERS_MAX = 8 << 20
-"""A segment ends with the entry that brings its URLs over this; readers accept far more."""
+"""A segment ends once its URLs have this many characters; readers accept far more."""
 ITEMS_MAX = 8192
 """Items (entries and segments) beyond which a head refuses to grow until it is compacted."""
 ATTRIBUTES_MAX = 1000
@@ -43,7 +43,7 @@ HISTORY_MAX = 32
 """Maximum number of changes in a tag's history."""
 DETAIL_CHARACTERS_MAX = 80
 GENERATIONS_APART_MAX = 8
-"""The most generations between two findings that a quarantine is over, dry runs included."""
+"""Two findings that a quarantine is over may be this many generations apart, dry runs included."""
 
 _DISCO_BLOB = re.compile(DISCO + r"[^/]+/ddfs/(?:(name=[^/]+)|[^/]+)/blob/[^/]+/([^/$]+)\$[^/$]*")
 _NAME = re.compile(rf"[A-Za-z0-9_\-@:]{{1,{NAME_MAX}}}")
@@ -83,12 +83,12 @@ class Event(Message, frozen=True, array_like=True):
     """One change of a tag, for its history.
 
     Attributes:
-        version: The version that it made.
+        version: The tag's version after the change.
         at: Wall time, for display.
         by: The author, as given by the caller.
         what: `append`, `replace`, `attribute`, `token`, `delete` or `undelete`.
         entries: How many entries were added.
-        detail: Which attribute or token was set, or removed: then it begins with a minus.
+        detail: The attribute or token that was set; with a leading minus if it was removed.
     """
 
     version: int
@@ -131,11 +131,10 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
         items: Newest first.
         at: Wall time, for display.
         if_version: Only if the tag has this version (0: does not exist).
-        seen: Only if nothing at all has changed since the register had this version, which
-            continues to grow when the tag is deleted: a condition that fails once fails
-            permanently.
+        seen: Only if the register still has this version. It keeps growing when the tag is deleted,
+            so a condition that fails once fails permanently.
         replicas: Requested minimum number of copies of what the tag names; USUAL for none.
-        usual: The number without a request.
+        usual: The layout's number of copies, which a tag has without a request.
     """
 
     items: tuple[Item, ...]
@@ -162,7 +161,7 @@ class DeleteTag(Message, frozen=True, array_like=True, tag="delete"):
     Attributes:
         if_version: Only if the tag has this version (0: does not exist).
         at: Wall time, from which the quarantine counts.
-        now: Without a quarantine; ends that of a tag that was deleted before.
+        now: Delete without a quarantine; this also ends that of a tag that was deleted before.
     """
 
     claim: Claim = NO_CLAIM
@@ -201,8 +200,8 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
     Attributes:
         behind: How many items are older than the run.
-        run: The entries; the head must still have exactly these there.
-        merged: The run, when it is one of segments. Older nodes refuse it.
+        run: The entries to replace; the head must still have exactly these at that place.
+        merged: The segments to replace, instead of `run`. Older nodes refuse such a request.
     """
 
     behind: int
@@ -212,7 +211,7 @@ class Compact(Message, frozen=True, array_like=True, tag="seal"):
 
 
 class EndQuarantine(Message, frozen=True, array_like=True, tag="end"):
-    """Discard the head of a deleted tag, if one of the last generations requested that too.
+    """Discard a deleted tag's head, if a recent garbage collection has requested that too.
 
     Attributes:
         version: Only while the register has this version.
@@ -283,7 +282,6 @@ class TagKind:
         return isinstance(content, TagHead) and content.deleted
 
     def apply(self, content: object | None, version: int, action: bytes) -> Decision:
-        """What an action does to a head."""
         assert content is None or isinstance(content, TagHead)
         request = convert([load(action)], _Request).action
         head = content if content is None or _concerns(content, request) else None
@@ -309,7 +307,7 @@ class TagKind:
 
 
 def _concerns(head: TagHead, request: Action) -> bool:
-    """Whether a request sees the head: most do not see one in quarantine."""
+    """Whether a request applies to this head; for most, a tag in quarantine does not exist."""
     if not head.deleted or isinstance(request, Undelete | EndQuarantine):
         return True
     return isinstance(request, DeleteTag) and request.now
@@ -384,7 +382,7 @@ def is_over(head: TagHead, generation: int) -> bool:
 
 
 def _created(claim: Claim) -> TagHead:
-    """A new tag: the token of its creator becomes both of its tokens."""
+    """Make the head of a new tag, with its creator's token as both read and write token."""
     return TagHead(owner=claim.name, read_token=claim.secret, write_token=claim.secret)
 
 
@@ -400,7 +398,7 @@ def _event(
 
 
 def _changed(head: TagHead, event: Event, **fields: object) -> Change:
-    """The change of some fields, noted in the history."""
+    """Return a Change that replaces fields of the head and adds the event to its history."""
     history = (event, *head.history[: HISTORY_MAX - 1])
     fields |= {"modified": event.at, "history": history}
     return Change(msgspec.structs.replace(head, **fields))
@@ -481,7 +479,7 @@ def entry_name(entry: Urls) -> object:
 
 
 def pack(urls: Sequence[Urls]) -> list[tuple[Urls, ...]]:
-    """Entries cut into contents of segments, in order."""
+    """Split entries into the contents of segments, in order."""
     segments: list[tuple[Urls, ...]] = []
     run: list[Urls] = []
     characters = 0

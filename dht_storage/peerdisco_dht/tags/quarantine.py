@@ -25,7 +25,7 @@ class Quarantine:
         self._quarantine_s = quarantine_s
 
     async def kept(self, register: str, value: RegisterValue, generation: int) -> TagHead | None:
-        """The head whose blobs must be kept; None if there is none.
+        """Return the head whose blobs must be kept, or None; report a quarantine that is over.
 
         In generation 0, a dry run, nothing is changed. Raises Unavailable when the register
         cannot be read or reached.

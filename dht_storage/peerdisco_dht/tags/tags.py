@@ -116,7 +116,7 @@ class TagInfo:
 
 @dataclass(frozen=True, slots=True)
 class Tag:
-    """A tag.
+    """A tag, as a read returns it.
 
     Attributes:
         version: Grows with every change.
@@ -145,7 +145,7 @@ class TagHistory:
 
     Attributes:
         owner: The creator, as given by the caller.
-        events: At most `head.HISTORY_MAX`.
+        events: The last changes, at most `head.HISTORY_MAX` of them.
     """
 
     name: str
@@ -172,7 +172,7 @@ class SegmentStore(Protocol):
     """Where segments are stored."""
 
     async def put_bytes(self, data: bytes) -> str:
-        """Store a segment durably; its blob id."""
+        """Store a segment durably, and return its blob id."""
 
     async def read(self, blob: str, *, limit_bytes: int) -> bytes:
         """The content of a segment."""
@@ -269,9 +269,10 @@ class Tags:
     async def rewrite(
         self, name: str, urls: Sequence[Urls], version: int, *, caller: Caller = ANONYMOUS
     ) -> TagInfo:
-        """Replace a version of a tag with entries that name no other blobs than it does.
+        """Replace a version of a tag with entries that name only blobs which it names already.
 
-        The tag names them without a gap, so they need no pins. Raises Conflict if it has changed.
+        The blobs stay referenced throughout, so they need no pins. Raises Conflict if the tag has
+        changed.
         """
         action = Replace(
             await self._items(urls), self._site.wall_time(), version, self._claim(caller)
@@ -411,7 +412,7 @@ class Tags:
     async def list(
         self, prefix: str = "", *, after: str = "", limit: int = 1000, deleted: bool = False
     ) -> TagPage:
-        """Names that begin with `prefix`, after `after`, in order; or those of tags in quarantine.
+        """List the tags that begin with `prefix`, in order; with `deleted`, those in quarantine.
 
         Raises Unavailable when no node responds; partitions that did not respond are named in the
         page.
@@ -447,12 +448,12 @@ class Tags:
         return dict(head.attributes) if head is not None else {}
 
     async def contents(self, name: str) -> tuple[str, Sequence[str]] | None:
-        """Owner of a tag and what it names, for internal use without tokens; None without one."""
+        """A tag's owner and blob ids, without checking tokens; None if there is no such tag."""
         _, head = await self._head(name, stale_ok=False)
         return (head.owner, await self.named(head)) if head is not None else None
 
     async def glance(self, names: Sequence[str]) -> dict[str, tuple[str, Sequence[str]]]:
-        """The `contents` of many tags, cheaply and for display only; some may be left out."""
+        """Read the owners and blob ids of many tags cheaply, for display; some may be left out."""
         found: dict[str, tuple[str, Sequence[str]]] = {}
         values = await glance(self._site, [PREFIX + name for name in names])
         work = 0
@@ -525,14 +526,14 @@ class Tags:
         return version, _readable(name, head, caller)
 
     async def _head(self, name: str, *, stale_ok: bool) -> tuple[int, TagHead | None]:
-        """Version of the register, and the head of a tag that exists."""
+        """Read a tag's version and head; the head is None if the tag is missing or deleted."""
         read = self._router.read_stale if stale_ok else self._router.read
         value = await read(PREFIX + name)
         head = open_content(name, value)
         return value.version, head if head is not None and not head.deleted else None
 
     async def _items(self, entries: Sequence[Urls]) -> tuple[Item, ...]:
-        """Entries as items of a head: a large batch goes into segments right away."""
+        """Turn entries into items of a head; a large batch is stored as segments right away."""
         characters = sum(len(url) for entry in entries for url in entry)
         if len(entries) <= TAIL_MAX and characters <= TAIL_CHARACTERS_MAX:
             return tuple(Entry(entry) for entry in entries)
@@ -543,7 +544,7 @@ class Tags:
         return tuple(items)
 
     async def _expand(self, items: Sequence[Item]) -> tuple[Urls, ...]:
-        """All entries, segments included, in order."""
+        """Return the entries of these items in order, reading their segments."""
         wanted = list(dict.fromkeys(item.blob for item in items if isinstance(item, Segment)))
         contents: dict[str, tuple[Urls, ...]] = {}
         for start in range(0, len(wanted), SEGMENTS_AT_A_TIME):

@@ -67,7 +67,7 @@ class Secret(Message, frozen=True, array_like=True):
     Attributes:
         salt: Random and unique.
         digest: Verifies the tokens of callers.
-        encrypted: The token itself; empty where an older release has set it.
+        encrypted: The encrypted token; empty if an older release has set it.
     """
 
     salt: bytes
@@ -103,15 +103,15 @@ class Protected(Protocol):
 
 
 def keep(token: str, salt: bytes, key: bytes) -> Secret:
-    """A token as it is stored; without a key it cannot be read back."""
+    """Hash and encrypt a token for storage; without a key it cannot be read back."""
     encrypted = AESGCM(key).encrypt(salt[:NONCE_BYTES], _bytes(token), None) if key else b""
     return Secret(salt, _digest(token, salt), encrypted)
 
 
 def reveal(secret: Secret, given: str | None, key: bytes) -> str | None:
-    """The token, which is often the one that the caller has given; None if only its hash is left.
+    """Return the token: `given` if that matches, else decrypted; None if it cannot be decrypted.
 
-    A new cluster secret changes the key.
+    Decryption fails after a new cluster secret, which changes the key.
     """
     if _opens(secret, given):
         return given
@@ -153,5 +153,5 @@ def _digest(token: str, salt: bytes) -> bytes:
 
 
 def _bytes(token: str) -> bytes:
-    """A token may hold half of a surrogate pair; it is a token like any other."""
+    """Encode a token, which may contain half of a surrogate pair."""
     return token.encode("utf-8", "surrogatepass")
