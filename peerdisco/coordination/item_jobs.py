@@ -53,7 +53,7 @@ class ItemJobs:
         return _checked(request.job, found)
 
     async def first_lost(self, job: str) -> DoneBatch | None:
-        """The first item whose worker was lost, so that no result has its record."""
+        """Find the first item that has no result because its worker was lost."""
         after = 0
         while True:
             page = await self.done(DoneRequest(job, after))

@@ -143,7 +143,7 @@ class Jobs:
         return JobHandle(spec.name, route.leader, route.voters)
 
     def _lack(self, spec: JobSpec) -> str:
-        """Why no node can run a stage, not even one that is down or paused; else empty."""
+        """Why no node, even a down or paused one, can run some stage; empty if all can run."""
         if not needs_of(spec):
             return ""
         members = self._ports.members

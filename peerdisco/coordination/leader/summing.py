@@ -34,7 +34,7 @@ class Summing:
         self._turn = asyncio.Lock()
         """Lets the event loop run between the responses, of which hundreds may arrive at once."""
         self._common = Sums()
-        """The sums of nodes with the same labels as the first: the usual case, and a fast one."""
+        """The sums of all nodes with the same labels as the first node: the usual, fast case."""
         self._others: dict[int, list[int]] = {}
         self.lost: list[int] = []
 

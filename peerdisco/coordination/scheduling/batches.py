@@ -37,7 +37,7 @@ from peerdisco_common.codec import encode
 BATCH_S = 1.0
 """How long a batch should take. A task costs the cluster about a hundredth of this."""
 BATCH_MIN_S = 0.1
-"""The batches at the end of a job get no shorter."""
+"""The shortest duration to which batches shrink at the end of a job."""
 SLICE_FACTOR = 2
 """A task stops after this multiple of the time that its batch should take."""
 DOUBLING_TASKS = 4000
@@ -46,14 +46,16 @@ PIECES_MIN = 16
 """The fewest batches into which the rest of an unfinished batch is cut."""
 NODES_PER_READY = 4
 READY_MAX = 64
-"""Some batches wait for a slot, so that nodes are offered work. They are few, since they are cut by
-older measurements: one, and another for every NODES_PER_READY nodes, up to READY_MAX."""
+"""The most batches that wait for a slot, so that nodes are offered work.
+
+One waits, and another for every NODES_PER_READY nodes: few, since their sizes get outdated.
+"""
 MANY_ITEMS = 1000
 """A job with this many items for each slot begins with a trial."""
 TRIAL_ITEMS = 100
 """The size of a trial: a single quick item would mostly measure the start of a process."""
 TRIAL_S = 0.2
-"""The slice of a trial, and how long other batches wait for its measurement."""
+"""The time limit of a trial batch, and how long other batches wait for its measurement."""
 ITEM_MIN_S = 1e-8
 IDLE_S = 30.0
 """An open job ends when it has had nothing to do for this long, since its client may be gone."""
@@ -71,7 +73,7 @@ class BatchCutter:
     """Decides the batches of one job over items.
 
     Attributes:
-        trial_until: While batches wait for the trial, when they are cut at the latest.
+        trial_until: The time until which further batches wait for the trial; else None.
     """
 
     def __init__(self, draft: JobState) -> None:
@@ -90,7 +92,7 @@ class BatchCutter:
         self._take_blocks(self._covered())
 
     def _covered(self) -> list[tuple[int, int]]:
-        """The ranges that tasks have done or still have, from the last to the first."""
+        """The item ranges that tasks have finished or are assigned, from the last to the first."""
         tasks = self._draft.stages[0].tasks if self._draft.stages else []
         ranges = [
             (first, task.records_in if task.done else count)
@@ -122,17 +124,17 @@ class BatchCutter:
         return 0 if self._items.is_taken(gap.first) else gap.items
 
     def has_slots(self, node: str, slots: int, need: Resources) -> None:
-        """Note how many attempts a node runs or requests. At first it does not know their needs."""
+        """Note how many attempts a node runs or requests, unless it asks with the wrong need."""
         assert self._draft.spec is not None
         if need == resources_of(self._draft.spec, 0):
             self._slots[node] = max(slots, self._slots.get(node, 0))
 
     def done(self, task: int, outcome: Outcome, able: Collection[str]) -> None:
-        """A task has just become done, by a success or because its batch was given up."""
+        """Measure a task that has succeeded or was given up, and requeue its unfinished items."""
         first, count = self._draft.item_range(task)
         done = self._draft.task((0, task)).records_in
         is_measured = not self._items.is_taken(first)
-        if self._is_trial(task) and isinstance(outcome, Finished):  # it is meant to stop early
+        if self._is_trial(task) and isinstance(outcome, Finished):  # a trial is meant to stop early
             self._add(_Gap(first + done, count - done))
             count = done
         if done < count:
@@ -143,7 +145,7 @@ class BatchCutter:
             self._item_s = max(outcome.work_s / count, ITEM_MIN_S)
 
     def next_event(self, able: Collection[str], now: float, wall: float) -> InputsListed | None:
-        """The beginning of the list of batches, more of them, or its end, if any is due."""
+        """Return the event that begins, extends or ends the list of batches, if one is due."""
         draft = self._draft
         if draft.inputs is None:
             return _listed((), wall, is_first=True)
@@ -169,7 +171,7 @@ class BatchCutter:
         return _listed((), wall, is_last=True) if is_over else None
 
     def batch(self, task: int) -> ItemBatch:
-        """What an attempt of a task is to do."""
+        """Return the items and the time limit for an attempt of a task."""
         assert self._draft.spec is not None
         slice_s = TRIAL_S if self._is_trial(task) else SLICE_FACTOR * self._batch_s
         if timeout_s := self._draft.spec.options.timeout_s:
@@ -215,7 +217,7 @@ class BatchCutter:
 
 
 def checked_batch(outcome: Finished, count: int) -> Outcome:
-    """The outcome of a batch, or a failure if it is impossible for a batch of that size."""
+    """Return a batch's outcome, or a failure if it is impossible for `count` items."""
     if len(outcome.outputs) == 1 and 0 < outcome.records_in <= count:
         return outcome
     found = f"{outcome.records_in} of {count} items in {len(outcome.outputs)} outputs"

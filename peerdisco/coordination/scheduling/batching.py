@@ -36,8 +36,8 @@ class CommitBatcher:
     """The uncommitted events of a draft.
 
     Attributes:
-        due_at: When they are committed at the latest; None without any.
-        is_first: Whether they are the first of their log.
+        due_at: The latest time at which the events are committed; None without events.
+        is_first: Whether the events are the first of the job's log.
     """
 
     def __init__(self, draft: JobState, config: CoordinationConfig) -> None:
@@ -56,7 +56,7 @@ class CommitBatcher:
         return max(self._draft.attempts_given, AHEAD_MAX if skips else 0) + 1
 
     def take_due(self, now: float) -> tuple[LogEvent, ...]:
-        """The events to commit now: none, while all of them may wait for more."""
+        """Take the events to commit now; none while all of them may wait for more."""
         if not self.events:
             return ()
         self._since = now if self._since is None else self._since
@@ -81,9 +81,9 @@ class CommitBatcher:
         draft = self._draft
         if draft.spec is None or not supports(draft.wire, Feature.SMALL_JOBS) or not draft.attempts:
             return False
-        if any(stage.concurrent for stage in draft.spec.stages):  # they read the committed state
+        if any(stage.concurrent for stage in draft.spec.stages):  # these read committed state
             return False
-        if draft.with_side_results:  # they are read from the committed state, too
+        if draft.with_side_results:  # side results are read from committed state, too
             return False
         return all(
             event.node == draft.coordinator and event.attempt <= AHEAD_MAX

@@ -169,7 +169,7 @@ class CoordinatorCore:
         self._check_dead_at = now
         self._wall = 0.0
         self._able: Collection[str] = ("",)
-        """How many nodes can run the job."""
+        """The nodes that can run the job."""
         self._is_paused = False
         """Whether the job has warned that it waits for a paused node."""
         self._stranded_since: float | None = None
@@ -246,14 +246,14 @@ class CoordinatorCore:
     # Requests. Events take effect in the draft at once and are committed by the next turn.
 
     def elected(self, event: CoordinatorElected) -> None:
-        """This node leads a new group; that is committed with the job, or soon without it."""
+        """Record the first election of a new group, to be committed with the job if it comes."""
         self._batcher.is_first = True
         self._record(event)
 
     def start(
         self, spec: JobSpec, pack: str, wall: float, *, wire: int = 1, logged_pack: bytes = b""
     ) -> None:
-        """The job was received. Idempotent."""
+        """Record the job's submission. Idempotent."""
         if self._draft.spec is None:
             spec = replace(spec, options=self._config.job.fill_in(spec.options))
             self._record(JobSubmitted(spec, pack, wall, wire, logged_pack))
@@ -270,7 +270,7 @@ class CoordinatorCore:
             self._record(ItemsAdded(request.first, blocks, request.close or is_full, wall))
 
     def resolved(self, inputs: Sequence[Input], nodes: Sequence[str], wall: float) -> None:
-        """All of the job's inputs are known. For jobs of wire version 1 only."""
+        """Record all of the job's inputs at once. For jobs of wire version 1 only."""
         if self._draft.inputs is None:
             self._record(InputsResolved(tuple(inputs), tuple(nodes), wall))
 
@@ -283,7 +283,7 @@ class CoordinatorCore:
     def listed(
         self, inputs: Sequence[Input], nodes: Sequence[str], wall: float, *, is_last: bool
     ) -> None:
-        """More of the job's inputs are known, see `InputsListed`."""
+        """Record more of the job's inputs; see `InputsListed`."""
         if self.wants_inputs is not None:
             data, is_first = encode(tuple(inputs)), self._draft.inputs is None
             self._record(InputsListed(data, len(inputs), tuple(nodes), is_first, is_last, wall))
@@ -294,7 +294,7 @@ class CoordinatorCore:
             self._record(CacheOpened(tuple(changes), wall))
 
     def end(self, phase: JobPhase, error: TaskError | None, wall: float) -> None:
-        """The job ends here, without results."""
+        """End the job without results, unless it has ended already."""
         if not self._draft.ended:
             self._record(JobEnded(phase, (), error, wall))
 
@@ -303,9 +303,9 @@ class CoordinatorCore:
         return not self.ended and delays_kill(self._draft.spec, self._draft.stages, wall)
 
     def outputs_wanted(self, stage: int, tasks: Sequence[int], lost: Sequence[str]) -> bool:
-        """A reader outside the job wants the outputs of some tasks, and could not read `lost`.
+        """Have lost outputs of these tasks recomputed for a reader outside the job.
 
-        Lost outputs are recomputed; returns whether there are any.
+        `lost` has the URLs that the reader could not read. Returns whether any output is lost.
         """
         self._disks.wanted(stage)
         stages = self._draft.stages
@@ -329,7 +329,7 @@ class CoordinatorCore:
         return next(((n, stage) for n, stage in stages if stage.lacks_sums and stage.is_done), None)
 
     def summed(self, stage: int, changes: int, sums: Sums, lost: Sequence[int]) -> None:
-        """The nodes have summed the outputs of a stage, unless those of some tasks are lost."""
+        """Record the sums of a stage's outputs, or the loss of the tasks that were unreadable."""
         self._failed_sums = self._failed_sums + 1 if lost else 0
         if self._failed_sums >= LOSSES_MAX:
             name = self._draft.task_name(stage, lost[0])
@@ -345,7 +345,7 @@ class CoordinatorCore:
             self._record(OutputsSummed(stage, changes, sums, self._wall))
 
     def bundle(self, stage: int, bundle: str) -> BundleContents:
-        """What a bundle that a stage reads contains; nothing if there is no such one."""
+        """The contents of a bundle that a stage reads; empty if there is no such bundle."""
         if not self._draft.reads_bundles(stage):
             return BundleContents((), ())
         return self._given_bundles(stage).contents(bundle)
@@ -354,7 +354,7 @@ class CoordinatorCore:
         return self._bundles.get(stage) or self._draft.bundles(stage)
 
     def heartbeat(self, node: str, request: Heartbeat, now: float) -> bool:
-        """A node reports and requests work; False if a later heartbeat of it arrived first."""
+        """Queue a node's heartbeat for the next turn; False if a later one arrived first."""
         peer = self._peers.setdefault(node, Peer())
         if peer.session == request.session and request.number <= peer.number:
             return False
@@ -405,11 +405,11 @@ class CoordinatorCore:
     def _check_readiness(
         self, pulls: Sequence[_Request], fitness: Fitness, now: float
     ) -> tuple[str, ...]:
-        """Record what nodes have said, and end a job that none can run; or else why it waits."""
+        """Record the nodes' readiness, end a job that none can run, and return why it waits."""
         for event in self.readiness.events((pull.request for pull in pulls), now, self._wall):
             self._record(event)
         for pull in pulls:
-            if pull.node in fitness.unfit:  # it is offered work as soon as it is fit
+            if pull.node in fitness.unfit:  # the node is offered work as soon as it is fit
                 self._peers[pull.node].unserved = pull.request.slots
         error, waits = self.readiness.verdict(fitness.candidates, now)
         if error is not None and not fitness.may_restart:
@@ -436,7 +436,7 @@ class CoordinatorCore:
             self.end(JobPhase.DEAD, error, self._wall)
 
     def _check_disks(self, now: float) -> Collection[str]:
-        """Release outputs or warn if disks are short; the nodes to ask for a heartbeat then."""
+        """Release outputs or warn if disks are short; return the nodes that must delete some."""
         draft = self._draft
         is_exempt = draft.ended or draft.is_sampling or not supports(draft.wire, Feature.FORECASTS)
         if is_exempt or not self._disks.may_matter:
@@ -454,7 +454,7 @@ class CoordinatorCore:
             self._record(ForecastMade(text, self._wall))
 
     def _check_stranded(self, fitness: Fitness, now: float) -> float | None:
-        """If no node may take the job's tasks, restart it or say why not; when to check again."""
+        """Restart or warn if no node may take the job's tasks; return when to check again."""
         draft = self._draft
         if self._able or draft.ended:
             self._is_paused, self._stranded_since = False, None
@@ -477,7 +477,7 @@ class CoordinatorCore:
         return now + self._config.offer_interval_s
 
     def _take_heartbeats(self) -> list[_Request]:
-        """The heartbeats of this turn, oldest first."""
+        """Take as many queued heartbeats as one turn may process, oldest first."""
         pulls, attempts = [], 0
         while self._heartbeats and attempts < self._config.turn_attempts_max:
             node = next(iter(self._heartbeats))
@@ -501,8 +501,8 @@ class CoordinatorCore:
     def _remove_dead(self, alive: Sequence[str], now: float) -> None:
         """Record the loss of dead nodes that have attempts or segments of the job.
 
-        A node that this one has not seen alive yet gets some time: gossip may not have reported it
-        yet, although the job's log or a heartbeat has.
+        A node that the coordinator has not seen alive yet gets some time: the job's log or a
+        heartbeat may have named it before gossip has.
         """
         present = dict.fromkeys(alive)
         if present == self._present and now < self._check_dead_at:
@@ -576,13 +576,13 @@ class CoordinatorCore:
         return self._wall - report.began_s, self._wall - report.ended_s
 
     def _compare(self, attempt: Attempt) -> None:
-        """Note the nodes that failed a task which has succeeded on this one."""
+        """Note as faulty the nodes that failed a task which has now succeeded elsewhere."""
         task = self._draft.task((attempt.stage, attempt.task))
         if task.failures and not task.done and all(kind in MACHINES for kind in task.failures):
             self._faulty.update((node, None) for node in task.failed_on if node != attempt.node)
 
     def _take_lines(self, printed: Sequence[Printed], now: float) -> None:
-        """Commit new lines, but no more in a second than are kept; the others are counted."""
+        """Record new printed lines, at most PRINTED_MAX a second; the others are only counted."""
         draft, new_lines = self._draft, []
         if now >= self._lines_left_until:
             self._lines_left, self._lines_left_until = PRINTED_MAX, now + 1.0
@@ -608,7 +608,7 @@ class CoordinatorCore:
             self.end(JobPhase.DEAD, reason, self._wall)
 
     def _unbundled(self, attempt: Attempt, outcome: Outcome) -> Outcome:
-        """The outcome with the tasks of its unreached bundles, except those known to be lost."""
+        """Replace an outcome's unreached bundles by their tasks, except those known as lost."""
         draft = self._draft
         if not isinstance(outcome, InputsLost) or not draft.reads_bundles(attempt.stage):
             return outcome
@@ -618,7 +618,7 @@ class CoordinatorCore:
         return InputsLost((*lost, *unreached), (*outcome.unreached, *unreached))
 
     def _without_doubtful(self, attempt: Attempt, outcome: Outcome) -> Outcome:
-        """The outcome, without lost inputs that may be unreachable for this node only.
+        """Remove from an outcome the lost inputs that only this node may be unable to reach.
 
         Recomputing them can cost as much as the whole stage, so it takes a second node that cannot
         reach their holder, or a task that keeps failing. If the holder died, gossip reports it.
@@ -640,7 +640,7 @@ class CoordinatorCore:
         return InputsLost(tuple(one for one in outcome.producers if one not in doubtful))
 
     def _began(self, attempt: int, stage: int, now: float) -> None:
-        """An attempt runs. It can only be slow once it has all its inputs."""
+        """Start an attempt's clock for backups, unless it still waits for inputs."""
         if self._draft.gains_inputs(stage):
             self._awaiting_inputs[stage] = None
         else:
@@ -709,9 +709,9 @@ class CoordinatorCore:
             asking = served
 
     def _has_enough(self, pull: _Request, stage: int) -> bool:
-        """Whether a node has a task for each slot, of a stage whose tasks may not be short."""
+        """Whether a node has a task for each slot, and the stage's tasks may be long."""
         width, running = max(1, pull.request.width), len(pull.request.running)
-        if self._draft.gains_inputs(stage):  # they wait in their slots, and others behind them
+        if self._draft.gains_inputs(stage):  # such attempts wait in their slots and block others
             return len(pull.assignments) >= (pull.request.slots + running) // width - running
         slots = -(-pull.request.slots // width)
         return len(pull.assignments) >= slots and not self._scheduler.knows_pace(stage)
@@ -792,7 +792,8 @@ class CoordinatorCore:
 def _may_fail_all(outcome: Outcome) -> bool:
     """Whether a failure may hit all tasks, so that one task's retries should probe it first.
 
-    Faults of nodes are judged by `NodeFaults`. What the user's code waits for may return.
+    Faults of nodes are judged by `NodeFaults`, and errors of the user's code may pass by
+    themselves.
     """
     if not isinstance(outcome, Failed):
         return False

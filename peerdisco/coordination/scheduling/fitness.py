@@ -26,10 +26,10 @@ class Fitness:
     """The nodes of the cluster as one job sees them.
 
     Attributes:
-        unfit: Living nodes that get none of its tasks.
-        has_paused: Whether a node that could run it is paused.
+        unfit: Living nodes that get none of the job's tasks.
+        has_paused: Whether a node that could run the job is paused.
         has_absent: Whether a node is down that may return, or is still preparing.
-        may_restart: Whether nodes of the coordinator's release, a newer one, could run it.
+        may_restart: Whether nodes of the coordinator's newer release could run the job.
         stages: The nodes for each stage; empty if the job asks for no resources.
         candidates: The nodes for each stage, ready or not; empty without libraries or environment.
     """

@@ -17,20 +17,22 @@ from peerdisco.messages import Resources
 SPARE_OFFERS = 1
 """Offers beyond the tasks that wait, in case a node is busy or unreachable."""
 KNOWN_OFFER_INTERVALS = 10
-"""A node that has responded to an offer requests work when it can, so the next offer comes later by
-this factor. With hundreds of waiting jobs, the offers would else keep the nodes from working."""
+"""The factor by which further offers are delayed for a node that has responded to one.
+
+Such a node asks when it can; with hundreds of waiting jobs, offers would keep it from working.
+"""
 
 
 @dataclass(slots=True)
 class Peer:
-    """What is known of a node.
+    """What a coordinator knows of a node.
 
     Attributes:
-        session: The current run of its daemon.
-        number: The number of its latest heartbeat.
-        heard_at: Time of that heartbeat.
-        offered_at: Time of the latest offer to it.
-        unserved: How many of the attempts that it requested it did not get.
+        session: The id of the current run of the node's daemon.
+        number: The number of the node's latest heartbeat.
+        heard_at: The time of the node's latest heartbeat.
+        offered_at: The time of the latest offer to the node.
+        unserved: How many attempts the node requested and did not get.
     """
 
     session: str = ""
@@ -57,12 +59,12 @@ class Offers:
         self._scheduler = scheduler
         self._config = config
         self._reclaimed, self._reclaimed_until = 0, float("-inf")
-        """How many attempts were asked for their slots, in an interval that ends then."""
+        """How many attempts were told to yield their slots in this interval, and its end."""
 
     def choose(
         self, alive: Sequence[str], able: Collection[str], now: float
     ) -> tuple[tuple[str, ...], float | None]:
-        """The nodes to send an offer to, and when to check again."""
+        """Choose the nodes to send an offer to, and when to check again."""
         if self._draft.ended or self._draft.spec is None:
             return (), None
         offers: dict[str, None] = {}
@@ -78,7 +80,7 @@ class Offers:
         return tuple(chosen), min(again, default=None)
 
     def needs_slot(self, node: str, stage: int, alive: Collection[str], now: float) -> bool:
-        """Whether a task before a stage needs a slot in which an attempt waits for its outputs.
+        """Whether an attempt that waits for inputs must yield its slot to an earlier stage.
 
         There may be a thousand such attempts, so in each interval only as many leave as there are
         tasks for.
@@ -96,9 +98,9 @@ class Offers:
     def next_needs(
         self, node: str, refused: Resources | None, able: Collection[str], now: float
     ) -> tuple[Resources, ...]:
-        """The needs of the tasks that a node could have now, but for one that it was just refused.
+        """Return the needs of the tasks that a node could have now, except the `refused` need.
 
-        It asks for these when it can. Without any, it is offered the next.
+        The node asks for these when it can. If there are none, it gets an offer for the next task.
         """
         needs = tuple(
             need
@@ -130,7 +132,7 @@ class Offers:
             if not is_unserved or waiting + SPARE_OFFERS <= len(offers):
                 continue
             choice = self._scheduler.choose(self._draft, node, alive=alive, now=now)
-            # The slots of a node that may not have a task that would wait may still be full.
+            # Offers of a task that would wait for inputs are paced: the node may still be full.
             would_wait = choice.task is not None and self._draft.gains_inputs(choice.task[0])
             due = now
             if is_silent or would_wait:
@@ -152,7 +154,7 @@ class Offers:
     ) -> None:
         """Offer work to nodes that do not know of it, and ask silent ones for a heartbeat.
 
-        The first kind gets no more offers than there are tasks, best nodes first.
+        The former get no more offers than there are tasks, best nodes first.
         """
         work = sum(map(len, self._draft.idle))
         holders = self._draft.attempts_on

@@ -1,4 +1,4 @@
-"""Which nodes fit each stage of a job, by what they have in all, and what the others lack. Pure.
+"""Which nodes fit each stage of a job by their total resources, and what is lacking. Pure.
 
 What is free on a node only that node knows (`coordination/agent/slots.py`). It asks for tasks of
 one need at a time, and the response says which needs the job's next tasks for it have.
@@ -13,9 +13,9 @@ from peerdisco.messages import GPU, Capacity, JobSpec, Resources
 from peerdisco.spec.resources import missing_labels, resources_of
 
 ONE_SLOT = Resources()
-"""What a task needs that asks for nothing."""
+"""The need of a task that asks for no resources."""
 NEARLY_LARGEST = 0.9
-"""A node with this share of the largest memory counts as equal: alike machines differ a little."""
+"""A node with this share of the largest memory counts as equal: like machines differ a little."""
 
 Capacities = Mapping[str, Capacity]
 """The capacity of each node that has announced one."""
@@ -26,7 +26,7 @@ class StageFit:
     """What the tasks of a stage need, and the nodes that get them.
 
     Attributes:
-        lack: The warning for the user, if there is no such node.
+        lack: The warning for the user, if no node fits.
     """
 
     need: Resources
@@ -38,7 +38,7 @@ class Placement:
     """The fit of a job's stages, shared by the parts of its coordinator.
 
     Attributes:
-        stages: As last judged; empty if the job asks for nothing.
+        stages: The latest fit of each stage; empty if the job asks for no resources.
     """
 
     def __init__(self) -> None:
@@ -78,7 +78,7 @@ def suffices(capacity: Capacity, need: Resources) -> bool:
 
 
 def suitable(need: Resources, nodes: Collection[str], capacities: Capacities) -> list[str]:
-    """The nodes that suffice. One that has announced nothing yet is taken to have a slot."""
+    """The nodes that can run such a task. One that has announced nothing counts as one slot."""
     return [node for node in nodes if suffices(capacities.get(node, Capacity(1)), need)]
 
 
@@ -124,7 +124,7 @@ def _with_memory(need: Resources, nodes: Sequence[str], capacities: Capacities) 
 
 
 def _is_choosy(need: Resources) -> bool:
-    """Whether a node with a slot may not suffice."""
+    """Whether a task needs more than any node with one slot offers."""
     return not suffices(Capacity(1), need)
 
 
@@ -141,7 +141,7 @@ def _needs(stage: str, need: Resources) -> str:
 def _best(
     need: Resources, nodes: Collection[str], capacities: Capacities, name_of: Callable[[str], str]
 ) -> str:
-    """The node that lacks least, and what it has; empty if none is known."""
+    """Describe the node that comes closest to a need; empty if no node is known."""
 
     def shortfall(node: str) -> float:
         has = capacities[node]

@@ -1,8 +1,8 @@
 """`NodeReadiness`: what nodes say of a job's libraries or environment, and what follows. Pure.
 
-Offers say what the job requires, and its heartbeats say whether it is ready, preparing or unable
+Offers say what the job requires, and heartbeats say whether a node is ready, preparing or unable
 (`coordination/agent/preparation.py`). Only the coordinator knows that; its successor asks again.
-`fitness.py` keeps nodes off the job by it, and `core.py` records the events that it returns.
+`fitness.py` uses it to keep nodes off the job, and `core.py` records the events that it returns.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from peerdisco.spec.library_notes import (
 from peerdisco.spec.wire_versions import Feature, supports
 
 NOTES_MAX = 100
-"""Events about single nodes that a coordinator records; more would displace all others."""
+"""The most events about single nodes that are recorded; more would displace all others."""
 REASONS_SHOWN_MAX = 3
 GONE_WAIT_S = 600.0
 """How long a job that has begun waits for a ready node, while none is known to be down. After a
@@ -83,7 +83,7 @@ class NodeReadiness:
 
     @property
     def applies(self) -> bool:
-        """Whether the job requires anything, and its nodes can say so."""
+        """Whether the job requires libraries or an environment, and its nodes can check them."""
         spec = self._draft.spec
         if spec is None or not supports(self._draft.wire, Feature.ENVIRONMENTS):
             return False
@@ -102,7 +102,7 @@ class NodeReadiness:
         return not self.applies or (reported is not None and reported.state is ReadyState.READY)
 
     def heard(self, node: str, reported: Readiness | None, now: float) -> None:
-        """Note a heartbeat. `reported` is None without the requirements, as after a restart."""
+        """Note a node's readiness; None if it lacks the requirements, as after a restart."""
         before = self._reported.get(node)
         if reported == before or not self.applies:
             return
@@ -201,7 +201,7 @@ class NodeReadiness:
     def verdict(
         self, stages: Sequence[Candidates], now: float
     ) -> tuple[TaskError | None, tuple[str, ...]]:
-        """The job's error if all nodes of a stage are unable; or else why it waits.
+        """Return the job's error if all nodes of a stage are unable, or else why the job waits.
 
         A job that has begun waits instead, if the nodes that were ready may be those that are away.
         """
@@ -225,14 +225,15 @@ class NodeReadiness:
         return None, ()
 
     def events(self, heartbeats: Iterable[Heartbeat], now: float, wall: float) -> list[NodeChecked]:
-        """What users are to learn now, before these heartbeats' reports are recorded."""
+        """Return the events that are due for users, before these heartbeats are recorded."""
         events = [NodeChecked(node, text, False, wall) for node, text in self._notes]
         self._notes.clear()
         if self._differences and self._is_table_due(heartbeats, now):
             spec = self._draft.spec
             is_own = spec is not None and spec.environment is not None
             text = versions_warning(self._differences, has_environment=is_own)
-            events.append(NodeChecked("", text, not self._named, wall))  # there is one warning
+            # Only the first is a warning.
+            events.append(NodeChecked("", text, not self._named, wall))
             self._named.update(dict.fromkeys(self._differences))
             self._differences = {}
         return [] if self._draft.ended else events
@@ -262,7 +263,7 @@ class NodeReadiness:
     # Texts.
 
     def _note(self, reported: Readiness, before: Readiness | None) -> str:
-        """The event for a node's change; empty if it is worth none."""
+        """The text of the event for a node's new readiness; empty if it is worth none."""
         if reported.state is ReadyState.PREPARING:
             return f"{PREPARING}{reported.text}" if reported.text else ""
         if reported.state is ReadyState.UNABLE:

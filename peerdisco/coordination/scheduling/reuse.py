@@ -17,7 +17,7 @@ from peerdisco.reuse.names import cache_tag
 from peerdisco_common.urls import FILE
 
 ByStage = Sequence[Mapping[bytes, StoredTask]]
-"""Entries by their keys, for the stages from the first on."""
+"""The stored tasks by their keys, for each stage from the first on."""
 
 
 class Reusable:
@@ -25,7 +25,7 @@ class Reusable:
 
     Attributes:
         used: For each tag of the cache, the keys that tasks were given.
-        partitioned_into: For each stage, what its resumed tasks gave `partitioned_output`.
+        partitioned_into: For each stage, the number that resumed tasks gave `partitioned_output`.
     """
 
     def __init__(self, draft: JobState, locate: Callable[[Input], Sequence[str]]) -> None:
@@ -42,11 +42,10 @@ class Reusable:
         return self._cached is None and self._draft.reuse is not None and self._draft.items is None
 
     def found(self, cached: ByStage, resumed: ByStage) -> None:
-        """The entries have been read."""
         self._cached, self._resumed = cached, resumed
 
     def for_attempt(self, task: TaskKey) -> tuple[StoredTask | None, CachePlace | None]:
-        """`stored` and `cache` of a task's Assignment."""
+        """Return the fields `stored` and `cache` of a task's Assignment."""
         if (key := self._key(task)) is None:
             return None, None
         stage, spec = task[0], self._draft.spec

@@ -110,7 +110,7 @@ class Choice:
     """The task that a node gets.
 
     Attributes:
-        backup: Whether it is a second copy of a running attempt.
+        backup: Whether the attempt is a second copy of a running one.
         again_at: Without a task, the time at which there may be one.
     """
 
@@ -121,9 +121,9 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """How long a task waits for the attempt after `tries` ended ones, and where it is local.
+    """The wait of a task for its next attempt, after `tries` attempts have ended.
 
-    No node may have it before `until`.
+    No node may have the task before `until`; `local` has the nodes with its inputs.
     """
 
     since: float
@@ -200,16 +200,16 @@ class Scheduler:
         self._held: dict[int, dict[int, dict[str, int]]] = {}
         """For a stage and a label: how many bytes of its outputs each node holds."""
         self._probe: TaskKey | None = None
-        """The task whose retries go first."""
+        """The failed task whose retries go before all other tasks."""
 
     def started(self, attempt: int, now: float) -> None:
-        """An attempt was assigned with all its inputs, or was found running by a new leader."""
+        """Start the clock of an attempt that has all its inputs, or that a new leader found."""
         self._started[attempt] = now
 
     def ended(self, attempt: int, stage: int | None, now: float, size: int | None = 0) -> None:
-        """An attempt ended; `stage` is given for a success, which counts for the medians.
+        """Note an attempt's end; `stage` is given for a success, which counts for the medians.
 
-        `size` says how many bytes it read. None: it has only restored outputs, and does not count.
+        `size` is the bytes that it read; None if it only restored outputs, which does not count.
         """
         began = self._started.pop(attempt, None)
         if began is not None and stage is not None and size is not None:
@@ -220,14 +220,14 @@ class Scheduler:
             self._probe = None
 
     def failed(self, state: JobState, key: TaskKey, now: float) -> None:
-        """A task has failed in a way that all others may, too."""
+        """Note a failure that may hit all tasks; the first such task is retried before others."""
         if self._probe is None or state.task(self._probe).done:
             self._probe = key
         if key == self._probe and state.ready(key):
-            self._wait(state, key, now)  # its pause begins now, not when a paused node asks again
+            self._wait(state, key, now)  # start the pause now, not at the next request of a node
 
     def inputs_complete(self, state: JobState, stage: int, now: float) -> None:
-        """All inputs of a stage are there: attempts that waited for them begin now."""
+        """Start the clocks of a stage's attempts, now that all their inputs are there."""
         for number, attempt in state.attempts.items():
             if attempt.stage == stage:
                 self._started.setdefault(number, now)
@@ -245,7 +245,7 @@ class Scheduler:
         now: float,
         need: Resources | None = None,
     ) -> Choice:
-        """The next task for a node with a free slot, or with `need`.
+        """Choose the next task for a node that has a free slot, or resources for `need`.
 
         Changes only the times of waiting tasks.
         """
@@ -305,7 +305,7 @@ class Scheduler:
     def _due_first(
         self, state: JobState, node: str, alive: Collection[str], now: float
     ) -> TaskKey | None:
-        """The probe, or a batch to retry: new ones keep coming, and results are read in order."""
+        """Find a retry that goes first: the probe, or a batch, as results are read in order."""
         if self._probe is not None and self._is_due(state, self._probe, node, alive, now):
             return self._probe
         if state.items is None or not state.idle:
@@ -326,7 +326,7 @@ class Scheduler:
     def _choose_untried(
         self, state: JobState, stage: int, node: str, alive: Collection[str], now: float
     ) -> Choice:
-        """A task of a stage that never ran, if one is left and this node may have it."""
+        """Choose a task of a stage that never ran, if this node may have one."""
         untried = state.idle[stage].untried
         index = self._untried.setdefault(stage, _Untried())
         for tasks in (index.near.get(node), index.anywhere):
@@ -388,7 +388,7 @@ class Scheduler:
         elif task.node:  # its inputs were grouped by node
             return frozenset((state.task((stage - 1, task.sources[0][0])).holder,))
         elif not state.has_all_inputs(stage) or state.reads_bundles(stage):
-            return frozenset()  # they are on all nodes, or most will follow from anywhere
+            return frozenset()  # the inputs are on all nodes, or most are still to come
         else:
             weights = self._holders(state, stage - 1).get(task.label, {})
         best = max(weights.values(), default=0)
@@ -412,7 +412,7 @@ class Scheduler:
     def _due(
         self, state: JobState, key: TaskKey, wait: _Wait, node: str, alive: Collection[str]
     ) -> float:
-        """From when on this node may have the task."""
+        """The time from which this node may have the task."""
         task, due, alive = state.task(key), wait.until, self.placement.nodes(key[0], alive)
         if node not in wait.local and any(other in wait.local for other in alive):
             due = max(due, wait.since + self._config.locality_delay_s)
@@ -434,7 +434,7 @@ class Scheduler:
         )
 
     def _pause(self, stage: int, idle: Idle, number: int, until: float) -> bool:
-        """Look at a task only when its pause is over; whether there are now others to look at."""
+        """Set a task aside until its pause ends; return whether unscanned tasks move up."""
         if number not in idle.again:
             return False
         del idle.again[number]
@@ -529,7 +529,7 @@ class Scheduler:
     def _backup_due(
         self, state: JobState, number: int, attempt: Attempt, node: str, alive: Collection[str]
     ) -> float:
-        """From when on a node may run another copy of an attempt's task; infinity for never."""
+        """The time from which a node may run a backup of an attempt; infinity for never."""
         task = state.task((attempt.stage, attempt.task))
         if number != task.running[-1] or len(task.running) >= self._config.copies_max:
             return math.inf
@@ -576,7 +576,7 @@ class Scheduler:
 
         `everywhere` says that all nodes run one already. A second copy on the same node would slow
         down a task that is simply long, so that needs a stage of which others have succeeded.
-        `scale` is the size of its inputs in medians of the stage.
+        `scale` is the size of the attempt's inputs in medians of the stage.
         """
         if stage not in self._durations:
             return math.inf if everywhere else self._config.backup_blind_s

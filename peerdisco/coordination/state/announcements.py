@@ -30,7 +30,7 @@ def add_ready(state: JobState, at: float) -> None:
 
 
 def add_reused(state: JobState, at: float) -> None:
-    """Say how much a job has reused and why not more; at its end, so that nothing displaces it."""
+    """Record how much a job has reused; at its end, so that no other event displaces it."""
     if state.reuse is None or state.items is not None or state.is_draft or not state.stages:
         return
     counts = []
@@ -43,7 +43,7 @@ def add_reused(state: JobState, at: float) -> None:
 
 
 def why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -> str:
-    """The warning that tasks of a stage are outdated, since some of the one before have changed."""
+    """The warning that a stage's tasks run again, since their inputs have changed."""
     what = "side results of an earlier stage"
     if changed:
         others = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
@@ -56,7 +56,7 @@ def why_again(state: JobState, stage: int, changed: Sequence[int], begun: int) -
 
 
 def add_item_errors(state: JobState, attempt: Attempt, outcome: Finished, at: float) -> None:
-    """Record the errors of the batch that is done last; and warn if a map has only one so far."""
+    """Record the errors of the latest batch; warn if a map's first items all fail alike."""
     history, items = state.history, state.items
     assert items is not None
     assert state.spec is not None

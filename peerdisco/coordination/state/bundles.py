@@ -31,7 +31,7 @@ _version, _digest = attrgetter("finished_version"), attrgetter("digest")
 Placed = tuple[int, int, JobTask]
 """A task's place in the order of its stage, its number, and the task."""
 Holding = tuple[str, bool]
-"""The node of some tasks, and whether they have finished after a certain version."""
+"""The node that holds some tasks' outputs, and whether they finished after a given version."""
 
 
 def _holding(task: JobTask, since: int) -> Holding:
@@ -39,7 +39,7 @@ def _holding(task: JobTask, since: int) -> Holding:
 
 
 def by_holder(stage: StageState, since: int = 0) -> dict[Holding, list[Placed]]:
-    """The tasks that have outputs, in their order."""
+    """Group the tasks that have outputs by their `Holding`, in the stage's order."""
     held: dict[Holding, list[Placed]] = {}
     tasks = stage.tasks
     for place, number in enumerate(stage.numbers):
@@ -49,7 +49,7 @@ def by_holder(stage: StageState, since: int = 0) -> dict[Holding, list[Placed]]:
 
 
 def members_of(tasks: list[Placed]) -> tuple[Member, ...]:
-    """Tasks as their node knows them."""
+    """Convert tasks to the form in which their node finds their outputs."""
     return tuple(
         Member.of(place, number, task.outputs[0].url, task.digest) for place, number, task in tasks
     )
@@ -72,7 +72,7 @@ class Bundles:
         self._put(by_holder(before, self._since))
 
     def renew(self, before: StageState, finished: Collection[int]) -> None:
-        """Some tasks have run again. Only the bundles that had or get them change."""
+        """Update the bundles that had or get the outputs of tasks which have run again."""
         changed: dict[Holding, list[Placed]] = {}
         for task in (one for n in finished for one in (self._known[n], before.tasks[n])):
             if (key := _holding(task, self._since)) not in changed:
@@ -98,7 +98,7 @@ class Bundles:
         self.encoded = encode([Bundle(key[0], bundle) for key, bundle in self._ids.items()])
 
     def contents(self, bundle: str) -> BundleContents:
-        """What a bundle contains; nothing if it is not one of these."""
+        """The contents of a bundle; empty if its id is unknown."""
         return BundleContents(members_of(self._tasks.get(bundle, [])), self._starts)
 
     def held(self, bundle: str, tasks: Sequence[JobTask]) -> list[int]:

@@ -18,13 +18,13 @@ from peerdisco.messages import Failed, Finished, Outcome
 from peerdisco.spec.disk_space import says_no_space
 
 RELEASED_TASKS_MAX = 2000
-"""Tasks whose outputs are released in one turn."""
+"""The most tasks whose outputs are released in one turn."""
 DELETING_S = 10.0
 """How long nodes may take to delete released outputs, and to measure their free space again."""
 
 
 def apply_release(state: JobState, event: OutputsReleased) -> None:
-    """Apply the event, for `transitions.py`. No task waits for these outputs, so none re-opens."""
+    """Mark released outputs as unavailable. No task waits for them, so none is re-opened."""
     if not 0 <= event.stage < len(state.stages):
         return
     stage = state.stages[event.stage]
@@ -61,12 +61,11 @@ class Disks:
         )
 
     def reported(self, node: str, usable_bytes: int) -> None:
-        """A node has said how much more it can store; negative if it does not know."""
+        """Note how much more a node can store; negative if it does not know."""
         if usable_bytes >= 0:
             self._usable[node] = usable_bytes
 
     def ended(self, stage: int, outcome: Outcome) -> None:
-        """An attempt of a stage has ended."""
         if isinstance(outcome, Finished):
             self._begun.pop(stage, None)
             self._was_full = False
@@ -74,7 +73,7 @@ class Disks:
             self._was_full |= says_no_space(outcome.error.message)
 
     def wanted(self, stage: int) -> None:
-        """A reader outside the job has asked for outputs of a stage."""
+        """Protect a stage's outputs from release, since a reader outside the job wants them."""
         if 0 <= stage < len(self._draft.stages):
             self._wanted[stage] = None
 
@@ -119,7 +118,7 @@ class Disks:
         if stage < len(draft.stages):
             known, copies = draft.stages[stage], replicas if draft.is_final(stage) else 1
             needed = bytes_to_come(draft, stage, replicas)
-            if not known.done:  # it may write as much as it reads
+            if not known.done:  # assume that the stage writes as much as it reads
                 needed = draft.totals(stage - 1).bytes_out * copies
             share = needed // max(1, min(len(able), (len(known.tasks) - known.done) * copies))
         return self._was_full or any(self._usable.get(node, share + 1) <= share for node in able)

@@ -22,7 +22,7 @@ TASKS_MIN = 3
 KEYS_COUNTED_MAX = 64
 KEYS_NAMED_MAX = 3
 KEY_SHARE_MIN = 0.02
-"""The samples of the maps are too small to show a rarer key."""
+"""The least share of a key that is named as heavy; the samples cannot show rarer keys."""
 SAMPLED_RECORDS_MIN = 100_000
 """Keys are judged once the maps have sampled this many records, or a tenth of all."""
 

@@ -16,12 +16,11 @@ from peerdisco.messages import RETURNED, ErrorKind, Failed, JobSpec, Outcome, Ta
 from peerdisco.spec.wire_versions import Feature, supports
 
 RETRIES = 5
-"""How often a task is retried, unless the job or the configuration has another limit."""
 
 NODE_FAILURES_MAX = 16
 """How often nodes may fail one task (disk full, no worker) before the job dies."""
 MEMORY_FAILURES = 3
-"""Nodes on which a task may run out of memory; in a smaller cluster, how often it may."""
+"""On how many nodes a task may run out of memory; in a smaller cluster, how often."""
 FAULTS_MIN = 8
 """Consecutive failures before a job counts as unable to run anywhere; a busy node rarely tries."""
 
@@ -33,7 +32,7 @@ class NodeFaults:
     fails them asks for few. Only the coordinator knows this; its successor begins anew.
 
     Attributes:
-        stage: The stage of the last attempt.
+        stage: The stage of the latest attempt.
     """
 
     def __init__(self) -> None:
@@ -43,7 +42,6 @@ class NodeFaults:
         self.stage = 0
 
     def note(self, node: str, outcome: Outcome, now: float, stage: int = 0) -> None:
-        """Note how an attempt has ended."""
         if outcome == RETURNED:
             return
         self.stage = stage
@@ -57,7 +55,7 @@ class NodeFaults:
         self._last, self._last_at = outcome.error, now
 
     def verdict(self, able: Collection[str], now: float, limit_s: float) -> TaskError | None:
-        """The job's error if all these nodes have failed, for that long and just now."""
+        """The job's error, if all these nodes have kept failing for `limit_s` and until now."""
         lasted_s, failed = self._last_at - self._first_at, self._by_node
         if self._last is None or self._last_at < now or lasted_s < limit_s:
             return None
@@ -99,7 +97,7 @@ def is_unloadable_everywhere(task: JobTask, error: TaskError, able: Collection[s
 
 def lacks_too_many(failed: int, inputs: int, allowed: float, last: TaskError) -> TaskError | None:
     """The error of a job with more failed inputs than it allows; None while there are fewer."""
-    if failed / inputs <= allowed:  # 0.29 * 100 is less than 29
+    if failed / inputs <= allowed:  # divide: in floating point, 0.29 * 100 is less than 29
         return None
     message = (
         f"{failed} of {inputs} inputs failed, and max_failed_inputs is {allowed:g}. "

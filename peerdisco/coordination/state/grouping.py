@@ -25,8 +25,8 @@ class TaskOutput(msgspec.Struct, frozen=True, gc=False):
     There may be a million at a time, so it is a Struct that the garbage collector ignores.
 
     Attributes:
-        producer: Number of that task (or of the job's input, before the first stage).
-        node: The node that holds it; empty when there is no particular one.
+        producer: The number of the task that made the output, or of the job's input.
+        node: The node that holds the output; empty when there is no particular one.
     """
 
     producer: int
@@ -57,7 +57,7 @@ class InputGroup:
 def group(
     grouping: Grouping, parts: Sequence[TaskOutput], *, predecessors: int
 ) -> list[InputGroup]:
-    """The groups of a stage.
+    """Group the outputs of one stage into the inputs of the next stage's tasks.
 
     Args:
         grouping: The stage's grouping.

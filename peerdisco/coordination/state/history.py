@@ -44,7 +44,7 @@ class JobHistory:
         is_muted: Whether nothing is recorded, as in a draft, whose history is never read.
         warnings: Warnings for the user, each once.
         events_total: How many events there have been: the number of the last one.
-        column_orders: The first that a task has reported for each table.
+        column_orders: For each table, the first order of columns that a task has reported.
         errors: The errors of attempts and items, which no limit of events displaces.
     """
 
@@ -109,12 +109,12 @@ class JobHistory:
             self._keep(self.warnings, at, origin, text, WARNINGS_MAX + 1)
 
     def add_forecast(self, at: float, text: str) -> None:
-        """Record a forecast. There are few, and other warnings do not keep them out."""
+        """Record a forecast, even if the limit of warnings is reached; forecasts are few."""
         if not self.is_muted:
             self._keep(self.warnings, at, "", FORECAST + text, WARNINGS_MAX + 1)
 
     def add_check(self, event: NodeChecked) -> None:
-        """Record the warning about versions. There is only one, and others do not keep it out."""
+        """Record a node's check; the one warning about versions ignores the limit of warnings."""
         if not event.is_warning:
             self.add_event(event.at, event.node, event.text)
         elif not self.is_muted:

@@ -17,7 +17,7 @@ from peerdisco_common.codec import decode
 PIECE_INPUTS = 1000
 """Inputs in one piece at most: encoding or decoding it takes a few milliseconds."""
 DECODED_MAX = 32
-"""Pieces that stay decoded."""
+"""How many pieces of an input list stay decoded."""
 
 
 class InputList(Sequence[Input]):

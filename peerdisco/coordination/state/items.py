@@ -32,7 +32,7 @@ class Items(msgspec.Struct, array_like=True):
         starts: The number of each block's first item.
         total: How many items the job has.
         logged_bytes: About how much of the log the blocks take.
-        done: In the order of their ends.
+        done: The finished batches, in the order in which they ended.
         crashed: How many items have the error of their task as their result.
     """
 
@@ -65,12 +65,12 @@ class Items(msgspec.Struct, array_like=True):
         return ItemBatch(first, count, first - self.starts[number], slice_s, self.blocks[number])
 
     def is_taken(self, item: int) -> bool:
-        """Whether all items of its block only copy the values of an earlier map."""
+        """Whether the whole block of an item only copies the values of an earlier map."""
         block = self.blocks[bisect_right(self.starts, item) - 1]
         return block.taken == block.count
 
     def about_taken(self) -> str:
-        """The event of a resumed map; empty for any other."""
+        """The event that says how many items a resumed map took over; empty for other maps."""
         taken = sum(block.taken for block in self.blocks)
         run = self.total - taken
         return f"Resumed: {taken} of {self.total} items taken over, {run} to run" if taken else ""
@@ -83,7 +83,7 @@ class Items(msgspec.Struct, array_like=True):
         )
 
     def crash(self, item: int, error: TaskError, items_done: int) -> TaskError | None:
-        """Make an error the result of an item; the job's own error if too many end like that."""
+        """Make an error the result of an item; return the job's error if too many crashed."""
         trace = error.traceback[-TRACEBACK_CHARACTERS_MAX:]
         self.done.append(DoneBatch(item, 1, error=msgspec.structs.replace(error, traceback=trace)))
         self.crashed += 1

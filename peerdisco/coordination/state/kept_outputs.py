@@ -29,7 +29,7 @@ class OutputsRequest(JobRequest, frozen=True, array_like=True):
     Attributes:
         tasks: Numbers of the tasks; empty for all.
         lost: URLs of outputs that cannot be read any more.
-        recomputes: Whether lost ones are recomputed. Earlier releases do so regardless.
+        recomputes: Whether lost outputs are recomputed. Earlier releases do so regardless.
     """
 
     stage: int
@@ -51,7 +51,7 @@ class KeptOutputs(Message, frozen=True, array_like=True):
     """The outputs that can be read now.
 
     Attributes:
-        complete: Whether none of the requested ones is missing.
+        complete: Whether none of the requested outputs is missing.
         ended_by: Why the job does not recompute lost outputs; empty while it does.
         is_unfinished: Whether any task of the stage still has to run.
     """

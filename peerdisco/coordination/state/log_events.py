@@ -75,7 +75,7 @@ class InputsListed(Message, frozen=True, array_like=True, tag="listed"):
     Attributes:
         data: The inputs, encoded (`input_list.py`).
         nodes: The node that each input belongs to, if the first stage groups by node.
-        is_first: The list begins, again if an earlier coordinator did not complete it.
+        is_first: The list begins, or begins again after a coordinator left it incomplete.
         is_last: The list is complete.
     """
 
@@ -97,7 +97,7 @@ class ItemsAdded(Message, frozen=True, array_like=True, tag="items"):
 
 
 class StageOpened(Message, frozen=True, array_like=True, tag="opened"):
-    """The stage before is complete, so this one's tasks follow from its outputs (`grouping`)."""
+    """A stage gets its tasks, grouped from the outputs of the stage before (`grouping.py`)."""
 
     stage: int
     at: float
@@ -137,8 +137,8 @@ class AttemptEnded(Message, frozen=True, array_like=True, tag="ended"):
 
     Attributes:
         at: Wall time of the report at the leader.
-        since: When it began to run, by the leader's clock; 0 when its node has not reported that.
-        until: When it ended, by the same clock; 0 when not reported.
+        since: When the attempt began to run, by the leader's clock; 0 if not reported.
+        until: When the attempt ended, by the leader's clock; 0 if not reported.
     """
 
     attempt: int
@@ -160,7 +160,7 @@ class Printed(Message, frozen=True, array_like=True):
     """Lines that an attempt printed.
 
     Attributes:
-        first: How many lines it had printed before; those that were not reported are omitted.
+        first: How many lines the attempt had printed before these, reported or not.
     """
 
     attempt: int
@@ -169,7 +169,7 @@ class Printed(Message, frozen=True, array_like=True):
 
 
 class LinesPrinted(Message, frozen=True, array_like=True, tag="printed"):
-    """What attempts of a node that still run, or ran until now, have printed."""
+    """Lines that a node's running or just ended attempts have printed."""
 
     printed: tuple[Printed, ...]
     at: float
@@ -230,7 +230,7 @@ class NodesPaused(Message, frozen=True, array_like=True, tag="nodes_paused"):
 
 
 class NodesLacking(Message, frozen=True, array_like=True, tag="nodes_lacking"):
-    """A text for the user for each stage whose tasks no node can take now; none when that ends."""
+    """A warning for each stage whose tasks no node can take now; empty when that is over."""
 
     texts: tuple[str, ...]
     at: float

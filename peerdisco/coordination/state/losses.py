@@ -10,7 +10,7 @@ from peerdisco.messages import Grouping
 
 
 def lose(state: JobState, key: TaskKey) -> None:
-    """The outputs of a task cannot be read. A void one has none, and must never run."""
+    """Mark a task's outputs as unreadable, unless it is void: such a task must never run."""
     state.change_task(*key, available=state.task(key).is_void)
 
 
@@ -24,7 +24,7 @@ def reopen_lost(state: JobState, at: float, wanted: Sequence[TaskKey] = ()) -> N
     """
     for number, stage in reversed(list(enumerate(state.stages))):
         needed: Sequence[int] = range(len(stage.tasks))
-        if state.reads_bundles(number + 1):  # which labels a task has is not known
+        if state.reads_bundles(number + 1):  # bundles do not say which labels a task has
             following = state.stages[number + 1]
             is_read = stage.lacks_sums or following.done < len(following.tasks)
             needed = needed if is_read else ()

@@ -29,7 +29,7 @@ class Event(Message, frozen=True, array_like=True):
 
     Attributes:
         at: Wall time, in seconds since the epoch.
-        node: Where it happened; empty for the coordinator's own decisions.
+        node: The node where the event happened; empty for the coordinator's own decisions.
         number: From 1, in order; a missing number is an omitted event. 0 in what the first release
             wrote, which numbered events by their position.
     """
@@ -41,7 +41,7 @@ class Event(Message, frozen=True, array_like=True):
 
 
 class Estimate(Message, frozen=True, array_like=True):
-    """The wall time at which a stage should be done, and until which that may be believed."""
+    """The wall time at which a stage should be done, and the time at which this guess expires."""
 
     ends_at: float
     expires_at: float
@@ -56,7 +56,7 @@ class StageStatus(Message, frozen=True, array_like=True, gc=False):
         running: Tasks with an attempt that runs.
         failed: Attempts that failed.
         records_in: Records that the done tasks read.
-        opened: Whether its tasks are known yet.
+        opened: Whether the stage's tasks are known yet.
         reused: Done tasks whose outputs an earlier job has made.
         failed_tasks: Pending tasks of an ended job that have failed.
         skipped: Done tasks that have failed, and whose inputs the job does without.
@@ -106,11 +106,11 @@ class TaskAttempt(Message, frozen=True, array_like=True, gc=False):
 
     Attributes:
         since: Wall time of the assignment.
-        until: Wall time of its end; 0 while it runs.
+        until: Wall time of the attempt's end; 0 while it runs.
         state: DONE for the one whose outputs count. LOST: its node or its inputs went away.
             STOPPED: another attempt was first, its inputs have changed, or the job ended.
-        reason: Why it failed or was lost, in a line.
-        backup: Whether it was a second copy of a slow attempt.
+        reason: Why the attempt failed or was lost, in one line.
+        backup: Whether the attempt was a second copy of a slow one.
     """
 
     number: int
@@ -127,8 +127,8 @@ class ResultSource(Message, frozen=True, array_like=True):
 
     Attributes:
         task: The task's number in the last stage.
-        size: In bytes; -1 if it is not known.
-        by_url: Whether the worker named it by a URL, not as a local file.
+        size: The result's size in bytes; -1 if it is not known.
+        by_url: Whether the worker named the result by a URL, not as a local file.
     """
 
     task: int
@@ -147,23 +147,23 @@ class JobStatus(Message, frozen=True, array_like=True):
         coordinator: Node that leads the job's group; for an archived job, the last leader.
         voters: Nodes that hold the job's log.
         submitted: Wall time of acceptance.
-        ended: Wall time of the end; 0 while it is active.
+        ended: Wall time of the end; 0 while the job is active.
         results: URLs, one list of replicas for each result.
-        events: The latest of each kind, oldest first.
-        events_total: How many there have been, including omitted ones.
+        events: The latest events of each kind, oldest first.
+        events_total: How many events there have been, including omitted ones.
         running: Attempts that run now (the first hundred).
         inputs: Number of inputs, tags expanded.
         side_results: What tasks stored with `put`, in the order in which they succeeded.
         pack: Id of the job pack, as in an Assignment; empty until the job has one.
         saved: Whether the results get a tag.
         sources: For each result of a worker in another language, how it was made.
-        sampling: The stages that find the ranges of its keys, until they have.
-        ranges: The URL of the blob with those ranges, once they are found.
-        items: How many a job over items has; -1 for other jobs.
+        sampling: The stages that find the ranges of the job's keys, until those are found.
+        ranges: The URL of the blob with the ranges of the job's keys, once they are found.
+        items: The number of items; -1 if the job is not over items.
         lacks: A warning for each stage whose tasks no node can take now.
         wire: The job's wire version; 0 from releases before version 3.
         resumable_until: Wall time until which another job can take over its tasks; else 0.
-        resumes: The job that it resumes.
+        resumes: The name of the job that this one resumes.
         cache_changes: What has changed since the last job of its name; None without a cache.
         function: The name of a map's function, for display.
         commands_failed: Items that are shell commands, and have exited with a code other than 0.
@@ -203,11 +203,11 @@ class JobStatus(Message, frozen=True, array_like=True):
 
 
 class DoneBatch(Message, frozen=True, array_like=True, gc=False):
-    """Items that are done, with the blob of their results; or one whose worker was lost.
+    """A batch of finished items with the blob of their results, or one item that crashed.
 
     Attributes:
-        work_s: How long they took, without loading.
-        size: The size of the blob.
+        work_s: How long the items took, without loading.
+        size: The size of the blob of results.
         failed: A byte for each item, 1 if it has failed, compressed by zlib; empty if none has.
     """
 
@@ -225,10 +225,10 @@ class DoneBatches(Message, frozen=True, array_like=True):
 
     Attributes:
         items: How many items the job has; -1 if it is no job over items.
-        has_more: Whether further ones are done.
+        has_more: Whether more finished batches follow this page.
         warnings: The job's events that clients always show.
         said: The warnings and lines of calls that were asked for; see `said.py`.
-        lacks_lines: Whether lines before these may have been dropped.
+        lacks_lines: Whether printed lines before those in `said` may have been dropped.
     """
 
     items: int
@@ -245,7 +245,7 @@ class JobHandle(Message, frozen=True, array_like=True):
     """The acknowledgement of a submission.
 
     Attributes:
-        coordinator: The leader of its group; empty when it had ended already.
+        coordinator: The leader of the job's group; empty if the job had ended already.
     """
 
     name: str
@@ -259,11 +259,11 @@ class ArchivedJob(Message, frozen=True, array_like=True):
     Attributes:
         spec: The job's specification; None when it was never received.
         pack: Id of the job pack.
-        tasks: The details of its tasks, encoded (`TaskArchive`), if they are few.
-        tasks_blob: The blob that has them, if they are many.
+        tasks: The encoded `TaskArchive`, if it is small.
+        tasks_blob: The blob with the `TaskArchive`, if it is large.
         logged_pack: The job pack, unless it is a blob.
         done: The batches of a job over items, however it has ended.
-        errors: The errors of its attempts and items; None if an earlier release has archived it.
+        errors: The errors of attempts and items; None if an earlier release archived the job.
     """
 
     status: JobStatus
@@ -300,9 +300,9 @@ class JobRecord(Message, frozen=True, array_like=True):
             the same name.
         left_out: Former voters. Only they can have deleted their copy of the group.
         wire: The job's wire version, which all its voters support.
-        owner: The user who submitted it, for lists when its voters are down.
-        submitted: Wall time of that; 0 if an earlier release created the record.
-        keepers: The tags for which its segments stay when it is over; see `finished_work.py`.
+        owner: The user who submitted the job, for lists when its voters are down.
+        submitted: Wall time of the submission; 0 if an earlier release created the record.
+        keepers: The tags for which the job's segments stay after its end (`finished_work.py`).
     """
 
     state: RecordState
@@ -407,7 +407,7 @@ class AddItems(JobRequest, frozen=True, array_like=True):
 
 
 class DoneRequest(JobRequest, frozen=True, array_like=True):
-    """Asks for the done batches but the first `after`, waiting up to `timeout_s` for one.
+    """Asks for the finished batches after the first `after`, waiting up to `timeout_s`.
 
     Attributes:
         said_after: Ask for the warnings of calls after the event of this number; -1 for none.
@@ -439,10 +439,10 @@ class Readiness(Message, frozen=True, array_like=True):
     """How a node meets a job's requirements.
 
     Attributes:
-        text: The progress of its environment, or why it cannot have one.
-        missing: The modules for whose lack it is unable; or, if it is ready, that items need.
-        versions: Modules of which it has another version than the client, with that version.
-        installer: If it is unable for their lack, the command that adds libraries there.
+        text: The progress of building the environment, or why that failed.
+        missing: Modules that the node lacks: the job's if it is unable, else those of items.
+        versions: The node's version of each module that differs from the client's.
+        installer: The command that installs libraries on the node, if it lacks needed ones.
     """
 
     state: ReadyState
@@ -456,11 +456,11 @@ class Offer(Message, frozen=True, array_like=True):
     """A coordinator has work, or asks for a heartbeat about its attempts on this node.
 
     Attributes:
-        voters: The nodes to call if it does not respond.
+        voters: The nodes to call if the leader does not respond.
         submitted: Wall time of the submission, by which `first-come` orders jobs.
         wire: The job's wire version; coordinators of releases before version 3 leave it out.
         is_nested: Whether a task has submitted the job.
-        requirements: If the job has any, until the node has said how it meets them.
+        requirements: The job's requirements, until the node has said how it meets them.
     """
 
     job: str
@@ -474,7 +474,7 @@ class Offer(Message, frozen=True, array_like=True):
 
 
 class InputsRequest(JobRequest, frozen=True, array_like=True):
-    """An attempt has read all inputs that it had, and needs those that the others have made since.
+    """An attempt has read all its inputs so far, and asks for those that were made since.
 
     Attributes:
         missing: The tasks of the stage before whose outputs the attempt still lacks.
@@ -498,8 +498,8 @@ class TaskReport(Message, frozen=True, array_like=True):
     """The outcome of an attempt.
 
     Attributes:
-        began_s: How many seconds ago it began to run; 0 when unknown.
-        ended_s: How many seconds ago it ended.
+        began_s: How many seconds ago the attempt began to run; 0 when unknown.
+        ended_s: How many seconds ago the attempt ended.
     """
 
     attempt: int
@@ -514,16 +514,16 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     Attributes:
         session: Identifies the current run of the node's daemon.
         number: Grows with each heartbeat of a session; the coordinator ignores older ones.
-        slots: How many assignments it can take now.
+        slots: How many assignments the node can take now.
         running: All attempts of the job that run on this node. An attempt that was assigned to it
             and is neither here nor in `reports` is lost.
         reports: Outcomes that are not acknowledged yet.
         wire: The highest wire version that the node supports.
         printed: Lines that attempts printed and that are not acknowledged yet.
-        width: How many short assignments it takes for each free slot.
-        usable_bytes: How much more it can store until its disk is low; -1 if unknown.
-        need: What it has for each assignment, if the job asks for resources.
-        readiness: None unless it was sent requirements.
+        width: How many short assignments the node takes for each free slot.
+        usable_bytes: How much more the node can store until its disk is low; -1 if unknown.
+        need: The resources that the node has for each assignment, if the job asks for any.
+        readiness: None unless the node was sent the job's requirements.
     """
 
     session: str
@@ -566,10 +566,10 @@ class HeartbeatResponse(Message, frozen=True, array_like=True):
 
 
 class JobSummary(Message, frozen=True, array_like=True, gc=False):
-    """One line in a list of jobs. That of a voterless job has only what its record says.
+    """One line in a list of jobs. A voterless job has only what its record says.
 
     Attributes:
-        reason: The beginning of its error.
+        reason: The beginning of the job's error message.
     """
 
     name: str
@@ -601,7 +601,7 @@ class JobSummaries(Message, frozen=True, array_like=True):
     """The jobs that one node reports, and whether it knows of all that it should report.
 
     Attributes:
-        changes: The jobs that it has just archived or purged (`known_names.py`); None if unknown.
+        changes: Jobs that the node just archived or purged (`known_names.py`); None if unknown.
     """
 
     jobs: tuple[JobSummary, ...] = ()

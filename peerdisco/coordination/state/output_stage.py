@@ -34,7 +34,7 @@ def is_committing(spec: JobSpec | None, stages: Sequence[StageState]) -> bool:
 
 
 def delays_kill(spec: JobSpec | None, stages: Sequence[StageState], wall: float) -> bool:
-    """Whether parts may be on their way into a folder."""
+    """Whether a kill must wait, since the commit may be moving parts into a folder."""
     if spec is None or not is_committing(spec, stages) or is_tag(spec.output):
         return False
     return bool(stages[-1].tasks[0].attempts) and wall < stages[-1].opened_at + KILL_DELAY_S_MAX

@@ -9,7 +9,7 @@ MEASURED_MIN = 3
 OBSERVED_S_MIN = 3.0
 """With fewer tasks or less time behind it, a stage's pace is mostly that of starting workers."""
 LONG_TASK_S = 2.0
-"""Shorter tasks spend much of their time outside a worker, so the running ones are no measure."""
+"""Shorter tasks spend much time outside a worker, so counting the running ones misleads."""
 SILENT_TASKS = 3
 SILENT_S_MIN = 10.0
 """An estimate expires when no task ends for this many mean durations, and this many seconds."""
@@ -30,7 +30,7 @@ def estimate(state: JobState, number: int) -> Estimate | None:
         for one in state.attempts.values()
         if one.stage == number and not one.backup
     ]
-    # The first to end are the quickest, so they say little while as many others still run.
+    # The first tasks to end are the quickest, so they say little while more still run.
     if not rests_s or totals.measured < len(rests_s):
         return None
     not_begun = max(tasks_left - len(rests_s), 0)

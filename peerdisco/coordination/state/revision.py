@@ -77,7 +77,7 @@ def _groups(grouping: Grouping, before: StageState, stage: StageState) -> list[I
 
 
 def _key(grouping: Grouping, one: JobTask | InputGroup) -> Hashable:
-    """What a task and its group have in common."""
+    """The key by which a task is matched with its group."""
     return one.sources if grouping is Grouping.SPLIT else (one.label, one.node)
 
 

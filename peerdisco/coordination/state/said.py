@@ -25,7 +25,7 @@ def has_new_lines(history: JobHistory, request: DoneRequest) -> bool:
 
 
 def with_said(page: DoneBatches, events: Sequence[Event], request: DoneRequest) -> DoneBatches:
-    """The page with those of a job's events that the request asks for."""
+    """Add to a page the warnings and printed lines that the request asks for."""
     after = request.said_after
     if after < 0:
         return page

@@ -75,7 +75,7 @@ class JobState:
     Attributes:
         spec: The job's specification; None until JobSubmitted.
         inputs: The job's inputs; None while none are known.
-        lacks_inputs: Whether more of them follow.
+        lacks_inputs: Whether more inputs are still to be listed.
         stages: The stages opened so far.
         attempts: All attempts that run, by number.
         lost_attempts: Attempts that count as lost, but may still report a success.
@@ -92,12 +92,12 @@ class JobState:
         version: Number of events applied while the job was active.
         wire: The job's wire version.
         failed_inputs: How many inputs the results lack, since their tasks failed permanently.
-        input_error: Why the last one failed.
-        ready_at: When a job with temporary results had them for the first time.
-        coordinators: The last of them, each with the wall time from which it led.
+        input_error: Why the latest of the failed inputs failed.
+        ready_at: When a job's temporary results were ready for the first time.
+        coordinators: The latest coordinators, each with the wall time from which it led.
         logged_pack: The job pack, unless it is a blob.
         logged_results: The results that the coordinator has to make blobs of.
-        ranges: The URL of the blob with the ranges of its keys; None before `RangesFixed`.
+        ranges: The URL of the blob with the ranges of the job's keys; None before `RangesFixed`.
         items: The items of a job over items, whose `inputs` are its batches.
         lacks: A warning for each stage whose tasks no node can take now.
         recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
@@ -145,20 +145,19 @@ class JobState:
         self.common_inputs: dict[int, bytes] = {}
         self.equal_tasks: dict[int, tuple[dict[bytes, int], list[int]]] = {}
         self._totals: dict[int, Totals] = {}
-        """Cached for the stages whose totals were requested."""
+        """The totals of each stage for which they were requested, as a cache."""
         self._grouped: dict[int, dict[tuple[int, str], int]] = {}
         """For concurrent stages: the tasks by the label and node of their groups."""
         self._bundles: dict[int, tuple[Bundles, dict[int, None]]] = {}
-        """Cached by the stage that reads them, with the tasks that have finished since."""
+        """The cached bundles that each stage reads, with the tasks that have finished since."""
 
     @property
     def is_draft(self) -> bool:
-        """Whether it is a draft, which skips all that only users and snapshots need."""
+        """Whether this is a draft, which skips all that only users and snapshots need."""
         return self.history.is_muted
 
     @property
     def ended(self) -> bool:
-        """Whether the last event was applied."""
         return self.phase is not JobPhase.ACTIVE
 
     @property
@@ -178,7 +177,7 @@ class JobState:
 
     @property
     def sampled_ranges(self) -> str | None:
-        """The URL for `RangesFixed`, if that is due."""
+        """The URL of the key ranges for `RangesFixed`; None unless that event is due."""
         if not self.is_sampling or len(self.stages) < 2 or not self.stages[1].complete:
             return None
         return next((one.side_results.url for one in self.stages[1].tasks if one.side_results), "")
@@ -217,7 +216,7 @@ class JobState:
 
     @property
     def grows(self) -> bool:
-        """Whether the first stage begins before all inputs are listed, as each is a task."""
+        """Whether each input is one task, so the first stage begins before all are listed."""
         is_split = self.grouping(0) is Grouping.SPLIT and not self.is_sampling
         return is_split and isinstance(self.inputs, InputList)
 
@@ -281,7 +280,7 @@ class JobState:
         return bool(task.past) and task.past[-1].state is AttemptState.FAILED
 
     def item_range(self, task: int) -> tuple[int, int]:
-        """The first item of a task's batch, and their number."""
+        """The first item of a task's batch, and the number of its items."""
         assert self.inputs is not None
         found = self.inputs[task].items
         assert found is not None
@@ -302,7 +301,7 @@ class JobState:
         return all(producers[producer].done for producer, _ in self.task((stage, number)).sources)
 
     def waits_for_all(self, stage: int) -> bool:
-        """Whether no task of a stage may begin, as each reads from all before, and some run."""
+        """Whether a stage's tasks must all wait, since each reads the whole unfinished stage."""
         is_reading_all = self.grouping(stage) in READING_ALL and not self.gains_inputs(stage)
         return is_reading_all and not self.has_all_inputs(stage)
 
@@ -382,14 +381,14 @@ class JobState:
         return self._made_by(key, range(len(self.stages[key[0] - 1].tasks)))
 
     def unfinished_producers(self, request: InputsRequest) -> int:
-        """How many tasks of the stage before a task's are not done."""
+        """How many tasks of the stage before the requesting one are not done."""
         if not self.has_task(request.stage - 1, 0):
             return 0
         before = self.stages[request.stage - 1]
         return len(before.tasks) - before.done
 
     def more_inputs(self, request: InputsRequest) -> MoreInputs:
-        """The inputs that an attempt has lacked until now.
+        """Return the inputs that were made since an attempt last asked.
 
         Each producer leaves `missing` once, with all of its outputs. So an attempt counts none
         twice, whatever is lost and recomputed meanwhile. A state that does not know the attempt
@@ -426,11 +425,11 @@ class JobState:
         return is_last and not (self.spec.temporary or self.is_sampling)
 
     def logged_bytes_max(self, stage: int) -> int:
-        """Each task's share of what the log takes of results."""
+        """How many bytes of results each task of a stage may put into the log."""
         known = self.stages[stage]
         is_small = not known.is_growing and len(known.tasks) <= LOGGING_TASKS_MAX
         may_log = is_small and self.is_final(stage) and supports(self.wire, Feature.SMALL_JOBS)
-        if self.spec is not None and is_writing(self.spec, stage):  # the commit reads them at once
+        if self.spec is not None and is_writing(self.spec, stage):  # the commit needs blobs at once
             return 0
         return LOGGED_BYTES_MAX // len(known.tasks) if may_log else 0
 
@@ -471,7 +470,7 @@ class JobState:
     def serves_readers(self, stage: int) -> bool:
         """Whether lost outputs of a stage are recomputed for readers outside the job.
 
-        Once temporary results are ready, an earlier stage runs again only for their sake.
+        Once temporary results are ready, an earlier stage runs again only to recompute them.
         """
         is_past = self.keeps_results and stage < len(self.stages) - 1
         is_past |= is_committing(self.spec, self.stages)
@@ -554,7 +553,6 @@ class JobState:
         return 0 <= stage < len(self.stages) and 0 <= task < len(self.stages[stage].tasks)
 
     def grouping(self, stage: int) -> Grouping:
-        """How the inputs of a stage become its tasks."""
         assert self.spec is not None
         return self.spec.stages[stage].grouping
 
@@ -615,7 +613,7 @@ class JobState:
             self._totals[stage].add(self.task((stage, number)))
 
     def reopen(self, stage: int, number: int) -> None:
-        """A done task has to run again, since its outputs are lost."""
+        """Make a done task run again, since its outputs are lost."""
         if stage in self._totals:
             self._totals[stage].add(self.task((stage, number)), -1)
         self.change_task(stage, number, done=False, outputs=(), holder="")

@@ -15,7 +15,7 @@ BLOCK_TASKS = 100
 
 
 class TaskBlocks:
-    """Which blocks have changed, by stage and number, and those that are encoded."""
+    """The encoded blocks of tasks by stage and number; a changed block awaits encoding."""
 
     def __init__(self) -> None:
         self._blocks: dict[tuple[int, int], bytes | None] = {}
@@ -26,20 +26,19 @@ class TaskBlocks:
         return copied
 
     def clear(self) -> None:
-        """Drop all blocks, as the job starts again."""
         self._blocks.clear()
 
     def changed(self, stage: int, task: int) -> None:
-        """A task changed, so its block must be encoded again."""
+        """Mark the block of a changed task to be encoded again."""
         self._blocks[stage, task // BLOCK_TASKS] = None
 
     def grows(self, stage: int, task: int) -> None:
-        """Tasks from this one on are new; the first ones may belong to a block that is there."""
+        """Note new tasks from this number on; the first of them may extend an existing block."""
         if (stage, task // BLOCK_TASKS) in self._blocks:
             self.changed(stage, task)
 
     def finished(self, stage: int, task: int, tasks: Sequence[JobTask]) -> None:
-        """A task is done: encode its block if it was the last one there."""
+        """Encode the block of a finished task, if all its tasks are done now."""
         block = task // BLOCK_TASKS
         start = block * BLOCK_TASKS
         # From the end, since tasks finish roughly in order.
@@ -47,7 +46,7 @@ class TaskBlocks:
             self._blocks[stage, block] = _encoded(tasks, start)
 
     def encode(self, stage: int, tasks: Sequence[JobTask], *, of_inputs: bool) -> list[bytes]:
-        """All blocks of a stage.
+        """Encode all blocks of a stage.
 
         With `of_inputs` its tasks follow from the inputs: a block that never changed is empty.
         """

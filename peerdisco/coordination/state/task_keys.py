@@ -54,7 +54,7 @@ def finished_tasks(state: JobState) -> list[Iterator[StoredTask]]:
 
 def _finished(state: JobState, stage: int) -> Iterator[StoredTask]:
     for number, task in enumerate(state.stages[stage].tasks):
-        if task.done and task.available and task.holder:  # one that was given up has none
+        if task.done and task.available and task.holder:  # a task that was given up has no holder
             key = key_of(state, (stage, number))
             yield StoredTask(key, _outcome(task), state.ended_at, node=task.holder)
 
@@ -77,7 +77,7 @@ def _reads(state: JobState, task: TaskKey) -> bytes:
 
 
 def _equal_before(state: JobState, task: TaskKey) -> int:
-    """How many earlier tasks of its stage read the same. Each task is looked at once."""
+    """How many earlier tasks of the stage have the same inputs. Each is hashed only once."""
     stage, number = task
     counts, ranks = state.equal_tasks.setdefault(stage, ({}, []))
     while len(ranks) <= number:
@@ -88,10 +88,10 @@ def _equal_before(state: JobState, task: TaskKey) -> int:
 
 
 def _identity(one: Input) -> object:
-    """An input of the job. Another job's output is the same whichever job has made it."""
+    """What identifies an input in a key. A kept output counts by its digest, not by its job."""
     source: object = one.urls
     if one.urls and one.urls[0].startswith(JOB):
-        with suppress(ValueError):  # the task reports it
+        with suppress(ValueError):  # the task reports an invalid URL
             address = output_address(one.urls[0])
             source = (address.digest, address.label, address.file) if address.digest else source
     return source, one.label, one.origin, one.name, one.split

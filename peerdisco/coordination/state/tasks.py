@@ -45,9 +45,9 @@ STARVED_MAX = 300
 while another job recomputes them."""
 
 PAST_MAX = 8
-"""Ended attempts that a task remembers."""
+"""How many ended attempts a task remembers."""
 REASON_CHARACTERS_MAX = 300
-"""Length of the reason why an attempt ended; the events have the full text."""
+"""The maximum length of the reason why an attempt ended; the events have the full text."""
 
 BY_NODE = (Grouping.GROUP_NODE, Grouping.GROUP_NODE_LABEL)
 READING_ALL = (Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
@@ -59,9 +59,9 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         at: Wall time of the assignment.
-        version: The job's version at the assignment, and so of the inputs that it was given.
-        backup: Whether it is a second copy of a slow attempt.
-        printed: How many of its lines were recorded or omitted.
+        version: The job's version at the assignment, which dates the attempt's inputs.
+        backup: Whether the attempt is a second copy of a slow one.
+        printed: How many of the attempt's printed lines were recorded or omitted.
     """
 
     stage: int
@@ -84,8 +84,8 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One task. Invariant: `done` implies that `outputs` are what its consumers read.
 
     Attributes:
-        label: Label of its group.
-        node: Node of its group, empty when the grouping ignores nodes.
+        label: The label of the task's group of inputs.
+        node: The node of the task's group; empty when the grouping ignores nodes.
         sources: (producer, label) of what it reads: tasks of the stage before, or job inputs.
             Unused where `READING_ALL` applies.
         running: Numbers of its attempts that run now; all but the first are backups.
@@ -94,25 +94,25 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
             only when they are needed.
         outputs: The outputs of the attempt that counts, in label order.
         holder: Node that holds the outputs.
-        finished_version: The job's version at that success.
-        failures: How often it failed, by kind.
-        failed_on: Nodes on which it failed, in order.
+        finished_version: The job's version when the task succeeded.
+        failures: How often the task failed, by kind of error.
+        failed_on: The nodes on which the task failed, in order.
         user_errors: Messages of the user's exceptions, in jobs of wire version 1.
         losses: How often an attempt was lost.
         starved: How often an attempt could not read its inputs.
         out_of_memory: For each attempt that ran out of memory, the node's id and its name.
         side_results: What its functions stored with `put`.
         passed_on: Whether a concurrent stage has tasks for its outputs.
-        attempts: How many it has had.
-        past: Its latest attempts that have ended, for display.
-        bytes_in: Size of what it read.
+        attempts: How many attempts the task has had.
+        past: The latest attempts that have ended, for display.
+        bytes_in: The size of the task's inputs.
         digest: The version of its outputs that the next stage knows, also while it runs again.
             Empty before the first one, for results that are blobs, and below wire version 3.
-        is_changed: Whether it has made another version since the next stage was last revised.
+        is_changed: Whether the outputs have changed since the next stage was last revised.
         is_outdated: Whether its inputs have changed since it was last done.
         is_void: Whether its inputs are no longer made. It is done then, and has no outputs.
-        put_version: The job's version when it first had these side results.
-        last_label: If it reads a range of labels, which begins with `label`.
+        put_version: The job's version when the task first had its current side results.
+        last_label: The last label, if the task reads a range that begins with `label`.
         stamp, made_by: Copied from the `Finished` of the attempt that counts.
     """
 
@@ -158,7 +158,7 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def label_range(self) -> tuple[int, int]:
-        """The first and last label that it reads, if its stage groups by label."""
+        """The first and last label that the task reads, if its stage groups by label."""
         return self.label, self.label if self.last_label is None else self.last_label
 
     @property
@@ -167,12 +167,12 @@ class JobTask(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_untried(self) -> bool:
-        """Whether no attempt of it has ended in any way."""
+        """Whether the task has never succeeded, failed, been lost or lacked inputs."""
         return not (self.done or self.failures or self.losses or self.starved)
 
     @property
     def lost_too_often(self) -> bool:
-        """Whether it should not be retried."""
+        """Whether the task was lost, or lacked its inputs, too often to be retried."""
         return self.losses >= LOSSES_MAX or self.starved >= STARVED_MAX
 
 
@@ -181,18 +181,18 @@ class StageState(msgspec.Struct, array_like=True):
 
     Attributes:
         tasks: All its tasks; more may be added while it runs concurrently with the stage before.
-        opened_at: Wall time.
+        opened_at: The wall time at which the stage was opened.
         done: How many tasks are done.
         failed: How many attempts failed.
         is_growing: Whether more tasks may be added, or inputs to its tasks: the job's inputs are
             still being listed, or the stage is concurrent and the one before is not complete yet.
         is_outdated: Whether a task of an earlier stage has changed. None of its tasks begins until
             the stage before is complete, and this one revised (`revision.py`).
-        runs_again: Whether all its tasks run again then: any may have read a changed side result.
+        runs_again: Whether a revision reruns all tasks, since a side result has changed.
         order: The numbers of its tasks in the order of their groups, once it was revised.
         released: The outputs of its attempts up to this number may be deleted (`disks.py`).
-        opened_version: The job's version when it was opened, if it reads bundles.
-        is_bundled: Whether it is so large that the next stage reads bundles (`bundles.py`).
+        opened_version: The job's version when the stage was opened, if it reads bundles.
+        is_bundled: Whether the stage is so large that the next reads bundles (`bundles.py`).
         lacks_sums: Whether the next stage needs `sums`, and these are not of the current outputs.
         changes: How often a task has made a new version of its outputs, while it was bundled.
     """
@@ -214,7 +214,7 @@ class StageState(msgspec.Struct, array_like=True):
 
     @property
     def complete(self) -> bool:
-        """Whether it is done, and the tasks of the next stage follow from its outputs."""
+        """Whether the stage is done, and the next stage's tasks can be derived from it."""
         return self.is_done and not self.lacks_sums
 
     @property
@@ -233,10 +233,10 @@ class Totals:
     """What the done tasks of a stage have processed.
 
     Attributes:
-        measured: How many of them ran and succeeded, and were not reused.
-        work_s: The sum of their durations.
-        since: When the first of them began.
-        until: When the last ended.
+        measured: How many tasks ran and succeeded, and were not reused.
+        work_s: The sum of the measured tasks' durations.
+        since: When the first measured task began.
+        until: When the last measured task ended.
     """
 
     records_in: int = 0
@@ -272,8 +272,8 @@ class Idle:
 
     Attributes:
         untried: The tasks that never ran, in their order.
-        again: The others, in the order in which they came back.
-        pausing: The tasks of `again` that the scheduler retries only after a pause.
+        again: The tasks that must run again, in the order in which they became idle.
+        pausing: Tasks that the scheduler has moved out of `again` until their pause ends.
     """
 
     __slots__ = ("again", "pausing", "untried")
@@ -290,13 +290,12 @@ class Idle:
         return chain(self.untried, self.again, self.pausing)
 
     def take(self, number: int) -> None:
-        """A task runs or is done, so it is not idle any more."""
+        """Remove a task that now runs or is done."""
         self.untried.pop(number, None)
         self.again.pop(number, None)
         self.pausing.pop(number, None)
 
     def put_back(self, number: int) -> None:
-        """A task has to run again."""
         self.again[number] = None
 
 
