@@ -75,7 +75,7 @@ class DaemonProcess:
         )
 
     def is_ready(self, members: int = 1) -> bool:
-        """Whether it sees `members` living nodes with data. PeerdiscoError if it has exited."""
+        """Whether the node sees `members` living storage nodes. PeerdiscoError if it exited."""
         if self.process is not None and self.process.poll() is not None:
             raise PeerdiscoError(f"{self.name} exited during startup:\n{self.tail()}")
         with contextlib.suppress(OSError, ValueError):
@@ -84,7 +84,7 @@ class DaemonProcess:
         return False
 
     def wait_ready(self, members: int = 1, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until it is ready: PeerdiscoError if it has exited, TimedOut with its last lines."""
+        """Wait for `is_ready`. Raises PeerdiscoError if the daemon exits, or TimedOut."""
         _wait_for_all([self], lambda node: node.is_ready(members), timeout_s)
 
     def kill(self) -> None:
@@ -105,7 +105,6 @@ class DaemonProcess:
             return None
 
     def tail(self) -> str:
-        """The last lines of the log."""
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-15:])
         return ""
@@ -115,7 +114,7 @@ class DaemonProcess:
         return members
 
     def ask(self, method: str, path: str) -> Any:
-        """The JSON response to a REST request. Raises OSError on failure."""
+        """Send a REST request and return its JSON response. Raises OSError on failure."""
         connection = Connection((HOST, self.http_port), None)
         try:
             response = connection.exchange(
@@ -134,7 +133,7 @@ class DaemonProcess:
 def daemons(
     root: Path, count: int, options: Sequence[str] = (), kind: type[DaemonProcess] = DaemonProcess
 ) -> Iterator[list[DaemonProcess]]:
-    """A cluster of `count` daemons, joined by token; stopped at the end."""
+    """Run a cluster of `count` daemons, joined by token, for the length of a `with` block."""
     nodes = [kind(root, f"node-{number + 1}", options) for number in range(count)]
     try:
         nodes[0].start()
@@ -142,7 +141,7 @@ def daemons(
         for node in nodes[1:]:
             node.start(join_token_of(nodes[0]))
         _wait_for_all(nodes, lambda node: node.is_ready(count), START_TIMEOUT_S)
-        # Until then only the first node has the tags and jobs, and must not be killed.
+        # Until the layout has moved, only the first node has the tags and jobs: it must survive.
         _wait_for_all(nodes, _has_handed_over, START_TIMEOUT_S)
         yield nodes
     finally:
@@ -170,12 +169,12 @@ def _wait_for_all(
 
 
 def join_token_of(node: DaemonProcess) -> str:
-    """A join token that the node issues."""
+    """Ask a node for a new join token."""
     return str(node.ask("POST", "/api/v1/join-command")["command"]).rsplit(" ", 1)[-1]
 
 
 def _environment() -> dict[str, str]:
-    """The environment of a daemon that must not see the caller's own settings.
+    """Return our environment without peerdisco's settings, for starting a daemon.
 
     Only the choice of optional libraries is passed on.
     """

@@ -42,13 +42,12 @@ class DemoReport(msgspec.Struct, frozen=True, kw_only=True):
     """The outcome of the demo.
 
     Attributes:
-        nodes: Daemons at the start.
-        bytes: Size of the text.
+        bytes: The size of the input text.
         killed: Name of the node that coordinated the job when it was killed.
-        failover_s: From the kill until another coordinator had assigned the next attempt.
-        job_s: From submission to the end.
-        records: Distinct words.
-        exact: Whether every count equals the plain one.
+        failover_s: Seconds from the kill until another coordinator assigned the next attempt.
+        job_s: Seconds from the job's submission to its end.
+        records: The number of distinct words.
+        exact: Whether every word's count equals that of a single process.
         ui: The web page of a surviving node; reachable only with --keep.
     """
 
@@ -149,7 +148,7 @@ def _push(peers: str, text: Path, size: int, echo: Echo) -> None:
 
 
 def _wait_for_running_maps(job: Job) -> JobView:
-    """The job as soon as some maps are done and others run."""
+    """Wait until some maps are done and others run, and return the job's status."""
     deadline = time.monotonic() + KILL_WAIT_S
     while time.monotonic() < deadline:
         view = job.status()
@@ -163,7 +162,7 @@ def _wait_for_running_maps(job: Job) -> JobView:
 
 
 def _wait_for_successor(job: Job, victim: str, killed_at: float) -> tuple[JobView, float]:
-    """The job as soon as another coordinator has assigned an attempt, and how long that took."""
+    """Wait until a new coordinator assigns an attempt; return the status and the seconds taken."""
     deadline = time.monotonic() + FAILOVER_WAIT_S
     while time.monotonic() < deadline:
         view = job.status()

@@ -3,12 +3,12 @@
 So it imports only the standard library. Each line of standard input calls a method of `HostAgent`.
 All that it installs is in one directory:
 
-    builds/NAME/    a virtual environment; it counts once it has the file `complete`
-    current         a link to the one that runs
+    builds/NAME/    a virtual environment; it is usable once it has the file `complete`
+    current         a link to the build that runs
     state.json      the last setup that has worked, and the ids of its node and cluster
-    environment     the node's variables, in what sh and systemd read alike
+    environment     the node's variables, in a syntax that sh and systemd read alike
     join, key       a join token, and the key with which the node deploys to others
-    running, log    of a background process: its lock with its id, and what it prints
+    running, log    a background process's lock file, which holds its pid, and its output
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from typing import IO, Any
 
 BOOT = "import sys; i = sys.stdin.buffer; exec(i.read(int(i.readline())))"
 MARK = b"peerdisco-agent "
-UNIT, ACCOUNT = "peerdisco.service", "peerdisco"  # as in units.py
+UNIT, ACCOUNT = "peerdisco.service", "peerdisco"  # must match units.py
 SYSTEM_ROOT, SYSTEM_DATA = "/opt/peerdisco", "/var/lib/peerdisco"
 SYSTEM_LINK, USER_LINK = "/usr/local/bin/peerdisco", "~/.local/bin/peerdisco"
 VARIABLES = "environment"
@@ -49,7 +49,7 @@ PROGRAM_TIMEOUT_S = 1800.0
 POLL_S = 0.2
 LINES_MAX = 8
 LOG_BYTES_MAX = 10 << 20
-"""A longer log is put aside when the node starts."""
+"""A node's log that is larger than this is renamed to `log.old` when the node starts."""
 
 _CHECK = """
 import importlib, sys
@@ -66,7 +66,7 @@ Json = dict[str, Any]
 
 
 class StepFailed(Exception):
-    """Says what has failed on this host, and what to do."""
+    """A step has failed on this host; the message says what to do."""
 
 
 class HostAgent:
@@ -78,7 +78,7 @@ class HostAgent:
         self._state: Json = {}
 
     def choose(self, service: str, directory: str) -> Json:
-        """How the node is or will be run, and whether that needs `become` first."""
+        """Choose the kind of service and the directory, and report whether root is needed."""
         own = Path("~/.local/share/peerdisco").expanduser()
         roots = [Path(directory).expanduser().absolute()] if directory else [own, Path(SYSTEM_ROOT)]
         places = roots if directory else [*roots, *_linked_roots()]
@@ -107,7 +107,7 @@ class HostAgent:
         }
 
     def become(self, python: str, as_root: bool) -> None:
-        """Replace this process with a Python, by default this one, that waits for this text."""
+        """Replace this process with another Python, or one under sudo, that awaits the agent."""
         _respond("", None)
         words = [*(("sudo", "-n") if as_root else ()), python or sys.executable, "-I", "-c", BOOT]
         os.execvp(words[0], words)  # noqa: S606
@@ -152,7 +152,7 @@ class HostAgent:
         }
 
     def create(self, build: str) -> None:
-        """Begin a build with an empty environment."""
+        """Create an empty virtual environment for a build."""
         self._save()
         shutil.rmtree(self._build(build), ignore_errors=True)
         venv.create(self._build(build), symlinks=True)
@@ -179,19 +179,19 @@ class HostAgent:
         _run(*install, "-q", "-c", str(constraints), *requirements)
 
     def check(self, build: str, modules: list[str]) -> str:
-        """Import modules in a build. Returns why it has no compiled module, if so."""
+        """Test that a build imports the modules; return why its C module is missing, or ""."""
         return _run(str(self._build(build) / "bin/python"), "-I", "-c", _CHECK, *modules)
 
     def finish(self, build: str) -> None:
-        """Give a build its command, and mark it complete."""
+        """Write a build's `peerdisco` script, sync the build, and mark it complete."""
         folder = self._build(build)
         python = str(folder / "bin/python")
         if self._service == "system":  # the node's user may not be allowed to write byte code
             _works(python, "-I", "-m", "compileall", "-qq", str(folder / "lib"))
         command = f'#!/bin/sh\nexec {shlex.quote(python)} -P -m peerdisco "$@"\n'
         _write(folder / "bin/peerdisco", command, 0o755)
-        # A power cut must not leave a complete build with empty files. To sync all file systems
-        # would wait for those of others, and for ever for an NFS server that is down.
+        # Sync first, so that a power cut cannot leave a complete build with empty files. Prefer
+        # syncing one file system: syncing all hangs while an NFS server is down.
         if not _works("sync", "-f", str(folder)):
             os.sync()
         (folder / "complete").touch()
@@ -199,7 +199,7 @@ class HostAgent:
     def start(self, setup: Json, host: str, join: str, key: str, variables: str | None) -> Json:
         """Run the node with a setup. If it does not start, go back to the last one that did.
 
-        This is one call, so that it ends well even if the connection breaks. `host` is the
+        This is one call, so that it completes even if the connection breaks. `host` is the
         operator's name for this machine, and without `variables` the node keeps its own.
         """
         before, earlier_variables = self._state.get("setup"), self._variables()
@@ -238,7 +238,7 @@ class HostAgent:
                     shutil.rmtree(entry)
                 else:
                     entry.unlink()
-            with suppress(OSError):  # a mount point
+            with suppress(OSError):  # the folder may be a mount point
                 os.rmdir(setup["data"])
         if self._link().is_symlink() and self._link().readlink().is_relative_to(self._root):
             self._link().unlink()
@@ -246,7 +246,7 @@ class HostAgent:
         self._keep_variables("")
         for name in ("current", "join", "key", "running", "log", "log.old", "state.json", "lock"):
             (self._root / name).unlink(missing_ok=True)
-        with suppress(OSError):  # data may be left in it
+        with suppress(OSError):  # the node's data may still be in the folder
             self._root.rmdir()
 
     def _extract(self, build: str, file: IO[bytes]) -> None:
@@ -264,7 +264,7 @@ class HostAgent:
                 os.utime(path, (entry.mtime, entry.mtime))
 
     def _prepare(self, setup: Json) -> None:
-        """Make what the service needs, before a running node is touched."""
+        """Check and create the service's user and folders, before a running node is stopped."""
         if self._service == "process":
             return
         unit = self._unit()
@@ -339,12 +339,12 @@ class HostAgent:
         return outcome
 
     def _facts(self, setup: Json) -> Json | None:
-        """What the node says of itself, once it is ready."""
+        """Return the facts from the node's status, or None until the node is ready."""
         data = Path(setup["data"])
         with suppress(OSError, ValueError, StepFailed):
             owner = (data / "lock").read_text()
             if self._service == "process" and owner != (self._root / "running").read_text():
-                return None  # another node has this data, and ours is about to say so
+                return None  # another node holds the data directory; ours is about to fail
             port = json.loads((data / "ports.json").read_text())["http"]
             socket.create_connection((setup["http"], port), POLL_S * 10).close()
             host = f"[{setup['http']}]" if ":" in setup["http"] else setup["http"]
@@ -359,7 +359,7 @@ class HostAgent:
         if log.exists() and log.stat().st_size > LOG_BYTES_MAX:
             log.replace(self._root / "log.old")
         log.touch(0o600)
-        # The node inherits the lock, which so tells whether that id is still the node's.
+        # The node inherits the lock, so a held lock proves that the pid is still the node's.
         with (self._root / "running").open("w") as running, log.open("a") as output:
             fcntl.flock(running, fcntl.LOCK_EX)
             node = subprocess.Popen(  # noqa: S603 - no shell
@@ -558,7 +558,7 @@ def _receive(size: int, file: IO[bytes]) -> None:
         size -= len(piece)
         try:
             file.write(piece)
-        except OSError:  # the sender listens only once it has sent all
+        except OSError:  # drain the input: the sender reads the error only after sending all
             while size and (piece := sys.stdin.buffer.read(min(size, 1 << 20))):
                 size -= len(piece)
             raise
@@ -610,7 +610,7 @@ def _works(*words: str) -> bool:
 
 
 def _tail(text: str) -> str:
-    """The last lines, without the logins that URLs of indexes may have."""
+    """Return the last lines of an output, with credentials removed from URLs."""
     lines = re.sub(r"://[^/\s]*@", "://", text).strip().splitlines()
     return "\n".join(f"  {line}" for line in lines[-LINES_MAX:])
 

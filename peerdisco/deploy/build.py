@@ -32,24 +32,22 @@ _LOCAL = re.compile(r"\.pyc$|\.dist-info/(direct_url\.json|INSTALLER|REQUESTED)$
 _EXTRA = re.compile(r"""(?: and )?extra == ["']([\w.-]+)["']""")
 
 Files = Mapping[str, Path]
-"""Files by their names in an archive: below `site/` those to import, below `bin/` programs."""
+"""Files by their names in an archive: modules are below `site/`, programs below `bin/`."""
 
 
 class Build:
-    """What a host is to run. Threads may share it. Raises PeerdiscoError.
+    """The code and libraries to install on hosts. Thread-safe; raises PeerdiscoError.
 
     Args:
         extras: The extras to include; None for all that are installed here.
-        folder: Takes the archives, which are made when they are first needed.
+        folder: The folder for the archives, which are made when they are first needed.
         packages: The requirements of `--with`, which always come from an index.
 
     Attributes:
-        extras: The extras that it includes.
-        id: The version and the build, as nodes show them, and a hash for the rest that is sent:
-            the compiled module and the versions of libraries.
-        requirements: What peerdisco and its extras require, for a host that needs other files.
-        pins: `name==version` of these and of all that they require, as installed here; also of
-            the `packages` that name no version.
+        id: The version, the build, and a hash of the compiled module and the libraries' versions.
+        requirements: The requirements of peerdisco and its extras, for a host that fetches them.
+        pins: `name==version`, as installed here, of all direct and indirect requirements and of the
+            `packages` that name no version.
         modules: What must be importable on a host.
     """
 
@@ -80,7 +78,7 @@ class Build:
         self.id = f"{__version__}-{own_build()}-{digest.hexdigest()[:REST_CHARACTERS]}"
 
     def fits(self, python: str, system: str) -> bool:
-        """Whether the libraries of this machine may work there. The host's imports decide."""
+        """Whether this machine's libraries may work on a host; only importing them proves it."""
         is_listed = all(one.files for one in self._libraries.values())
         return is_listed and python == PYTHON and system.split() == own_platform().split()[:2]
 
@@ -95,7 +93,7 @@ class Build:
         return self._archive("libraries", files, {})
 
     def fetched_archive(self, requirements: Sequence[str], python: str, platform: str) -> Path:
-        """The files of libraries for a host, from this machine's index."""
+        """Fetch libraries for a host from this machine's index, and return their archive."""
         site = self._fetcher.install(requirements, self.pins, python, platform)
         found = metadata.distributions(path=[str(site)])
         files = dict(pair for one in found for pair in _files(one))
@@ -138,7 +136,7 @@ def _checked(extras: Sequence[str] | None, by_extra: Mapping[str, list[str]]) ->
 
 
 def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
-    """The installed packages among these and all that they require. Too many do no harm."""
+    """Find the installed packages that the requirements need, recursively. It may find too many."""
     found: dict[str, metadata.Distribution] = {}
     waiting = list(map(package_name, requirements))
     while waiting:
@@ -152,7 +150,7 @@ def _closure(requirements: Iterable[str]) -> dict[str, metadata.Distribution]:
 
 
 def _pin(requirement: str) -> str:
-    """Pin a bare package name to the version installed here, if an index can have that."""
+    """Pin a bare package name to the version installed here; "" if that is a local build."""
     one = _installed(package_name(requirement))
     if one is None or re.search("[<=>]", requirement):
         return ""
@@ -170,7 +168,7 @@ def _installed(name: str) -> metadata.Distribution | None:
 
 
 def _own_files(own: metadata.Distribution) -> Iterator[tuple[str, Path]]:
-    for name, file in _files(own):  # of a clone, only the metadata and some data are listed
+    for name, file in _files(own):  # an editable install lists only metadata and some data
         if name.startswith("site/peerdisco") and not name.endswith(("/RECORD", ".pth")):
             yield name, file
     for package in PACKAGES:
@@ -193,7 +191,8 @@ def _files(distribution: metadata.Distribution) -> Iterator[tuple[str, Path]]:
             yield f"site/{listed}", file
         elif listed.parent.name == "bin":
             with file.open("rb") as program:
-                if program.read(2) != b"#!":  # a script names this machine's Python
+                # Skip scripts, whose `#!` line names this machine's Python.
+                if program.read(2) != b"#!":
                     yield f"bin/{listed.name}", file
 
 

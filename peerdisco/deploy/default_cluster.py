@@ -1,7 +1,7 @@
-"""How the operator's commands and programs find a deployed cluster: by `peer` in the user's file.
+"""Makes a deployed cluster the operator's default, by `peer` in the user's configuration file.
 
-Only a default that nobody has chosen is set. A file that the user wrote gets no token, since it may
-be shared or under version control.
+The default is set only if the user has chosen none. A file that the user wrote never gets a token,
+since it may be shared or under version control.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def forget_if_gone(client: str) -> bool:
 
 
 def keep(cluster: str, client: str) -> Path:
-    """Put a client string into a file of its own."""
+    """Save a client string in a file beside the configuration, and return its path."""
     file = _file().with_name(f"cluster-{cluster[:8]}")
     _write(file, f"{client}\n")
     return file
@@ -82,6 +82,7 @@ def _file() -> Path:
 
 def _write(file: Path, text: str) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile("w", dir=file.parent, delete=False) as new:  # of mode 600
+    # Created with mode 600.
+    with tempfile.NamedTemporaryFile("w", dir=file.parent, delete=False) as new:
         new.write(text)
     os.replace(new.name, file)

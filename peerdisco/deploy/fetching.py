@@ -24,10 +24,10 @@ LINES_MAX = 8
 
 
 class Fetcher:
-    """Fetches once for all hosts of a kind. Threads may share it. Raises PeerdiscoError.
+    """Fetches libraries once per Python and platform. Thread-safe; raises PeerdiscoError.
 
     Args:
-        folder: Takes all that is fetched.
+        folder: The folder for all downloads.
         tools: The requirements that bring uv, which pip fetches if this machine has none.
     """
 
@@ -38,7 +38,7 @@ class Fetcher:
     def install(
         self, requirements: Sequence[str], pins: Sequence[str], python: str, platform: str
     ) -> Path:
-        """A site-packages with these, for a Python such as 3.11 on a platform as nodes name it."""
+        """Install requirements for a host's Python and platform; return the site-packages."""
         key = (python, platform, *requirements)
         with self._lock:
             if key not in self._sites:
@@ -60,7 +60,7 @@ class Fetcher:
         words += ["--python", sys.executable, "--python-version", python, *target.options]
         words += ["--prefix", str(prefix), "--constraints", str(prefix / "pins")]
         words += ["--excludes", str(prefix / "excluded"), "--color", "never", *requirements]
-        # A URL must stay on one line, to lose its credentials.
+        # Keep uv from wrapping lines: credentials are redacted only from a URL on one line.
         _run("uv", words, {**variables, **target.variables, "UV_NO_WRAP": "1"})
         return next(prefix.glob("lib/*/site-packages"))
 

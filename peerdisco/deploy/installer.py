@@ -1,7 +1,7 @@
 """What runs on a machine that is added by hand: the `__main__` of the archive of `pack.py`.
 
-It installs the build in the archive once, as a deployment would, and then is that `peerdisco`. Like
-`agent.py`, it imports only the standard library.
+It installs the build in the archive once, as a deployment would, and then runs its `peerdisco`.
+Like `agent.py`, it imports only the standard library.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class _Installer(HostAgent):
         self._root, self._archive = root, archive
 
     def install(self, name: str, about: Json) -> str:
-        """Install the build; returns why it has no compiled module, or an empty string."""
+        """Install the build; return why its C module is missing, or an empty string."""
         if about["fits"] == [PYTHON, sys.platform, platform.machine()]:
             self.create(name)
             self._add(name, "own", "libraries")
-            with suppress(StepFailed):  # the imports below show whether it works
+            with suppress(StepFailed):  # if an import fails, the libraries are fetched instead
                 return self.check(name, about["modules"])
         _say("fetching libraries from this machine's index, since the node's do not work here")
         self.create(name)
@@ -55,7 +55,7 @@ class _Installer(HostAgent):
 
 
 def main() -> None:
-    """Install, unless that is done, and run `peerdisco` with the arguments."""
+    """Install the build if necessary, and run `peerdisco` with the arguments."""
     with zipfile.ZipFile(sys.argv[0]) as archive:
         about = json.loads(archive.read("build.json"))
         _choose_python(about["python"])

@@ -19,7 +19,7 @@ from peerdisco.jobpack import PYTHON
 
 
 def pack(build: Build, file: IO[bytes]) -> None:
-    """Write the archive. Its large parts are compressed already."""
+    """Write a build as a zip archive that Python runs; its parts are compressed already."""
     has_libraries = build.fits(PYTHON, " ".join(own_platform().split()[:2]))
     about = {
         "id": build.id,

@@ -31,15 +31,16 @@ POLL_S = 0.5
 CALM_POLLS = 3
 """How many polls in a row must find the cluster safe: gossip reports a restart with a delay."""
 STORAGE_WAIT_S = 120.0
-"""A new node that stores nothing after this time has `no-storage` in a file of its host."""
+"""How long to wait for a new node to store data; its host may be configured `no-storage`."""
 CONFLICT = 409
 
 
 class Rollout:
-    """Deploys to several hosts. Each reports its own failure; others raise PeerdiscoError.
+    """Deploys to several hosts. A host reports its own failure; other errors are PeerdiscoError.
 
     Args:
-        peer: The cluster; empty for that of the hosts, else `default`, else a new one.
+        peer: The cluster's address; if empty, the hosts' own cluster, else `default`, else a new
+            one.
         timeout_s: The timeout of each wait for the cluster.
 
     Attributes:
@@ -61,7 +62,7 @@ class Rollout:
         for target in self._healthy():
             target.check(upgrade=upgrade)
         if self._peer and not any(one.cluster and not one.is_running for one in self._targets):
-            self._reach()  # before anything is installed
+            self._reach()  # fail before anything is installed if the cluster is unreachable
         build = {one: one.choose_build(builds, upgrade=upgrade) for one in self._healthy()}
         wanted = {one: one.wanted(build[one], upgrade=upgrade) for one in build}
         changed = [one for one in wanted if one.needs_restart(wanted[one])]
@@ -127,7 +128,7 @@ class Rollout:
             self._peer = self._peer or self._default
 
     def _found(self, setup: NodeSetup | None) -> None:
-        """Found the cluster on the first host only: even if that has failed, it may have one."""
+        """Found the cluster on the first host. Never try another: a failed start may found one."""
         first = self._targets[0]
         if setup is not None:
             self._each(lambda one: one.found(setup), [first])
@@ -156,7 +157,7 @@ class Rollout:
                 reason = str(error).partition(". Start one")[0]
                 raise NoCluster(f"cannot use the cluster: {reason}. {advice}") from None
             self.cluster = cluster
-            if target.fingerprint:  # the node that it names may be restarted
+            if target.fingerprint:  # learn more addresses, since the named node may be restarted
                 addresses = tuple(dict.fromkeys((*target.addresses, *self._addresses())))
                 self.cluster = Cluster(Session(replace(target, addresses=addresses)))
                 cluster.session.close()
@@ -183,7 +184,7 @@ class Rollout:
         self._wait([target], "join", lambda: self._unsafe([target]), CALM_POLLS)
 
     def _finish(self, *, is_strict: bool) -> None:
-        """Wait until the cluster relies on these hosts; faults of other nodes are ignored."""
+        """Wait until the hosts are full members; only `is_strict` also waits for other nodes."""
         targets = self._healthy()
         try:
             self._wait(targets, "join", lambda: self._unsafe(targets, is_strict=is_strict))
@@ -195,7 +196,7 @@ class Rollout:
             target.done("join", f"is the member {names.get(target.node, target.node)}")
 
     def _unsafe(self, targets: Sequence[TargetHost], *, is_strict: bool = True) -> str:
-        """Why the cluster is not as safe as its size allows, with these hosts; empty if it is."""
+        """Say why the cluster, with these hosts, is not yet as safe as it can be; "" if it is."""
         assert self.cluster is not None
         members = {one.id: one for one in self.cluster.members()}
         alive = {one for one in members if members[one].state is MemberState.ALIVE}
@@ -222,7 +223,7 @@ class Rollout:
             )
         self._wait([target], "drain", lambda: self._unsafe([]))
         target.begin("drain", "moving its data to other nodes")
-        with suppress(NotFound):  # it stores nothing
+        with suppress(NotFound):  # a node without data is not in the layout
             if any(one.id == target.node and one.state == "up" for one in cluster.layout().nodes):
                 cluster.change_layout(LayoutRequest(action=LayoutAction.DRAIN, node=target.node))
         cluster.pause_node(target.node, "it is being removed")

@@ -29,7 +29,7 @@ from peerdisco.jobpack import PYTHON
 CONNECT_TIMEOUT_S = 20
 HELLO_TIMEOUT_S = 120.0
 CALL_TIMEOUT_S = 3600.0
-"""The timeout of a call, enough to install over a slow line. ssh notices a dead one sooner."""
+"""The timeout of a call, enough to install over a slow line. ssh notices a dead line sooner."""
 ERROR_LINES_MAX = 6
 PYTHONS = ("3.15", "3.14", "3.13", "3.12", "3.11")
 NO_PYTHON, SSH_FAILED = 97, 255
@@ -58,7 +58,7 @@ class HostKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Ssh:
-    """The program ssh with the user's configuration. Methods raise HostFailed.
+    """Runs the system's ssh with the user's configuration. Methods raise HostFailed.
 
     Attributes:
         identity: The file of the only key to log in with; empty for those of the configuration.
@@ -73,7 +73,7 @@ class Ssh:
         return self._start([*self._words(host), command], errors)
 
     def host_key(self, host: Host) -> HostKey:
-        """The key that the host presents now. Nobody logs in, and no configured file changes."""
+        """Fetch the key that a host presents, without logging in or changing `known_hosts`."""
         with tempfile.TemporaryDirectory() as folder:
             file = Path(folder, "key")
             # Unlike ssh-keyscan, this follows aliases and jump hosts.
@@ -109,7 +109,7 @@ class Ssh:
         return next((value for key, _, value in pairs if key == name), "none")
 
     def _words(self, host: Host, *first: str) -> list[str]:
-        """The command line. Of several values for an option, ssh takes the first."""
+        """Build ssh's command line; options in `first` win, since ssh takes the first value."""
         options = [
             "BatchMode=yes",
             f"ConnectTimeout={CONNECT_TIMEOUT_S}",
@@ -140,7 +140,8 @@ class Ssh:
     def _start(self, words: list[str], errors: IO[bytes] | int) -> subprocess.Popen[bytes]:
         if shutil.which("ssh") is None:
             raise HostFailed("this machine has no ssh: install OpenSSH's client (openssh-client)")
-        # Batch mode does not reach the ssh of a jump host; these keep it from prompting.
+        # Batch mode does not reach the ssh of a jump host. Without askpass or a terminal, it cannot
+        # prompt either.
         variables = {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
         variables.pop("PEERDISCO", None)
         return subprocess.Popen(  # noqa: S603 - no shell, and the host's name is checked
@@ -154,10 +155,10 @@ class Ssh:
 
 
 class SshSession:
-    """The agent on one host. Methods raise HostFailed.
+    """A connection to the agent on one host. Methods raise HostFailed.
 
     Args:
-        python: The interpreter on the host; empty to look for one, at first for this version.
+        python: The interpreter on the host; empty to search for one, preferring our version.
     """
 
     def __init__(self, ssh: Ssh, host: Host, python: str = "") -> None:
@@ -171,7 +172,7 @@ class SshSession:
         self._python = python
 
     def hello(self) -> None:
-        """Send the agent to the Python that waits for it."""
+        """Send the agent's source to the host's waiting Python, and wait until it runs."""
         source = Path(agent.__file__).read_bytes()
         self._exchange(b"%d\n%b" % (len(source), source), None, HELLO_TIMEOUT_S)
 
@@ -182,7 +183,7 @@ class SshSession:
         return self._exchange(json.dumps([name, arguments]).encode() + b"\n", archive)
 
     def close(self) -> None:
-        """End ssh. The agent finishes the call that it is in."""
+        """End ssh. The agent on the host still finishes its current call."""
         self._process.kill()
         self._process.wait()
         for stream in (self._process.stdin, self._process.stdout, self._errors):
@@ -207,7 +208,7 @@ class SshSession:
                         shutil.copyfileobj(source, stdin)
                 stdin.flush()
             for line in stdout:
-                if line.startswith(agent.MARK):  # a login may print, too
+                if line.startswith(agent.MARK):  # skip what login scripts print
                     error, result = json.loads(line.removeprefix(agent.MARK))
                     if error:
                         raise HostFailed(error)
@@ -245,9 +246,9 @@ class SshSession:
 
 
 def _remote_command(python: str) -> str:
-    """One line that every login shell passes to `sh`, csh and fish too."""
+    """Build the command that finds a Python on the host. Any login shell can pass it to `sh`."""
     names = [f"python{minor}" for minor in dict.fromkeys((PYTHON, *PYTHONS, "3"))]
-    # The system's Python comes first: one on the PATH may be of an environment that goes away.
+    # Prefer the system's Python: one on the PATH may belong to a short-lived environment.
     places = '"$n" ' + " ".join(f'{place}/"$n"' for place in PLACES)
     search = (
         f'for n in {" ".join(names)}; do for p in /usr/bin/"$n" {places}; do t "$p"; done; done'

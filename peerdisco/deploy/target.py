@@ -34,7 +34,7 @@ RUNS_AS = {
 UNITS: dict[str, Callable[..., str]] = {"system": units.system_unit, "user": units.user_unit}
 
 Builds = Callable[[tuple[str, ...] | None, tuple[str, ...]], Build]
-"""Gives the build with some extras and packages; see `Build`."""
+"""Returns the `Build` for given extras and packages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,10 +45,10 @@ class Wishes:
         options: The nodes' options. Without any, a deployed node keeps its own; it also keeps
             `python`, `extras` and `directory` unless they are given.
         keeps_options: Whether a deployed node keeps its options even if some are given.
-        packages: Requirements to add to those of a host; `without` has names to take out.
-        variables: The text of the nodes' file of variables; None to keep theirs.
+        packages: Requirements to add to a host's packages; `without` names those to remove.
+        variables: The text of the nodes' file of environment variables; None to keep theirs.
         key: The private key with which the nodes deploy to the hosts of `patterns`.
-        confirm: Whether the unknown key of a host is the right one.
+        confirm: Asked whether to trust the unknown key of a host.
     """
 
     ssh: Ssh
@@ -67,14 +67,14 @@ class Wishes:
 
 
 class NodeSetup(msgspec.Struct, frozen=True):
-    """How a node runs. Its host keeps this, so later releases must read it.
+    """How a node is run. Its host stores this, so later releases must be able to read it.
 
     Attributes:
-        build: The name of its folder.
-        options: As the operator gave them.
-        patterns: The hosts to which it may deploy; `key` is a hash of its key for them.
-        http: The address at which its own host reaches the client port.
-        is_open: Whether other machines reach that port, too.
+        build: The name of the folder of the node's build.
+        options: The node's options, as the operator gave them.
+        patterns: The hosts to which the node may deploy; `key` is a hash of its ssh key for them.
+        http: The address at which the node's own host reaches its client port.
+        is_open: Whether other machines can reach the client port.
         python: The path of the interpreter from which the build was made.
         packages: The requirements of all `--with`.
     """
@@ -94,11 +94,11 @@ class NodeSetup(msgspec.Struct, frozen=True):
 
 
 class TargetHost:
-    """One host. Its steps raise HostFailed.
+    """The steps of a deployment on one host. They raise HostFailed.
 
     Attributes:
         setup: The setup of the node that is deployed there.
-        cluster: The id of the cluster whose data it has; `node` is its own id in that.
+        cluster: The id of the cluster whose data is on the host; `node` is the id of its node.
         client: A client string that its node has made; empty if its port is closed.
         has_failed: Whether a step has failed, so that no further one is taken.
         unknown_key: The unknown key that the host has shown, until `confirm_key`.
@@ -121,7 +121,6 @@ class TargetHost:
             self._say(step, DeployState.RUNNING, detail)
 
     def done(self, step: str, detail: str) -> None:
-        """Report the end of a step."""
         self._say(step, DeployState.DONE, detail)
 
     def fail(self, reason: str, step: str = "") -> None:
@@ -131,7 +130,7 @@ class TargetHost:
             self._say(step or self._step, DeployState.FAILED, reason)
 
     def connect(self) -> None:
-        """Log in, and find out what is there; or only fetch `unknown_key`."""
+        """Log in and survey the host. If its key is unknown, only set `unknown_key`."""
         self.begin("connect", "logging in")
         try:
             connection = self._log_in()
@@ -190,7 +189,7 @@ class TargetHost:
         return builds(self._wishes.extras, packages)
 
     def wanted(self, build: Build, *, upgrade: bool) -> NodeSetup:
-        """The operator's part of the setup: what is there, and what was asked for."""
+        """Merge the operator's wishes into the host's current setup, and return the result."""
         old, wishes = self.setup or NodeSetup(""), self._wishes
         if upgrade or self.setup is None:
             name, python = self._name_of(build), self._facts["interpreter"]
@@ -212,7 +211,7 @@ class TargetHost:
         return self.is_running and not is_same
 
     def install(self, build: Build, name: str) -> None:
-        """Put a build beside those that are there."""
+        """Install a build on the host, beside its earlier builds."""
         if name != (new := self._name_of(build)):
             self.done("install", f"keeps the build {name}; --upgrade replaces it by {new}")
             return
@@ -251,7 +250,7 @@ class TargetHost:
         self.start(wanted)
 
     def start(self, wanted: NodeSetup, join: str = "") -> None:
-        """Start the node, or restart it; with a join token unless it is a member or the first."""
+        """Start or restart the node. Only a new node of an existing cluster needs `join`."""
         what = "restarting the node" if self.is_running else "starting the node"
         if self.setup and self.setup.options not in ((), wanted.options):
             what += f" with new options in place of `{shlex.join(self.setup.options)}`"
@@ -313,7 +312,7 @@ class TargetHost:
         return str(self._facts["variables"]) if text is None else text and digest(text)
 
     def _send(self, build: Build, name: str, *, with_libraries: bool) -> None:
-        """Begin the build anew, with files of this installation."""
+        """Recreate a build's folder on the host, and send it this installation's files."""
         self._call("create", build=name)
         self.begin("install", "packing this installation")
         archives = [build.own_archive(), *([build.library_archive()] if with_libraries else [])]
@@ -326,7 +325,7 @@ class TargetHost:
         self.begin("install", "checking the installation")
 
     def _fetch(self, build: Build, name: str, what: str, *, has_libraries: bool) -> None:
-        """Add the packages, and any libraries: from the host's index, else from this machine's."""
+        """Install packages and missing libraries from the host's index, else from ours."""
         wanted = [*(() if has_libraries else build.requirements), *build.packages]
         self.begin("install", f"fetching {what}")
         try:
@@ -340,11 +339,11 @@ class TargetHost:
             archive = build.fetched_archive(wanted, self._facts["python"], platform)
         except PeerdiscoError as error:
             raise HostFailed(f"{refusal}\nThis machine cannot fetch them either: {error}") from None
-        self._send(build, name, with_libraries=has_libraries)  # without what has failed halfway
+        self._send(build, name, with_libraries=has_libraries)  # start afresh after the failed fetch
         self._unpack(name, archive)
 
     def _completed(self, wanted: NodeSetup, *, joins: bool) -> NodeSetup:
-        """A setup with its command line and unit."""
+        """Fill in a setup's data directory, addresses, command line and systemd unit."""
         root, address = self._facts["root"], self._facts["address"]
         default = f"{root}/data" if self._wishes.directory else self._facts["data"]
         data, options = split_option(wanted.options, "--data")
@@ -407,7 +406,7 @@ def is_storing(setup: NodeSetup | None) -> bool:
 
 
 def split_option(words: Sequence[str], option: str) -> tuple[str, list[str]]:
-    """The last value of a node's option, or an empty string; and all other words."""
+    """Split one option from a command line: return its last value or "", and the other words."""
     value, others, rest = "", [], iter(words)
     for word in rest:
         if word == option:

@@ -12,7 +12,7 @@ from peerdisco.errors import ConfigurationError
 
 SYSTEM_USER = "peerdisco"
 SYSTEM_DATA = "/var/lib/peerdisco"
-"""systemd creates this data directory for the unit's user. Any other must be writable for it."""
+"""The data directory that systemd creates for the service. Any other must be writable already."""
 
 _UNIT = """\
 [Unit]
@@ -137,7 +137,7 @@ def _exec_start(executable: str, data: str, options: Sequence[str], join_file: s
 
 
 def _quoted(word: str) -> str:
-    """One word by the rules of systemd.syntax(7), in which `%` is no specifier."""
+    """Quote a word by the rules of systemd.syntax(7), and escape `%`."""
     if not word.isprintable():
         raise ConfigurationError(f"a unit cannot hold {word!r}: leave out control characters")
     if re.fullmatch(r"[\w@+=:,./-]+", word, re.ASCII):

@@ -59,7 +59,7 @@ def request(
     body = None if data is None else str_to_bytes(data)
     sent = Request(url, body, dict(headers), method=method)  # noqa: S310 - checked above
     try:
-        return open_web(sent, TIMEOUT_S, proxies={})  # it is usually for a node
+        return open_web(sent, TIMEOUT_S, proxies={})  # no proxy: the URL is usually a node's
     except HTTPError as error:
         with error:
             raise CommError(error.read().decode(errors="replace"), url, error.code) from None

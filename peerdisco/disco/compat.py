@@ -39,17 +39,17 @@ def bytes_to_str(data: str | bytes) -> str:
 
 
 def bytes_of_int(number: int) -> bytes:
-    """One byte."""
+    """Convert a number to a single byte."""
     return bytes([number])
 
 
 def int_of_byte(byte: int) -> int:
-    """The argument itself: indexing bytes already gives a number."""
+    """Return the argument unchanged: in Python 3, indexing bytes already gives a number."""
     return byte
 
 
 def force_utf8(text: str) -> str:
-    """The argument itself."""
+    """Return the text unchanged: Python 3 needs no conversion."""
     return text
 
 

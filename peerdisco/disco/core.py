@@ -54,7 +54,6 @@ class Disco:
 
     @property
     def cluster(self) -> Cluster:
-        """The underlying client."""
         self.peer = connect(self.peer)
         return self.peer
 
@@ -65,11 +64,9 @@ class Disco:
 
     @property
     def ddfs(self) -> DDFS:
-        """The files of the cluster."""
         return DDFS(self.cluster)
 
     def new_job(self, name: str, **jobargs: Any) -> Job:
-        """Submit a job."""
         return self._job(name).run(**jobargs)
 
     def submit(self, jobpack: bytes) -> str:
@@ -102,7 +99,7 @@ class Disco:
             return body
         try:
             return body.decode()
-        except UnicodeDecodeError:  # such as a job pack
+        except UnicodeDecodeError:  # binary data, such as a job pack
             return body
 
     def joblist(self) -> list[list[Any]]:
@@ -118,7 +115,7 @@ class Disco:
         return get_control(self.cluster, "load_config_table")  # type: ignore[no-any-return]
 
     def set_config(self, config: Any) -> None:
-        """Set the slots of nodes, and take them out or back in. Raises CommError for new nodes."""
+        """Set the slots of nodes, or disable and enable them. Raises CommError for new nodes."""
         post_control(self.cluster, "save_config_table", config)
 
     config = property(get_config, set_config)
@@ -214,12 +211,12 @@ def result_iterator(
     *,
     trusted: bool = False,
 ) -> Iterator[Any]:
-    """The records of results.
+    """Iterate over the records of a job's results.
 
     Args:
         urls: What `Job.wait` returned, or any inputs.
         reader: The last input stream; None for lines.
-        input_stream: Turn each file into records, one after the other.
+        input_stream: Functions that are chained to turn each file into records.
         notifier: Called with the URLs of each result before it is opened.
         params: Passed to streams that take four arguments.
         ddfs: The cluster, if it is not the default one.
@@ -227,7 +224,7 @@ def result_iterator(
     """
 
     def read(file: Any, size: int, url: str) -> Iterator[Any]:
-        if url.startswith(RAW):  # it is text, and not percent-decoded, as in tasks
+        if url.startswith(RAW):  # as in tasks, a raw URL is text and is not percent-decoded
             file = io.StringIO(text := url.removeprefix(RAW))
             size = len(text.encode())
         try:
@@ -237,9 +234,9 @@ def result_iterator(
                 streams = (*describing(input_stream, reader), reader)
                 yield from chained(streams, file, size, url, params)
         except CommError:
-            raise  # all nodes have been asked
+            raise  # every node was asked already, so another replica cannot help
         except DataError as error:
-            raise ValueError(str(error)) from error  # then the next replica is read
+            raise ValueError(str(error)) from error  # makes the caller try the next replica
 
     if isinstance(urls, client.Job):
         urls = urls.wait()

@@ -1,4 +1,4 @@
-"""`DDFS` with Disco's return values: a named blob's first URL is the one with its name."""
+"""`DDFS` with Disco's return values, in which the URL with a blob's name comes first."""
 
 from __future__ import annotations
 
@@ -105,17 +105,16 @@ class DDFS:
         return _Blobs(map(_outward, self._files.blobs(tag, ignore_missing, token)))
 
     def walk(self, tag: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
-        """(tags from the root to this one, the tags it names, its blobs), depth first."""
+        """Yield (path of tags, linked tags, blobs) for each reachable tag, depth first."""
         for path, tags, blobs in self._files.walk(tag, ignore_missing, token):
             yield path, tags, blobs and list(map(_outward, blobs))
 
     def findtags(self, tags: Any, ignore_missing: bool = True, token: str | None = None) -> Any:
-        """(tag, the tags it names, its blobs) of all tags that can be reached."""
+        """Yield (tag, linked tags, blobs) for each reachable tag."""
         for tag, named, blobs in self._files.findtags(tags, ignore_missing, token):
             yield tag, named, list(map(_outward, blobs))
 
     def list(self, prefix: str = "") -> list[str]:
-        """Names of tags that begin with a prefix."""
         return list(self._files.list(prefix))
 
     def exists(self, tag: Any) -> bool:
@@ -210,12 +209,12 @@ class DDFS:
 
 
 def canonizetags(tags: Any) -> list[str]:
-    """`tag://name` of each tag. Raises InvalidTag."""
+    """Convert tags to the form `tag://name`. Raises InvalidTag."""
     return [canonizetag(tag) for tag in iterify(tags)]
 
 
 def relativizetags(tags: Any, parent: Any) -> list[str]:
-    """`tag://name` of each tag that another one names. Raises InvalidTag."""
+    """Convert the tags that `parent` links to into the form `tag://name`. Raises InvalidTag."""
     return [relativizetag(tag, parent) for tag in iterify(tags)]
 
 
@@ -225,7 +224,7 @@ def _urls(tag: Any) -> list[str]:
 
 
 def _outward(entry: Sequence[str]) -> list[str]:
-    """An entry as Disco's programs read it."""
+    """Convert a tag's entry to the form that Disco's programs read, with Disco's URL first."""
     urls = sorted(as_stored(entry), key=lambda url: not url.startswith(DISCO))
     return [unwrap_text(url) for url in urls]
 

@@ -16,11 +16,7 @@ RETRIED = (DataError, OSError, MemoryError)
 
 
 class JobError(client.JobError):
-    """A job died, or did not end in time.
-
-    Attributes:
-        job: The job itself.
-    """
+    """A job died, or did not end in time. The attribute `job` is the job object."""
 
     __module__ = "peerdisco.disco.job"  # where pickles of earlier releases look for it
 
@@ -30,7 +26,6 @@ class JobError(client.JobError):
         self.job = job
 
     def __str__(self) -> str:
-        """The message, worded like that of `peerdisco.JobError`."""
         native = client.JobError(self._name, self.message, self.error)
         native.hint = self.hint
         return str(native)

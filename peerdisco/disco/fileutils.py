@@ -35,11 +35,9 @@ class DiscoOutputStream_v1:  # noqa: N801 - Disco's name
         return self._writer.size
 
     def add(self, key: Any, value: Any) -> None:
-        """Write a key and a value."""
         self.append((key, value))
 
     def append(self, record: Any) -> None:
-        """Write any record."""
         self._writer.write(record)
 
     def close(self) -> None:
@@ -54,7 +52,7 @@ def DiscoOutputStream(stream: BinaryIO, version: int = -1, **more: Any) -> Any: 
 
 class _Lines(PlainStream):
     def close(self) -> None:
-        """The stream stays open, as with the other version."""
+        """Leave the stream open, as `DiscoOutputStream_v1` does."""
 
 
 class DiscoOutput(DiscoOutputStream_v1):
@@ -86,7 +84,7 @@ class AtomicFile(BufferedWriter):
             os.replace(self.partial, self.path)
 
     def __del__(self) -> None:
-        """A file that the program never closed may be incomplete, so it is not renamed."""
+        """Close without renaming: a file that the program never closed may be incomplete."""
         super().close()
 
 
@@ -97,7 +95,7 @@ class Chunker:
         self.chunk_size = chunk_size
 
     def chunks(self, records: Iterable[Any]) -> Iterator[bytes]:
-        """The contents of the files."""
+        """Yield the bytes of each chunk."""
         out, count = DiscoOutputStream_v1(BytesIO()), 0
         for record in records:
             if out.size > self.chunk_size:

@@ -12,7 +12,7 @@ from types import ModuleType
 
 DISCO = "disco"
 SCHEMES = f"{DISCO}.schemes"
-"""Disco had a submodule for each URL scheme; here this one module serves them all."""
+"""The module that stands in for Disco's submodule of each URL scheme."""
 
 
 class DiscoFinder(MetaPathFinder, Loader):

@@ -20,7 +20,7 @@ EMPTY = "empty"
 
 
 def with_literal_raw(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """The arguments of a job in which `raw://` URLs are not percent-decoded."""
+    """Escape the `raw://` inputs in a job's arguments, since Disco did not percent-decode them."""
     inputs = list(map(literal_raw, listify(arguments["input"])))
     if not any(one in (RAW, [RAW]) for one in inputs):
         return {**arguments, "input": inputs}
@@ -39,7 +39,7 @@ def literal_raw(entry: Any) -> Any:
 
 
 def without_dead_links(cluster: Callable[[], Cluster], inputs: list[Any]) -> list[Any]:
-    """The inputs, with each tag that links to a deleted one replaced by what can be reached."""
+    """Replace each input tag that links to a deleted tag with the entries that can be reached."""
     return [kept for entry in inputs for kept in _reachable(cluster, entry)]
 
 
@@ -55,6 +55,6 @@ def _reachable(cluster: Callable[[], Cluster], entry: Any) -> list[Any]:
             reachable = list(expand(cluster(), [url], ignore_missing=True))
             warn(f"{url} links to a tag that does not exist, which is skipped: {error}")
             return reachable
-    except Refused:  # missing itself, or protected: submitting the job deals with both
+    except Refused:  # the tag is missing or protected; submitting the job handles both
         pass
     return [entry]

@@ -35,11 +35,11 @@ from peerdisco_common.urls import CLEANED_TAG, RESULTS_TAG, tag_url
 PARAMETERS = frozenset(OPTIONS) - {"inputs"}  # Disco's workers know no named inputs
 """The arguments of `run` that have an effect."""
 RESOURCES = frozenset({"cpus", "gpus", "labels", "cache"})
-"""Options whose names a program's own worker may use for other things."""
+"""Options that are not passed on if a program's own worker may use their names otherwise."""
 FROM_JOBDICT = ("input", "owner", "scheduler", "save_results")
 """The arguments of `run` that are taken from the worker's `jobdict`."""
 NATIVE_STATE = ("_peer", "_inline_job", "_run_arguments")
-"""The attributes by which `peerdisco.Job` knows its job, besides the name."""
+"""The attributes, besides the name, that tie a `peerdisco.Job` to its job."""
 UNKNOWN = "unknown job"
 INVALID_IN_NAME = re.compile(r"[^A-Za-z0-9_\-]")
 """Characters that Disco allowed in the names of jobs, and peerdisco does not."""
@@ -53,14 +53,14 @@ class Continue(Exception):
 
 
 class _Cluster:
-    """`Job.cluster`, which unlike a property can be replaced on an instance."""
+    """The descriptor of `Job.cluster`; unlike a property, it can be replaced on an instance."""
 
     def __get__(self, job: Job | None, owner: type) -> Any:
         return self if job is None else job._native.cluster  # noqa: SLF001 - part of Job
 
 
 class Job(client.Job):
-    """A job.
+    """A job with Disco's constructor, arguments and return values.
 
     Args:
         name: The name of an existing job, or the prefix of a new one. Default: the class's name.
@@ -71,11 +71,10 @@ class Job(client.Job):
 
     Worker: type[worker.Worker] = classic.Worker
     _is_disco_job = True
-    """Marks a job whose attributes are options in Disco's forms, checked after they are adapted."""
+    """Tells the base class to check options only after they are adapted from Disco's forms."""
     _extra: Mapping[str, Any] = MappingProxyType({})
     """The arguments of `run` that `peerdisco.Job.run` does not have."""
     _jobargs: Mapping[str, Any] = MappingProxyType({})
-    """All arguments of `run`."""
 
     def __init_subclass__(cls, **more: Any) -> None:
         """Make the job's functions static methods if they are defined without `self`."""
@@ -121,11 +120,11 @@ class Job(client.Job):
         return native
 
     def run(self, **jobargs: Any) -> Self:
-        """Submit the job. Arguments that Disco did not have either are ignored with a warning."""
+        """Submit the job. Arguments that are unknown to Disco too are ignored with a warning."""
         worker = self.worker
-        if "nr_reduces" in jobargs:  # as the oldest programs call it
+        if "nr_reduces" in jobargs:  # the name of `partitions` in early Disco
             jobargs.setdefault("partitions", jobargs.pop("nr_reduces"))
-        if not overridden(worker):  # a custom worker may use them
+        if not overridden(worker):  # a custom worker may use unknown arguments
             known = PARAMETERS | ELSEWHERE | WITHOUT_EFFECT | {"name"} | worker.keys()
             for name in sorted(jobargs.keys() - known):
                 warn(f"Job.run has no argument {name!r}, so it is ignored")
@@ -147,7 +146,8 @@ class Job(client.Job):
             return self._extra.get(name, getattr(self, name, None))
 
         environment = self.worker.jobenvs(self, **self._jobargs)
-        if overridden(self.worker) or not is_stageless(arguments):  # else they are only listed
+        # A job without stages only lists its inputs.
+        if overridden(self.worker) or not is_stageless(arguments):
             arguments = with_literal_raw(arguments)
         arguments = adapted(arguments, extra, environment)
         arguments["input"] = without_dead_links(lambda: self._native.cluster, arguments["input"])
@@ -275,7 +275,6 @@ class Job(client.Job):
             yield following, (timestamp, node or "master", text)
 
     def jobinfo(self) -> dict[str, Any]:
-        """What the cluster knows of the job."""
         info: dict[str, Any] = get_control(self._native.cluster, "jobinfo", name=self.name)
         return info
 
@@ -302,7 +301,7 @@ class Job(client.Job):
         return stats
 
     def kill(self) -> None:
-        """Stop the job, if there is one."""
+        """Stop the job; do nothing if it does not exist."""
         try:
             self._native.kill()
         except NotFound:
@@ -364,7 +363,7 @@ class JobChain(dict[Job, Any]):
                 if None not in parts:
                     job.run(input=inputs)
             elif status == "dead":
-                job.wait()  # it raises
+                job.wait()  # raises the job's JobError
             elif status == "ready":
                 yield 1
 
@@ -380,7 +379,6 @@ class JobChain(dict[Job, Any]):
             yield results if status == "ready" else None
 
     def purge(self) -> None:
-        """Purge all jobs."""
         for job in self:
             job.purge()
 

@@ -21,7 +21,7 @@ REFERENCE = b"peerdisco job "
 
 
 class JobPack:
-    """A job for Disco's master.
+    """A job in the format in which it was submitted to Disco's master.
 
     Attributes:
         version: 1 for a map and a reduce, 2 for a pipeline.
@@ -69,7 +69,7 @@ class JobPack:
 
     @classmethod
     def load(cls, jobfile: BinaryIO) -> Self:
-        """The pack in a file. Raises DiscoError for any other file."""
+        """Read a pack from a file. Raises DiscoError if the file is not one."""
         data = jobfile.read()
         version, offsets = _header(data)
         described, envs, home, rest = (
@@ -80,7 +80,7 @@ class JobPack:
 
 def reference_pack(cluster: Cluster, name: str) -> JobPack:
     """The pack that describes a job in the cluster and refers to its functions there."""
-    from peerdisco.jobpack import parse  # it loads cloudpickle
+    from peerdisco.jobpack import parse  # imported late, since it loads cloudpickle
 
     job = get_control(cluster, "jobinfo", name=name)
     spec = parse(cluster.job_pack(name)).spec
@@ -104,7 +104,7 @@ def referred_job(data: bytes) -> str:
     """The name of the job that a pack refers to; empty for any other pack."""
     try:
         jobdata = data[_header(data)[1][-1] :]
-    except DiscoError:  # the node will report what is wrong with it
+    except DiscoError:  # not a pack; the node will report why
         return ""
     return jobdata.removeprefix(REFERENCE).decode() if jobdata.startswith(REFERENCE) else ""
 

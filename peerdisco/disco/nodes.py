@@ -45,7 +45,7 @@ NAMES = {
 
 
 class ProcessSetup:
-    """Is pickled with a job's functions, and prepares the process that unpickles it.
+    """Prepares a task's process when it is unpickled there along with the job's functions.
 
     Args:
         modules: Names of modules to inject in addition to `MODULES`.

@@ -16,7 +16,7 @@ def save(peer: Peer, job: str, key: str, value: bytes, token: str | None = None)
 
 
 def keys(job: Job) -> list[str]:
-    """The keys of both kinds, saved ones first."""
+    """List a job's out-of-band keys: first those that programs saved, then those that tasks put."""
     saved = map(name_in, DDFS(job.cluster).blobs(DDFS.job_oob(job.name)))
     return list(dict.fromkeys([*saved, *job.oob_list()]))
 
@@ -30,6 +30,6 @@ def load(job: Job, key: str) -> bytes | None:
     try:
         return job.oob_get(key)
     except NotFound:
-        if key in job.oob_list():  # which raises if there is no such job
+        if key in job.oob_list():  # `oob_list` raises if the job does not exist
             raise
         return None

@@ -44,7 +44,7 @@ def listing(cluster: Cluster, arguments: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def listed(cluster: Cluster, job: JobView) -> ResultUrls | None:
-    """The inputs that such a job has listed, once it is ready; None for any other job."""
+    """Read the inputs that a finished job without stages has listed; None for any other job."""
     if [stage.name for stage in job.stages] != [STAGE]:
         return None
     records = result_iterator(ResultUrls(job.results, cluster))
@@ -52,7 +52,7 @@ def listed(cluster: Cluster, job: JobView) -> ResultUrls | None:
 
 
 def with_process(pipeline: Any) -> Any:
-    """A pipeline in which stages without a `process`, which Disco allows, have an empty one."""
+    """Give an empty `process` to each stage of a pipeline that has none, as Disco allows."""
     if not isinstance(pipeline, list | tuple):
         return pipeline
     completed = [(grouping, copy(stage), *more) for grouping, stage, *more in pipeline]

@@ -100,7 +100,7 @@ class DiscoTask:
         return getattr(RunningTask, name)
 
     def __reduce__(self) -> str:
-        """Pickle by reference to the module's singleton."""
+        """Pickle as a reference to the module's `Task` object."""
         return "Task"
 
 

@@ -43,12 +43,10 @@ class TestCase(unittest.TestCase):
 
     @property
     def ddfs(self) -> DDFS:
-        """The files of the cluster."""
         return DDFS(settings=self.settings)
 
     @property
     def disco(self) -> Disco:
-        """The cluster."""
         return Disco(settings=self.settings)
 
     @property
@@ -64,11 +62,10 @@ class TestCase(unittest.TestCase):
 
     @property
     def test_server_address(self) -> tuple[str, int]:
-        """Where the test's server listens."""
         return str(self.settings["DISCO_TEST_HOST"]), int(self.settings["DISCO_TEST_PORT"])
 
     def setUp(self) -> None:
-        """Start the server."""
+        """Start the test server, if the test defines `serve`."""
         if hasattr(self, "serve"):
             self.test_server = TestServer.create(self.test_server_address, self.serve)
             self.test_server.start()
@@ -85,16 +82,16 @@ class TestCase(unittest.TestCase):
         return result_iterator(job.wait(), **arguments)
 
     def assertResults(self, job: Job, answers: Iterable[Any]) -> None:  # noqa: N802
-        """The job's records are these, in this order."""
+        """Assert that the job's records equal `answers`, in order."""
         self.assertAllEqual(self.results(job), answers)
 
     def assertAllEqual(self, results: Iterable[Any], answers: Iterable[Any]) -> None:  # noqa: N802
-        """Both have the same elements in the same order."""
+        """Assert that two iterables have the same elements in the same order."""
         for result, answer in zip_longest(results, answers):
             self.assertEqual(result, answer)  # noqa: PT009 - unittest runs these
 
     def assertCommErrorCode(self, code: int, function: Callable[[], Any]) -> None:  # noqa: N802
-        """The function fails with this HTTP status."""
+        """Assert that the function raises CommError with this HTTP status."""
         with self.assertRaises(CommError) as raised:  # noqa: PT027 - unittest runs these
             function()
         self.assertEqual(code, raised.exception.code)  # noqa: PT009 - unittest runs these
@@ -106,16 +103,15 @@ class TestCase(unittest.TestCase):
 
 
 class TestJob(Job):
-    """A job of a test."""
+    """A job that is profiled if DISCO_TEST_PROFILE is set."""
 
     @property
     def profile(self) -> bool:
-        """Whether to profile the job."""
         return bool(self.settings["DISCO_TEST_PROFILE"])
 
 
 class TestPipe(TestJob):
-    """A pipeline of a test."""
+    """A `TestJob` that runs a pipeline."""
 
     Worker = Worker
 
@@ -141,12 +137,10 @@ class TestServer(ThreadingHTTPServer):
 
     @property
     def address(self) -> str:
-        """The URL of the server."""
         return f"http://{self.server_address[0]!s}:{self.server_address[1]}"
 
     @classmethod
     def create(cls, address: tuple[str, int], serve: Callable[[str], Any]) -> Self:
-        """Create a server that is bound to an address."""
         return cls(address, partial(_Handler, serve))
 
     def start(self) -> None:
@@ -155,13 +149,13 @@ class TestServer(ThreadingHTTPServer):
         self._thread.start()
 
     def stop(self) -> None:
-        """Close the port."""
+        """Stop serving, and close the port."""
         self.shutdown()
         self._thread.join()
         self.server_close()
 
     def urls(self, inputs: Iterable[Any]) -> list[list[str]]:
-        """The URLs of paths; a list of them stands for replicas."""
+        """Return the server's URLs for paths; a nested list of paths stands for replicas."""
         return [[f"{self.address}/{path}" for path in iterify(one)] for one in inputs]
 
 

@@ -21,7 +21,7 @@ SWITCH = "PEERDISCO_NATIVE"
 """The environment variable that turns the module off if it is `no`."""
 
 REASON = "missing.txt"
-"""Written by an installation that could not compile the module."""
+"""The file in which an installation explains why it could not compile the module."""
 
 
 Columns = tuple[list[Any], ...]
@@ -29,7 +29,7 @@ Copy = Callable[[Any, dict[int, Any]], Any]
 
 
 class Loops(Protocol):
-    """What the module defines. Columns are lists."""
+    """The interface of the compiled module. Columns are lists."""
 
     Counts: type[Counts]
 
@@ -37,10 +37,10 @@ class Loops(Protocol):
         """Mix a word into each hash, in place. Both are arrays of uint64."""
 
     def byte_words(self, words: Any, places: Any, data: Any, /) -> None:
-        """Fill `words` (uint64) with those of the bytes between each two `places` (int64)."""
+        """Hash each range of `data` between two `places` (int64) into `words` (uint64)."""
 
     def group_rows(self, order: Any, ends: Any, labels: Any, /) -> None:
-        """Fill `order` with the rows by label, and `ends` with each label's end; all uint32."""
+        """Sort row numbers by label into `order`, with each label's end in `ends`; all uint32."""
 
     def take(
         self,
@@ -51,51 +51,51 @@ class Loops(Protocol):
         copy_key: Copy = ...,
         /,
     ) -> tuple[list[Any], list[Any], tuple[Any, ...]]:
-        """Snapshots of the next keys and values, and the first record that is no tuple of two."""
+        """Copy the next keys and values; also return the first record that is not a pair."""
 
     def snapshot(self, record: Any, copy: Copy, immutable: set[type], /) -> Any:
         """A deep copy that shares objects of the `immutable` classes.
 
-        `copy(part, memo)` copies what is more than tuples, lists and dictionaries of these.
+        `copy(part, memo)` is called for parts that are not tuples, lists or dictionaries.
         """
 
     def labels(self, keys: Sequence[Any], partitions: int) -> list[int] | None:
-        """The partitions of keys; None if one is more than text, bytes, numbers and tuples."""
+        """Return each key's partition; None unless all are text, bytes, numbers or tuples."""
 
     def split(
         self, labels: Sequence[int], columns: tuple[Sequence[Any] | None, ...]
     ) -> dict[int, Columns] | None:
-        """The columns of each label; None if one is negative or very large."""
+        """Split the columns by label; None if a label is negative or very large."""
 
     def sort(self, *columns: list[Any]) -> Columns | None:
-        """The columns in the order of the first; None if that has more than one simple type."""
+        """Sort the columns by the first; None unless its items all have one simple type."""
 
     def unzip(self, pairs: Sequence[Any], /) -> tuple[list[Any], list[Any]] | None:
         """The keys and the values of a list of tuples of two; None for anything else."""
 
     def types(self, column: Sequence[Any], /) -> set[type] | None:
-        """The classes of a list's items; None for anything else than a list."""
+        """Return the classes of a list's items; None if the column is not a list."""
 
     def dumps(self, whole: Any, has_memo: bool, has_empty_groups: bool, /) -> bytes | None:
-        """Texts, numbers, and tuples, lists and dictionaries of these, as `pickle` writes them.
+        """Pickle texts, numbers, and tuples, lists and dictionaries of these, as `pickle` does.
 
         None for anything else, and for rare ones such as very long texts and numbers.
         """
 
     def order(self, column: list[Any], /) -> bytes | None:
-        """The positions by which `sort` would pick, in 4 bytes each; None as there, or if empty."""
+        """Return a column's sort order, 4 bytes a row; None if it is empty or `sort` gives up."""
 
     def pick(self, columns: tuple[list[Any] | None, ...], positions: bytes, /) -> Columns:
-        """The parts of each column at such positions; None for None."""
+        """Select the rows at the positions from `order`; a column that is None stays None."""
 
     def ranges(self, bounds: list[Any], keys: Sequence[Any], /) -> list[int] | None:
-        """For each key, how many bounds are not above it; None unless all have one simple type."""
+        """Count for each key the bounds not above it; None unless all have one simple type."""
 
     def is_small(self, column: list[Any], characters_max: int) -> bool:
-        """Whether a column has only texts of that length and numbers, or tuples of these."""
+        """Whether a column has only numbers, texts up to that length, or tuples of these."""
 
     def line_ends(self, text: bytes, /) -> int:
-        """How many newlines a text has."""
+        """Count the newlines in a text."""
 
     def combine(
         self,
@@ -111,19 +111,19 @@ class Loops(Protocol):
 
 
 class Counts(Protocol):
-    """Distinct pairs, and how often each occurs. `len()` is their number."""
+    """A counter of distinct key-value pairs; `len()` is the number of distinct pairs."""
 
     def __len__(self) -> int: ...
 
     def add(self, keys: list[Any], values: list[Any], counts: list[Any] = ...) -> bool:
         """Count pairs, each once or as often as `counts` says.
 
-        False if some might be taken for others that they only equal, or if `counts` has more than
-        integers of moderate size.
+        Returns False if equal but different values could be confused, or if a count is not an
+        integer of moderate size.
         """
 
     def drain(self) -> list[tuple[list[Any], list[Any], list[int]]]:
-        """Keys, values and counts, apart for each combination of types. Nothing is left."""
+        """Empty the counter, and return keys, values and counts for each combination of types."""
 
 
 def _load() -> tuple[Loops | None, str]:

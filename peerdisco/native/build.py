@@ -25,7 +25,7 @@ LIBRARY, REASON = "loops.abi3.so", "missing.txt"
 FLAGS = (
     "-O2",
     "-fPIC",
-    "-fno-plt",  # the stable interface takes a call for each item of a list
+    "-fno-plt",  # cheaper calls: the stable ABI needs one for each item of a list
     "-fvisibility=hidden",
     "-Wall",
     "-Wextra",
@@ -39,12 +39,11 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
     """Adds the compiled module, or the reason why there is none, to a wheel or a checkout."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Called by Hatchling before it collects the files."""
         folder = Path(self.root, FOLDER)
         library, reason = folder / LIBRARY, folder / REASON
         failure = compile_loops(folder, library)
         if failure:
-            # What another Python has compiled in this checkout stays: it may serve all.
+            # Keep a module that another Python compiled in this checkout: it may work for all.
             with suppress(OSError):  # the source may be read-only
                 reason.write_text(failure + "\n")
             self.app.display_warning(
@@ -59,12 +58,12 @@ class NativeBuild(BuildHookInterface):  # type: ignore[type-arg]  # its own conf
 
 
 def compile_loops(folder: Path, library: Path, compiler: str = "") -> str:
-    """Compile the module; why that failed, or an empty string. `compiler` is a command line."""
+    """Compile the module with the command `compiler`; return why that failed, or ""."""
     compiler = compiler or os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
     command = shlex.split(compiler)
-    if which(command[0]) is None:  # what compiled this Python may be on another machine
+    if which(command[0]) is None:  # Python's own compiler may not be installed here
         command = ["cc"]
-    # As in __init__.py, which cannot be imported yet.
+    # The checksum must match the one in __init__.py, which cannot be imported yet.
     checksum = crc32(b"".join(path.read_bytes() for path in sorted(folder.glob("*.[ch]"))))
     # Programs may be running with the old file, so it is replaced, not changed.
     fresh = library.with_suffix(f".{os.getpid()}")
@@ -89,5 +88,5 @@ def platform_tag(library: Path) -> str:
     versions = re.findall(rb"GLIBC_2\.(\d+)", library.read_bytes())
     if not (versions and platform.startswith("linux_")):
         return platform
-    # It needs no library but that of C, whose symbols carry the version that they came with.
+    # The module links only to glibc, so its newest symbol version is the oldest that works.
     return platform.replace("linux", f"manylinux_2_{max(17, *map(int, versions))}", 1)

@@ -22,7 +22,7 @@ def open_chain(url: str, task: Any = None) -> Any:
 
 
 def __getattr__(name: str) -> Any:
-    """Each of Disco's modules for a scheme is this one."""
+    """Resolve each of Disco's `scheme_*` submodules to this module."""
     if not name.startswith("scheme_"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return sys.modules[__name__]

@@ -39,11 +39,11 @@ from peerdisco.util import argcount, chainify, flatten, ilen, isiterable, iskv, 
 from peerdisco_common.urls import DIR, JOB, RESULTS_TAG, tag_url
 
 EXTERNAL_PROGRAM = "op"
-"""The name of an external program among its files."""
+"""The file name of the executable in a packaged external program."""
 
 
 def identity(value: Any) -> Any:
-    """The value itself."""
+    """Return the value unchanged."""
     return value
 
 
@@ -53,12 +53,12 @@ def iterify(value: Any) -> Iterable[Any]:
 
 
 def listify(value: Any) -> list[Any]:
-    """`iterify` as a list."""
+    """Return a collection as a list, and any other value as a list of one."""
     return list(iterify(value))
 
 
 def kvify(entry: Any) -> tuple[Any, Any]:
-    """The entry if it is a pair, else a key without a value."""
+    """Return a pair unchanged, and anything else as `(entry, None)`."""
     return entry if iskv(entry) else (entry, None)
 
 
@@ -162,19 +162,19 @@ def parse_dir(dir: str, label: int | None = None) -> list[str]:  # noqa: A002 - 
 
 
 def ispartitioned(input: Any) -> bool:  # noqa: A002 - Disco's name
-    """Whether an input is a directory of partitions, or all of several are."""
+    """Whether an input, or each of a list of inputs, is a `dir://` URL of partitions."""
     if isiterable(input):
         return bool(input) and all(map(ispartitioned, input))
     return str(input).startswith(DIR)
 
 
 def proxy_url(url: str, **_: Any) -> str:
-    """The URL itself: any node serves everything."""
+    """Return the URL unchanged: no proxy is needed, since any node serves everything."""
     return url
 
 
 def jobname(url: Any) -> str:
-    """The job of a result, as `Job.wait` returned it, or in the URL of a saved one."""
+    """Return the name of the job that made a result. Raises DiscoError if the URL lacks it."""
     if job := getattr(url, "job", ""):
         return str(job)
     named: str = next(iter(iterify(url)))

@@ -109,7 +109,7 @@ def _directory(filename: str) -> str:
 def _pickled(element: Any) -> bytes:
     try:
         return pickle.dumps(element, -1)
-    except (pickle.PicklingError, AttributeError):  # its class cannot be imported here
+    except (pickle.PicklingError, AttributeError):  # pickle cannot import the element's class
         return bytes(cloudpickle.dumps(element))
 
 

@@ -44,7 +44,7 @@ def schemesplit(url: str | bytes) -> list[str]:
 def urlsplit(
     url: str | bytes, localhost: Any = None, disco_port: Any = None, **data: Any
 ) -> tuple[str, netloc, str]:
-    """Scheme, host and path. A URL on `localhost` becomes a file in the directories of `data`."""
+    """Split a URL into scheme, host and path. One on `localhost` becomes a local file's path."""
     scheme, rest = schemesplit(url)
     place, _, path = rest.partition("/")
     if scheme == "tag":
@@ -66,13 +66,13 @@ def urljoin(parts: tuple[str, Any, str]) -> str:
 
 
 def localize(path: str, ddfs_data: str = "", disco_data: str = "") -> str:
-    """The location on a node's disk of a path in one of its URLs."""
+    """Convert the path in a node's URL to the file's path on that node's disk."""
     prefix, _, name = path.partition("/")
     return os.path.join(ddfs_data if prefix == "ddfs" else disco_data, name)
 
 
 def urlresolve(url: str, master: str | None = None) -> str:
-    """The HTTP URL of the same resource."""
+    """Convert a `disco://` or `tag://` URL to HTTP."""
     scheme, place, path = urlsplit(url)
     if scheme == "tag":
         node = f"http://{place}" if place else master or any_node()

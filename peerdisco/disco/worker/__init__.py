@@ -1,4 +1,4 @@
-"""`Worker`: how it describes a job on the client, and how it runs a task on a node.
+"""`Worker`, which describes a job on the client and runs its tasks on the nodes.
 
 A job whose worker overrides no node-side method runs as a native job. `stages.py` runs all others.
 """
@@ -52,7 +52,7 @@ class Worker(dict[str, Any]):
         return type(self).__module__
 
     def defaults(self) -> dict[str, Any]:
-        """The items of a new worker."""
+        """Return the default job parameters of a new worker."""
         return {
             "map": None,
             "reduce": None,
@@ -64,7 +64,7 @@ class Worker(dict[str, Any]):
         }
 
     def getitem(self, key: str, job: Any, jobargs: Mapping[str, Any], default: Any = None) -> Any:
-        """A parameter: the argument of `run`, else the attribute of the job, else the item."""
+        """Look up a parameter in the arguments of `run`, then on the job, then in the worker."""
         if key in jobargs:
             return jobargs[key]
         return getattr(job, key) if hasattr(job, key) else self.get(key, default)
@@ -116,7 +116,7 @@ class Worker(dict[str, Any]):
 
     def get_modules(self, job: Any, **jobargs: Any) -> list[Any]:
         """The modules that the job's functions name; see `required_modules`."""
-        # Importing a subpackage runs this module first, so this cannot be at the top.
+        # Imported late: the subpackage imports this module, which would be a cycle.
         from peerdisco.disco.worker.classic.modutil import find_modules
 
         return find_modules(filter(callable, (self.getitem(key, job, jobargs) for key in self)))
@@ -148,7 +148,6 @@ class Worker(dict[str, Any]):
 
     @classmethod
     def get_task(cls) -> Any:
-        """The running task."""
         return Task
 
     get_input = staticmethod(unsupported("Worker.get_input", READ))

@@ -1,4 +1,4 @@
-"""From the arguments of a Disco job to those of `peerdisco.Job.run`."""
+"""Translates the arguments of a Disco job to those of `peerdisco.Job.run`."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ WITHOUT_EFFECT = frozenset(
         "version",
     }
 )
-"""Disco's arguments that changed how it worked, but not the results."""
+"""Disco's arguments that are ignored, since they never changed the results."""
 RETRIES = 100
 
 
@@ -99,9 +99,9 @@ def _without_own_folders(environment: Mapping[str, str], files: Iterable[str]) -
 
 
 def _reading(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """The arguments that give the job's streams and readers what they got in Disco."""
+    """Adapt a job's input streams, so that they and its readers get what they got in Disco."""
     changed: dict[str, Any] = {}
-    if arguments["encoding"] not in (None, BYTES):  # not a Disco option: such a job reads natively
+    if arguments["encoding"] not in (None, BYTES):  # an explicit encoding asks for native reading
         return changed
     chains = []
     for role in ("map", "reduce"):

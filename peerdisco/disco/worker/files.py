@@ -52,7 +52,7 @@ def describing(streams: Sequence[Stream], reader: Stream | None = None) -> Seque
 
 
 def opens_inputs(streams: Iterable[Stream]) -> bool:
-    """Whether a chain opens URLs itself, as in Disco any without `task_input_stream` did."""
+    """Whether a chain opens URLs itself, as Disco's did if they lacked `task_input_stream`."""
     streams = tuple(streams)
     return bool(streams) and task_input_stream not in streams
 

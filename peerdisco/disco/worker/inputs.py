@@ -16,7 +16,7 @@ MISSING = object()
 
 
 def ReplicaIter(input: Any) -> Iterator[str]:  # noqa: A002, N802 - Disco's names
-    """The URLs of the replicas of an input, which is one URL or all of them."""
+    """Iterate over the replicas of an input, given as one URL or a list of URLs."""
     return iter(iterify(input))
 
 

@@ -15,7 +15,7 @@ class BaseOutput:
 
 
 class Output(BaseOutput):
-    """An output with the names that Disco's had."""
+    """A task's output with Disco's `file` and `append`."""
 
     def __init__(self, output: Any, open: Any = None) -> None:  # noqa: A002 - Disco's name
         if open is not None:
@@ -27,7 +27,7 @@ class Output(BaseOutput):
 
     @property
     def file(self) -> Output:
-        """The output is its own file."""
+        """The output itself, since Disco's programs write to `output.file`."""
         return self
 
     def append(self, record: Any) -> None:

@@ -19,7 +19,7 @@ from peerdisco_common.urls import split_token
 
 NODE_METHODS = ("start", "run", "end", "map", "reduce", "input", "output", "get_inputs")
 DEFAULT_WORKER = classic.Worker()
-"""Has the defaults of all parameters."""
+"""An unmodified worker, which holds the defaults of all parameters."""
 
 
 class WorkerTask(DiscoTask):
@@ -30,7 +30,6 @@ class WorkerTask(DiscoTask):
         self.records = records
 
     def output(self, label: int | None = None) -> Output:
-        """The output with this label."""
         return Output(self._interface.output(label or 0))
 
 
@@ -92,7 +91,7 @@ def _without_tokens(inputs: Any) -> Any:
 
 
 def _init(interface: Any, params: Any) -> list[int]:
-    """The labels that have been processed."""
+    """Create a task's state: the list of labels that have been processed."""
     del interface, params
     return []
 
@@ -103,7 +102,7 @@ def _process(run: Any, interface: Any, state: list[int], label: int, records: An
 
 
 def _done(run: Any, interface: Any, state: list[int]) -> None:
-    """Run the worker for a task without any input, too."""
+    """Run the worker once if the task had no input at all."""
     if not state:
         run(interface, iter(()))
 

@@ -52,8 +52,8 @@ def chain_reader(
 
 
 def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
-    """What `chain_reader` yields; `trusted` as for `peerdisco.result_iterator`."""
-    if isinstance(stream, io.TextIOBase):  # that of a `raw://` URL
+    """Iterate over a file's records or lines; `trusted` is as for `peerdisco.result_iterator`."""
+    if isinstance(stream, io.TextIOBase):  # a `raw://` URL is opened as text
         return iter(stream)
     form, file = unpacked(stream, url)
     head, file = peek(file)
@@ -65,7 +65,7 @@ def entries(stream: BinaryIO, url: str = "", *, trusted: bool) -> Iterator[Any]:
 
 
 def gzip_line_reader(stream: BinaryIO, size: int, url: str, params: Any) -> Iterator[bytes]:
-    """The lines of a gzip file, as far as it is not damaged; the damage becomes an event."""
+    """Yield the lines of a gzip file; on damage, report it as an event and stop."""
     file = gzip_reader(stream, size, url, params)[0]
     try:
         yield from file
@@ -96,25 +96,24 @@ def old_netstr_reader(
 
 
 class InputStream:
-    """A class for what own input streams return: it is iterated over, or has `read`."""
+    """The base class for what custom input streams return: an iterable, or one with `read`."""
 
 
 class OutputStream:
-    """A class for what own output streams return: it has `add(key, value)` and `close()`."""
+    """The base class for what custom output streams return: it has `add` and `close`."""
 
 
 class StreamCombiner:
-    """What a chain of streams makes of a file: its entries, or an output that has `add`.
+    """Applies a chain of streams to a file, to iterate over its entries or to `add` records.
 
     Args:
-        url: Names the file. With `task_output_stream` in the chain, it is a new local one.
-        streams: The chain.
+        url: The file's URL; with `task_output_stream` in the chain, the path of a new local file.
+        streams: The stream functions, applied in order.
         params: Handed to streams that take four arguments.
         fd: The file, if it is open already.
-        size: The size of the file.
 
     Attributes:
-        fds: The file, and what the chain has made of it.
+        fds: The file, and the object that the last stream returned.
     """
 
     def __init__(
@@ -135,7 +134,6 @@ class StreamCombiner:
         return iter(self.fds[-1])
 
     def add(self, key: Any, value: Any) -> None:
-        """Write a key and a value."""
         self.fds[-1].add(key, value)
 
     def close(self) -> None:

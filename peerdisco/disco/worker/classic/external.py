@@ -51,7 +51,7 @@ class Program:
         """The fatal error that the program reported."""
 
     def map(self, entry: Any, params: Any) -> list[Record]:
-        """The program's output for one entry."""
+        """Send one entry to the program, and return its output records."""
         del params
         if self._process is None:
             self._process = self._start(PIPE)
@@ -69,7 +69,7 @@ class Program:
         return records
 
     def reduce(self, records: Iterable[Any], params: Any) -> Iterator[Record]:
-        """The program's output for all records."""
+        """Run the program on all records, and yield its output records."""
         del params
         with TemporaryFile(dir=".") as file:
             file.write(self._params)
@@ -87,7 +87,8 @@ class Program:
         folder = Path(f"ext.{self._role}").resolve()
         program = folder / EXTERNAL_PROGRAM
         program.chmod(0o700)
-        # Disco's manual starts the program in its directory, its code in the parent: allow both.
+        # Disco's manual starts the program in its own directory, but Disco's code did so in the
+        # parent. This link makes relative paths work either way.
         with suppress(FileExistsError):
             (folder / folder.name).symlink_to(".")
         process = Popen(  # noqa: S603 - the user's own program
@@ -135,7 +136,7 @@ def _stdout(process: Popen[bytes]) -> IO[bytes]:
 
 
 def _encoded(params: Any) -> bytes:
-    """A mapping as its length and lines `<length> <key> <length> <value>`; text as it is."""
+    """Encode `ext_params`: text as it is, a mapping as its size and lines of sized strings."""
     if not isinstance(params, Mapping):
         return str_to_bytes(params)
     items = [[str_to_bytes(part) for part in item] for item in params.items()]
@@ -151,7 +152,7 @@ def _record(entry: Any) -> bytes:
 
 
 def _list(file: IO[bytes]) -> list[Record] | None:
-    """The next list of records; None at the end."""
+    """Read the next list of records from a program's output; None at its end."""
     head = file.read(NUMBER.size)
     if not head:
         return None

@@ -14,7 +14,7 @@ from peerdisco.disco.nodes import MODULES, named_modules, plain_function, unknow
 from peerdisco.program.bytecode import global_uses
 
 ModuleSpec = str | tuple[str, str]
-"""For `required_modules`: a name, or that of a local module and its file."""
+"""An entry of `required_modules`: a module's name, or a local module's name and file."""
 
 
 class ModUtilImportError(DiscoError, ImportError):
@@ -27,7 +27,7 @@ def find_modules(
     recurse: bool = True,
     exclude: Iterable[str] = (),
 ) -> list[ModuleSpec]:
-    """A value for `required_modules`, with the files of local modules if `send_modules`.
+    """Find the modules that functions use, with the files of local ones if `send_modules`.
 
     Raises ModUtilImportError.
     """
@@ -60,9 +60,9 @@ def parse_function(function: Callable[..., Any]) -> list[str]:
 
 
 def locate_modules(modules: Iterable[str], recurse: bool = True) -> list[ModuleSpec]:
-    """Modules by their names, local ones with their files. Raises ImportError.
+    """Return the modules' names, paired with their files if they are local. Raises ImportError.
 
-    With `recurse`, the modules that these import from their own directory follow.
+    With `recurse`, also return the modules that these import from their own directory.
     """
     installed = tuple(sysconfig.get_paths().values())
     found: list[ModuleSpec] = []

@@ -77,7 +77,7 @@ class Worker(worker.Worker):
             output.add(*record)
 
     def opener(self, stage: str, direction: str, params: Any) -> Callable[[str], Iterable[Any]]:
-        """`open(url)` for an `Input`, which reads as the tasks of a stage do."""
+        """Return the `open(url)` function for an `Input`, which reads as the stage's tasks do."""
         if direction != "in":
             raise ValueError("only inputs can be opened: tasks write to `output`")
 
@@ -90,7 +90,7 @@ class Worker(worker.Worker):
 
 
 def this_inputs() -> list[str]:
-    """A name for each input, by which it can be opened; several chunks of a file have one each."""
+    """Return a name by which each input of the task can be opened, one for each chunk."""
     names = functions.this_inputs()
     return names if len(names) == len(Task.inputs) else list(Task.inputs)
 

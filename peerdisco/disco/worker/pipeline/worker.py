@@ -24,11 +24,10 @@ class Stage(stages.Stage):
     """One step of a pipeline; see `peerdisco.Stage`."""
 
     repeats_input: ClassVar[bool] = True
-    """Each loop of `process` over its input begins with the first record."""
+    """Makes each loop of `process` over its input start again at the first record."""
 
     @property
     def taskinfo(self) -> TaskInfo:
-        """The running task."""
         return TaskInfo(Task.jobname, Task.host, Task.stage, Task.group, Task.group_label)
 
 
