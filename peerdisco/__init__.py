@@ -112,7 +112,6 @@ def __dir__() -> list[str]:
 if not TYPE_CHECKING:  # hidden from type checkers, so that they still report unknown names
 
     def __getattr__(name: str) -> object:
-        """Import a public name when it is first asked for."""
         if name not in __dir__():
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         home = _HOMES.get(name, "peerdisco.client")

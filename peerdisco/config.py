@@ -36,7 +36,7 @@ class DiscoClients(enum.StrEnum):
     LOCAL = "local"
     """Clients on this machine, with the rights of their users."""
     TRUSTED_NETWORK = "trusted-network"
-    """All that reach this node."""
+    """All clients that can reach this node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +59,16 @@ class NodeConfig:
         seeds: Addresses of nodes to find the cluster through.
         may_found: Whether the cluster of the seeds may not exist yet; see `joining/founding.py`.
         local: Timings for a cluster on one machine instead of a network.
-        task_memory_bytes: What one task may hold before it spills to disk.
-        record_memory_bytes: What all tasks together may hold, if the slots are raised at run time.
+        task_memory_bytes: Memory that one task may use for records before it spills to disk.
+        record_memory_bytes: Limit on the sum of `task_memory_bytes` if slots are added at run time.
         memory_bytes: What tasks may reserve together; 0 if it is unknown.
         gpus: The node's GPUs, as `CUDA_VISIBLE_DEVICES` names them.
         labels: `name` or `name=value`, for jobs that ask for them.
-        udp: Which library serves the UDP port.
         local_users: Users that need no token on loopback.
         disco_clients: Whether Disco's clients on other machines are served.
-        deploy_hosts: Patterns of the hosts to which it deploys; see `host_names.py`.
+        deploy_hosts: Patterns of the hosts to which the node may deploy; see `host_names.py`.
         local_token: Stored in a file for programs of the node's user; empty for none.
-        is_ephemeral: Whether it only runs tasks (`joining/ephemeral.py`); `stores` is false then.
+        is_ephemeral: Whether the node only runs tasks and may vanish; `stores` is false then.
         exit_when_idle_s: The node exits when no job has needed it for this long; None for never.
         exit_after_s: The node exits this long after its start; None for never.
     """

@@ -38,7 +38,6 @@ class DataError(PeerdiscoError):
         self.msg, self.url, self.code = msg, url, code
 
     def __str__(self) -> str:
-        """What happened, and where."""
         code = "" if self.code is None else f" ({self.code})"
         where = f"Unable to access resource ({self.url}): " if self.url else ""
         return f"{where}{self.msg}{code}"

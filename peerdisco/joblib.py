@@ -25,14 +25,14 @@ from joblib.parallel import (
     register_parallel_backend,
 )
 
-import peerdisco  # its names are imported when they are used, so tasks load no client
+import peerdisco  # the package imports lazily, so tasks do not load the client
 from peerdisco.worker.process.main_shim import is_in_task
 
 NAME = "peerdisco"
 LOCAL_SETTINGS = frozenset({*default_parallel_config, "context", "idle_worker_timeout"})
-"""What joblib passes to every backend, and what only its own processes have a use for."""
+"""Settings that joblib passes to every backend, but that concern only its local workers."""
 NOT_COMPARABLE = frozenset({"initializer", "initargs", "required_files"})
-"""Settings that may mean something else the next time, although they look the same."""
+"""Settings that rule out reusing an executor: equal values may have a different effect later."""
 
 _spare: deque[tuple[peerdisco.Executor, dict[str, Any]]] = deque(maxlen=1)
 """The executor that was used last, with its arguments: its processes serve the next loop."""
@@ -54,12 +54,11 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         self.parallel: Any = None
         self._workers: peerdisco.Executor | None = None
         self._arguments: dict[str, Any] = {}
-        """The arguments of the Executor."""
         self._work_s = 0.0
         """How long the calls of the latest batch took."""
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Negative numbers count back from the calls that fit into the cluster's slots."""
+        """Resolve `n_jobs`; negative values count back from how many calls fit into the cluster."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if is_in_task():
@@ -69,11 +68,11 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return max(2, self._fitting(n_jobs or -1))  # with 1, joblib would run the calls itself
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **given: Any) -> int:
-        """Get ready for the calls of a `Parallel`; returns how many may run at a time."""
+        """Set up an executor for a `Parallel`, and return how many calls may run at a time."""
         if n_jobs == 1 or is_in_task():  # tasks that wait for other tasks may take all slots
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         if self.parallel is not parallel:
-            # `parallel_config` gives one backend to all of them, and does not say which one aborts.
+            # `parallel_config` shares one backend among `Parallel`s, and an abort names none.
             raise FallbackToBackend(self._copy_for(parallel, given))
         effective = self.effective_n_jobs(n_jobs)
         limit = None if n_jobs == -1 else n_jobs if n_jobs > 0 else max(1, self._fitting(n_jobs))
@@ -87,7 +86,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
             if self._workers is None:
                 raise RuntimeError("the calls of this Parallel were aborted")  # noqa: TRY301
             future = self._workers.submit(_call, func)
-        except Exception as error:  # in a callback it would get lost, and `Parallel` would wait
+        except Exception as error:  # raised in a callback, it would be lost and `Parallel` hang
             future = Future()
             future.set_exception(error)
         if callback is not None:
@@ -99,9 +98,9 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return results
 
     def batch_completed(self, batch_size: int, duration: float) -> None:
-        """Size batches by their work, since a round trip alone may take as long as they should.
+        """Size batches by their working time: a round trip alone may exceed the ideal duration.
 
-        A very long one counts, though: it keeps batches of quick calls with large values small.
+        A very long round trip does count, to keep batches of quick calls with large values small.
         """
         is_long = duration > self.MAX_IDEAL_BATCH_DURATION
         super().batch_completed(batch_size, duration if is_long else self._work_s)
@@ -130,7 +129,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         return copy
 
     def _settings(self) -> dict[str, Any]:
-        """The keyword arguments, with `cpus` for joblib's number of threads."""
+        """The executor's keyword arguments, with joblib's thread limit passed as `cpus`."""
         settings, threads = dict(self.backend_kwargs), self.inner_max_num_threads
         if threads is not None and settings.setdefault("cpus", threads) != threads:
             raise ValueError("cpus and inner_max_num_threads both set the threads: pass only one")
@@ -145,7 +144,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 
 
 def _executor(arguments: dict[str, Any]) -> peerdisco.Executor:
-    """The spare one if it has these arguments. Else that is dropped, which ends it."""
+    """Reuse the spare executor if its arguments match; else drop it, ending it, for a new one."""
     with suppress(IndexError):
         spare, own = _spare.pop()
         if arguments.keys().isdisjoint(NOT_COMPARABLE) and arguments == own:
@@ -154,7 +153,7 @@ def _executor(arguments: dict[str, Any]) -> peerdisco.Executor:
 
 
 def _call(batch: Callable[[], Any]) -> tuple[Any, float]:
-    """The results of a batch, and its seconds. Loading this registers the backend in the task."""
+    """Run a batch; return its results and seconds. Unpickling this registers the backend."""
     began = time.perf_counter()
     return batch(), time.perf_counter() - began
 

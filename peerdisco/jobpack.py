@@ -49,35 +49,34 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_common.urls import BLOB, split_token
 
 MAGIC = b"\x89PDJOB\n\x01"
-"""Not text in any encoding. Its last byte is the lowest wire version that can run the pack."""
+"""A pack's first bytes, unlike any text. The last is the lowest wire version that can run it."""
 
 BLOCK_ITEMS_MAX = 1 << 32
 """The most items in a block, so that the numbers of a job's items fit into 64 bits and JSON."""
 PACK_BYTES_MAX = 256 << 20
 
 HEADER_BYTES_MAX = 64 << 20
-"""A header lists all inputs of a job; a longer one is rejected."""
+"""The limit on a pack's header, which lists all inputs of a job."""
 
 NAME = re.compile(r"[A-Za-z0-9_\-@:]{1,256}")
 """Valid job names. A job that has ended is archived under a tag with its name."""
 
 FUNCTION_CHARACTERS_MAX = 60
 OWNER_CHARACTERS_MAX = 255
-"""A job's owner also owns tags, so it has their limit."""
+"""The limit for owners of tags, since a job's owner also owns tags."""
 
 ITEMS_MAX = 20 * INPUTS_MAX
 """Maximum number of reads in decoding a header; a text needs up to three, and a list one."""
 
 PLAIN_HEADER_BYTES = 1 << 20
-"""A shorter header cannot exceed `ITEMS_MAX`, and is quick to decode."""
+"""A header up to this size cannot exceed `ITEMS_MAX`, and is quick to decode."""
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
-"""The `major.minor` of this interpreter."""
 
 READY_MADE_MODULE = "peerdisco.functions"
 PER_PROCESS_MODULE = "peerdisco.program.per_process"
 _TABLE_WRITERS = re.compile(rb"\x8c\x07Columns|\x8c\x12partitioned_output")
-"""The pickled names by which the stages of a pipeline write tables."""
+"""Matches the pickled names that show that a pipeline's stages write tables."""
 
 _BLOB_URL = re.compile(rf"{BLOB}b3-[0-9a-f]{{64}}")
 _HEAD = struct.Struct(">8sI")
@@ -147,7 +146,7 @@ def new_spec(
     is_nested: bool = False,
     **fields: Any,
 ) -> JobSpec:
-    """The spec of a new job with these checked option values.
+    """Build the spec of a new job from option values that were already checked.
 
     `fields` are further fields of the spec, such as its inputs; a `wire` among them is a minimum.
     """
@@ -256,7 +255,7 @@ def parse(data: bytes, *, python: str | None = PYTHON) -> Pack:
 
 
 def check_python(spec: JobSpec, python: str) -> None:
-    """Raises PythonMismatch if a node of that minor refuses the job; an environment has its own."""
+    """Raise PythonMismatch if the job needs another Python minor and brings no environment."""
     if spec.environment is None and python not in ("", spec.python):
         raise _mismatch(spec, python)
 
@@ -271,7 +270,7 @@ def _mismatch(spec: JobSpec, python: str) -> PythonMismatch:
 
 
 def header_end(data: bytes) -> int:
-    """Where the header of a pack ends, given its beginning."""
+    """The offset at which a pack's header ends, read from the pack's first bytes."""
     return _HEAD.size + (_HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0)
 
 
@@ -345,14 +344,14 @@ def check_no_tokens(inputs: Iterable[Iterable[str]]) -> None:
 
 
 def repacked(data: bytes, pack: Pack, spec: JobSpec) -> bytes:
-    """A pack with the same functions and parameters, and another spec."""
+    """Return a copy of a pack with its spec replaced."""
     header = encode(PackHeader(spec, pack.cloudpickle))
     magic = MAGIC[:-1] + bytes([max(spec.wire, data[len(MAGIC) - 1])])
     return _HEAD.pack(magic, len(header)) + header + data[pack.payload_offset :]
 
 
 async def read_spec(pack: bytes, pythons: Callable[[], Iterable[str]] = tuple) -> JobSpec:
-    """The checked spec of a new job; `pythons` are those of the other nodes. Raises BadPack."""
+    """Parse and check a new job's spec; `pythons` lists the nodes' versions. Raises BadPack."""
 
     def read() -> JobSpec:
         spec = parse(pack, python=None).spec
@@ -364,7 +363,7 @@ async def read_spec(pack: bytes, pythons: Callable[[], Iterable[str]] = tuple) -
             )
         return spec
 
-    import asyncio  # not for clients
+    import asyncio  # clients import this module, and do not need asyncio
 
     is_long = len(pack) > PLAIN_HEADER_BYTES
     spec = await asyncio.get_running_loop().run_in_executor(None, read) if is_long else read()
@@ -430,5 +429,5 @@ def _explain_start(data: bytes) -> str:
 
 
 def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
-    """Packs of earlier releases name this function."""
+    """Wrap a function in `lru_cache`; kept because pickles of earlier releases refer to it."""
     return lru_cache(**parameters)(function)

@@ -72,7 +72,7 @@ class Disk(Protocol):
         """Replace a small file atomically and durably: temporary file, sync, rename, sync."""
 
     async def create(self, path: str, *, durable: bool = False, cached: bool = True) -> FileWriter:
-        """A writer for a new, empty file; an existing file is replaced.
+        """Create an empty file, replacing any existing one, and return its writer.
 
         A `durable` file will be synced, so syncing may begin while it is still being written. A
         `cached` one is likely to be read soon, and should stay in the page cache.
@@ -116,7 +116,7 @@ class MetadataStore(Protocol):
 
     @property
     def failure(self) -> OSError | None:
-        """What poisoned the store; None while it works."""
+        """The disk error that poisoned the store; None while it works."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value of a key, or None."""
@@ -151,7 +151,7 @@ class Process(Protocol):
     async def send(self, frame: bytes, output: PrintSink) -> None:
         """Hand a frame to the worker; `output` gets what is printed from now on.
 
-        Raises ConnectionError when it is gone.
+        Raises ConnectionError if the worker has exited.
         """
 
     async def receive(self) -> bytes | None:
@@ -174,7 +174,7 @@ class Processes(Protocol):
         """Do the set-up of the first `start_worker` in advance. Raises OSError."""
 
     async def start_worker(self, pack: str, path: str, variables: Variables = ()) -> Process:
-        """A process for tasks of the job whose pack, a blob, is at that path. Raises OSError."""
+        """Start a worker for the job whose pack has that id and path. Raises OSError."""
 
     def forget(self, pack: str) -> None:
         """Release the job's resources: it needs no more processes."""
@@ -194,7 +194,7 @@ class Exporter(Protocol):
 
 
 StartExporter = Callable[[int], AbstractAsyncContextManager[Exporter]]
-"""Takes a limit on its memory in bytes. It ends with the block. Raises OSError."""
+"""Starts an exporter with a memory limit in bytes, for the duration of a block. Raises OSError."""
 
 
 def no_exporter(memory_bytes_max: int) -> AbstractAsyncContextManager[Exporter]:
@@ -211,12 +211,12 @@ class Installation(Protocol):
     """
 
     async def find(self, libraries: Sequence[Library]) -> Mapping[str, str]:
-        """The versions by module, without the missing ones; empty for one without metadata."""
+        """Return the version of each installed module, by name; empty if it has no metadata."""
 
     async def versions(self, libraries: Sequence[Library]) -> Mapping[str, str]:
         """The versions of these libraries, of all that they require, and of `python`.
 
-        They are keyed by distribution. For an environment see `Prepared`.
+        The keys are distribution names. `Prepared.versions` has the same for an environment.
         """
 
 
@@ -233,7 +233,7 @@ class SameInstallation:
 ReadBlob = Callable[[str], AbstractAsyncContextManager[AsyncIterator[bytes]]]
 """Opens a blob of DDFS, by its id."""
 OnProgress = Callable[[str], object]
-"""Gets a line for the job's events, which never has credentials."""
+"""Receives a line of progress, free of credentials, for the job's events."""
 
 
 class NoEnvironment(Exception):
@@ -257,7 +257,7 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentState:
-    """An environment that is warm, or being prepared."""
+    """The state of an environment that is being prepared, or whose workers' parent is running."""
 
     name: str
     is_ready: bool
@@ -273,10 +273,10 @@ class Environments(Protocol):
     def prepare(
         self, environment: Environment, read_blob: ReadBlob, on_progress: OnProgress
     ) -> AbstractAsyncContextManager[Prepared]:
-        """An environment, which is kept within the block. Raises NoEnvironment on entering.
+        """Build or reuse an environment, and keep it for the block. Raises NoEnvironment on entry.
 
-        All who want the same one share one build, and its failure; a later call tries again. If it
-        is there and was used recently, entering neither waits nor reports progress.
+        Concurrent callers share one build, and its failure; a later call tries again. If the
+        environment was used recently, entering neither waits nor reports progress.
         """
 
     def states(self) -> Sequence[EnvironmentState]:
@@ -284,7 +284,7 @@ class Environments(Protocol):
 
 
 class NoEnvironments:
-    """The `Environments` of a machine that has none, for that reason."""
+    """The `Environments` of a machine that builds none: every request fails with `reason`."""
 
     def __init__(self, reason: str = "this node builds no environments") -> None:
         self._reason = reason
@@ -309,20 +309,20 @@ class DeployRun(Protocol):
         """The run's exit status, None while it runs; and all that it has printed."""
 
     def close(self) -> None:
-        """End it if it still runs, and forget what it has printed."""
+        """End the run if it is still going, and discard its output."""
 
 
 class Deployer(Protocol):
     """Deploys nodes to other machines, with this node's ssh key."""
 
     def start(self, arguments: Sequence[str], client: str) -> DeployRun:
-        """Run the command for the cluster of a client string. Raises OSError."""
+        """Start `peerdisco deploy` for the cluster that the client string names. Raises OSError."""
 
 
 async def no_installer() -> AsyncGenerator[bytes, None]:
-    """For a machine that has no installation."""
+    """The `pack_installer` of a machine that cannot pack its build: it raises OSError."""
     raise OSError("this node cannot pack its build")
-    yield b""  # makes it a generator
+    yield b""  # makes this function a generator
 
 
 class TransportSecurity(Protocol):
@@ -354,13 +354,13 @@ class TransportSecurity(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class MachineUsage:
-    """What a node takes of its machine; 0 where that is unknown.
+    """The CPU time and memory that a node uses; 0 where unknown.
 
     Attributes:
         node_cpu_s: CPU time of the daemon so far.
-        node_memory_bytes: Its resident memory.
-        tasks_cpu_s: CPU time of all processes that it has started, also of ended ones.
-        tasks_memory_bytes: The sum of their resident memory; shared pages count for each.
+        node_memory_bytes: Resident memory of the daemon.
+        tasks_cpu_s: CPU time of all processes that the daemon has started, including ended ones.
+        tasks_memory_bytes: Resident memory of the daemon's descendants; shared pages count in each.
         cpus, memory_bytes, memory_available_bytes: Figures of the whole machine.
         loop_lag_s: The longest delay of a timer in the last minute.
     """
@@ -402,7 +402,6 @@ class LogLine:
     Attributes:
         at: Seconds since the epoch.
         level: `debug`, `info`, `warning`, `error` or `critical`.
-        traceback: Empty if it has none.
     """
 
     at: float
@@ -419,7 +418,7 @@ class Log(Protocol):
         """The latest lines, oldest first; their number and length are limited."""
 
     def name_node(self, node: str, name: str) -> None:
-        """Write this name in place of that id from now on."""
+        """Show `name` instead of the id `node` in all later log lines."""
 
 
 class NoLog:
@@ -438,9 +437,9 @@ class Setting:
 
     Attributes:
         name: The option without dashes; or `set.` and the name of a `--set` setting.
-        value: As it was given; None where the node decides.
+        value: The configured value; None if the node chooses one itself.
         origin: The file, the variable, `command line` or `default`.
-        default: None where the node decides.
+        default: None if the node chooses the default itself.
     """
 
     name: str
@@ -470,7 +469,6 @@ class Machine:
     Attributes:
         disk: Files under the node's data directory.
         open_store: Opens the named metadata store ("log" or "index") of this node.
-        processes: Starts workers.
         rng: A named random stream; equal names give equal streams in a replay. Never for keys.
         entropy: Returns the given number of unpredictable bytes, for keys, salts and tokens.
         wall_time: Seconds since the epoch. For display only: nothing is ordered by it.
@@ -481,13 +479,12 @@ class Machine:
         setting: Looks up the value of a setting; see `with_overrides`.
         own_host: The machine's current address, given its previous one; polled regularly.
         environments: Builds and keeps the environments of jobs.
-        installation: The libraries of all other jobs.
-        installer: The command that adds to those; see `host/installer.py`.
+        installation: The libraries available to jobs that bring no environment.
+        installer: The command that installs a library on this node; see `host/installer.py`.
         platform: Decides which wheels run here; see `host/hardware/own_platform.py`.
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
         meter: CPU and memory of the node and its tasks.
-        log: The node's recent log.
         options: Lists the options that the node was started with, and the changed settings.
         start_exporter: Starts the processes that make previews and downloads.
         deployer: None unless the operator has given the node a key.
@@ -522,7 +519,7 @@ class Machine:
 
 
 def with_overrides(setting: SettingLookup, component: str, config: C) -> C:
-    """A configuration with each number, also in nested ones, replaced by its setting.
+    """Return a copy of a configuration in which settings override the numbers, also nested ones.
 
     The setting is named like `raft.append_bytes_max`. A value keeps its type. The
     configuration itself rejects conflicting values.

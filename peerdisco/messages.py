@@ -20,10 +20,10 @@ INPUTS_MAX = 100_000
 """Maximum number of inputs of one job, tags expanded."""
 
 LOGGED_BYTES_MAX = 64 << 10
-"""A smaller job pack is stored in the job's log, and so are results whose total is smaller."""
+"""A job pack or a job's results below this size are stored in its Raft log."""
 
 BLOCK_LOGGED_BYTES_MAX = 8 << 10
-"""A smaller block of items is no blob, and is stored in the job's log."""
+"""A block of items below this size is stored in the job's Raft log instead of a blob."""
 
 AUTO_LABELS_MIN = 64
 """The `partitions` of a job with `auto_partitions`; its coordinator may choose more."""
@@ -40,10 +40,10 @@ class Resources(Message, frozen=True, array_like=True):
     """What a task asks for; see `spec/resources.py`.
 
     Attributes:
-        cpus: Its slots, and the threads of its numeric libraries. With 0 it has one slot, and the
-            libraries are left as they are.
-        memory_bytes: Reserved for it.
-        gpus: Thousandths: a share of one device, or a multiple of `GPU` for whole ones.
+        cpus: The task's slots, and the threads of its numeric libraries. With 0 it has one slot,
+            and the libraries are left as they are.
+        memory_bytes: Memory reserved for the task.
+        gpus: In thousandths of a device: a share of one, or a multiple of `GPU` for whole ones.
         labels: `name` or `name=value`; its node must have all of them.
     """
 
@@ -61,7 +61,7 @@ class Capacity(Message, frozen=True, array_like=True):
     """What a node has for all its tasks together.
 
     Attributes:
-        memory_bytes: 0 if it is unknown, as of a node of an earlier release.
+        memory_bytes: 0 if unknown, as for a node of an earlier release.
         gpus: The number of devices; they are numbered from 0.
     """
 
@@ -87,7 +87,7 @@ class StageSpec(Message, frozen=True, array_like=True):
     The last four fields are those of `Resources`; None stands for the job's value.
 
     Attributes:
-        name: No other stage of the job has it.
+        name: Unique within the job.
         grouping: How the outputs of the stage before become its tasks.
         concurrent: Whether its tasks may begin while the stage before runs.
     """
@@ -102,7 +102,7 @@ class StageSpec(Message, frozen=True, array_like=True):
 
 
 class RunOptions(Message, frozen=True, array_like=True):
-    """How a job's failures are treated, and what it gets of the cluster.
+    """A job's retries, limits, priority and requested resources.
 
     None stands for the cluster's default until the job is accepted.
 
@@ -112,7 +112,7 @@ class RunOptions(Message, frozen=True, array_like=True):
         memory_bytes: What the process of a task may take; 0 for no limit.
         max_failed_inputs: The share of the inputs whose tasks may fail permanently.
         max_cores: How many of its tasks may run at the same time; 0 for no limit.
-        priority: Jobs of a higher one get free slots first, where the nodes' policy says so.
+        priority: Jobs with a higher priority get free slots first, if the nodes' policy says so.
         cpus, gpus, labels: What each task asks for (`Resources`), unless its stage has its own.
         backups: Whether slow attempts get speculative copies; None leaves it to each stage.
         is_nested: Whether a task has submitted the job; see `resources_of`.
@@ -137,7 +137,7 @@ KEYS_APART = "rows that a join should match may never meet"
 """Begins the warning of `worker/inputs/key_kinds.py`."""
 NOT_REUSED = "some tasks ran again although their outputs were stored, since "
 NOT_CACHED = "the outputs of some tasks are not cached, since "
-"""Begin the warnings of a miss and of a failure to cache."""
+"""The beginnings of the warnings about a cache miss and about a failure to cache."""
 FILES_LEFT = "items have left files in their working directory"
 """Begins the warning of `worker/items/files.py`."""
 COLUMN_LEFT_OUT = "a wanted column is left out"
@@ -154,8 +154,8 @@ SLOT_KEPT = (
     "tasks have all slots. Use the builtin map or runner='inline' there, or give the outer job "
     "max_cores"
 )
-"""What a task that waits for a job prints, since its warnings would arrive only at its end. Clients
-show it, if it is short enough not to be cut."""
+"""Printed by a task that waits for a job; a real warning would arrive only when the task ends.
+Clients show this line only if it is short enough not to be cut."""
 
 
 class Split(Message, frozen=True, array_like=True):
@@ -164,7 +164,7 @@ class Split(Message, frozen=True, array_like=True):
     Attributes:
         count: How many parts the file has.
         checksum: Identifies the version that all tasks must read; empty for a blob.
-        validator: What its server calls that version, such as an ETag; may be empty.
+        validator: The server's identifier of the file's version, such as an ETag; may be empty.
         number: Which part this is, from 0.
     """
 
@@ -178,9 +178,9 @@ class Block(Message, frozen=True, array_like=True):
     """Consecutive items of a job, pickled together.
 
     Attributes:
-        url: The URL of their blob; empty if they are in `data`.
-        values: URLs of the other blobs that they need, such as large values.
-        taken: How many of them take over the value of an earlier map, and so are quick.
+        url: The URL of the blob with the items; empty if they are in `data`.
+        values: URLs of further blobs that the items need, such as large values.
+        taken: How many of the items reuse their result from an earlier map, and so are quick.
     """
 
     count: int
@@ -191,7 +191,7 @@ class Block(Message, frozen=True, array_like=True):
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """All blobs that a task needs for it."""
+        """The URLs of all blobs that a task needs to load this block."""
         return (self.url, *self.values) if self.url else self.values
 
 
@@ -199,8 +199,8 @@ class ItemBatch(Message, frozen=True, array_like=True):
     """The items of one task, which are in one block; see `coordination/scheduling/batches.py`.
 
     Attributes:
-        first: The number of the first one within the job.
-        skip: How many items of the block come before it.
+        first: The number of the batch's first item within the job.
+        skip: How many items of the block precede the batch.
         slice_s: After this time the task begins no further item, and others get the rest.
     """
 
@@ -212,10 +212,10 @@ class ItemBatch(Message, frozen=True, array_like=True):
 
 
 class Recipe(Message, frozen=True, array_like=True):
-    """All that makes the outputs of a stage, except its inputs.
+    """Hashes of everything that determines a stage's outputs, except its inputs.
 
     Attributes:
-        key: A hash of all of it.
+        key: The hash of the whole recipe.
         parts: The name and the hash of each part, to say which one has changed.
     """
 
@@ -229,10 +229,10 @@ class Reuse(Message, frozen=True, array_like=True):
     Attributes:
         recipes: One for each stage that is cached, from the first on.
         cache_s: How long cached outputs stay after their last use.
-        resumes: The job whose finished tasks it takes over.
-        resumed_stages: How many stages it takes tasks from, from the first on.
+        resumes: The earlier job whose finished tasks are taken over.
+        resumed_stages: The number of leading stages whose tasks are taken over.
         labels: With `auto_partitions`, a number of labels that does not depend on the inputs.
-        ranges: With `by_ranges`, those of the resumed job; None to sample the keys.
+        ranges: With `by_ranges`, the key ranges of the resumed job; None to sample the keys.
         earlier: The jobs that the resumed one has resumed in turn, newest first.
     """
 
@@ -256,11 +256,11 @@ class Need(enum.IntEnum):
     """What a job needs a library for, and so what becomes of a node without it."""
 
     RUN = 0
-    """A function may import it when it runs. The node gets tasks."""
+    """A function may import the library when it runs. A node without it still gets tasks."""
     ITEMS = 1
-    """Some items or calls cannot be loaded without it. Nodes that have it are preferred."""
+    """Some items or calls cannot be loaded without the library. Nodes with it are preferred."""
     LOAD = 2
-    """No task can begin without it. The node gets none."""
+    """No task can begin without the library. A node without it gets no tasks."""
 
 
 class Library(Message, frozen=True, array_like=True):
@@ -283,7 +283,6 @@ class Wheel(Message, frozen=True, array_like=True):
 
     Attributes:
         name: Its file name, which says for which platforms it is.
-        url: The URL of its blob.
     """
 
     name: str
@@ -294,7 +293,7 @@ class Wheel(Message, frozen=True, array_like=True):
 class Environment(Message, frozen=True, array_like=True):
     """The Python and the packages in which a job's workers run; see `client/packages/`.
 
-    `python`, `lock` and `unasked` say which one it is. The rest says how to get it.
+    `python`, `lock` and `unasked` identify the environment; the other fields say how to get it.
 
     Attributes:
         python: `major.minor`.
@@ -304,7 +303,7 @@ class Environment(Message, frozen=True, array_like=True):
             need and it lacks, a node of that Python takes from its own installation.
         wheels: Files of the lock that no index of a node is expected to have.
         is_complete: Whether `wheels` has all files, so that a node must ask no index.
-        instead_of: If the job has it only because no node has its Python, those of the nodes.
+        instead_of: The nodes' Python versions, if the job has this only because its own differs.
         unasked: Packages of the lock that only workers need, so that a node may take its own.
     """
 
@@ -370,8 +369,8 @@ class JobSpec(Message, frozen=True, array_like=True):
     After a failure:
         keep_s: How long clients can read the outputs of finished stages.
         resumable_s: How long its finished tasks stay, also if it is killed.
-        traits: The stage, name and value of what a job that resumes it must have too.
-        cuts: How it has cut its files, as a job that resumes it must.
+        traits: (stage, name, value) of each property that a job must share to resume this one.
+        cuts: How the client cut the input files; a job that resumes this one must cut them alike.
     """
 
     name: str
@@ -420,15 +419,15 @@ class Input(Message, frozen=True, array_like=True, gc=False):
 
     Attributes:
         urls: Replicas, any of which will do: `blob:`, `segment:`, `file:`, `http:`, `raw:`.
-        label: Which label of its producer this is; 0 for a job's own inputs.
+        label: The label under which its producer wrote it; 0 for a job's own inputs.
         size: Bytes, 0 when unknown.
         producer: The task of the previous stage that made it, or -1.
         records: Number of records, 0 when unknown.
         origin: Its display name, for messages; empty when its URLs are enough.
-        digest: As its producer reported it; empty when it has no index.
+        digest: The digest of its producer's output index; empty when there is no index.
         name: The name of the job's input that it is a part of.
         split: The part to read; None for all.
-        items: In a job over items, instead of URLs: the first one's number, and their count.
+        items: The first item's number and the item count; replaces `urls` in a job over items.
     """
 
     urls: tuple[str, ...]
@@ -472,12 +471,11 @@ class Member(Message, frozen=True, array_like=True, gc=False):
 
     @classmethod
     def of(cls, place: int, task: int, url: str, digest: str) -> Member:
-        """The task that has an output with this URL."""
+        """Describe a task by the URL of one of its outputs."""
         return cls(place, task, url.split("/", 3)[-1].rpartition("/")[0], digest)
 
     @property
     def attempt(self) -> str:
-        """The last part of its directory."""
         return self.directory.rpartition("/")[2]
 
 
@@ -501,7 +499,7 @@ class Bundled(Message, frozen=True, array_like=True):
     Attributes:
         bundles: An encoded tuple of Bundles, since it is the same for thousands of tasks.
         labels: The first and the last label that the task reads; None for all.
-        records: How many that makes.
+        records: The total number of records that the task reads.
     """
 
     bundles: bytes
@@ -518,7 +516,7 @@ class Sums(Message, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, totals: Mapping[int, Sequence[int]]) -> Sums:
-        """The sums of a mapping from labels to their size and records."""
+        """Build the sums from a mapping of labels to (size, records)."""
         labels = tuple(sorted(totals))
         return cls(labels, *(tuple([totals[label][n] for label in labels]) for n in (0, 1)))
 
@@ -552,10 +550,10 @@ class Assignment(Message, frozen=True, array_like=True):
         writes_output: Whether its stage writes or commits the job's `output`.
     Limits, each 0 for none:
         timeout_s, memory_bytes: How long it may run, and what its process may take.
-        queued_s_max: If it cannot begin within this time, its node returns it.
+        queued_s_max: The node gives the attempt back if it cannot begin within this time.
     Reuse:
-        stored: What an earlier task has made of the same inputs. The node restores it if it can.
-        cache: Where the node stores what it makes.
+        stored: An earlier task's outputs for the same inputs, which the node restores if it can.
+        cache: Where the node caches the attempt's outputs.
         partitioned_into: Unless 0, what the resumed tasks of its stage gave `partitioned_output`.
     """
 
@@ -592,7 +590,6 @@ class MoreInputs(Message, frozen=True, array_like=True):
     """Inputs of an attempt that began before all of them were there.
 
     Attributes:
-        inputs: The inputs that it did not have yet.
         missing: The tasks of the stage before whose outputs it still lacks.
         must_yield: The attempt must end, since tasks that it waits for need its slot.
     """
@@ -609,8 +606,8 @@ class Output(Message, frozen=True, array_like=True, gc=False):
         label: Partition number.
         url: `segment://node/path` of an intermediate, `blob:b3-...` of a result.
         by_url: Whether a worker in another language named it by a URL, not as a local file.
-        count: If not 0, this stands for that many outputs, all of its task. It has their totals,
-            and the label and URL of the first; the others are in the task's index.
+        count: Unless 0, this entry sums up all of its task's outputs, which are that many. It has
+            the label and URL of the first; the others are in the task's index.
     """
 
     label: int
@@ -689,12 +686,11 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
         digest: The digest of the outputs' index, if the Assignment asks for one.
         column_orders: The orders of the columns of the results' tables; see `column_orders.py`.
         heavy_keys: The most frequent keys of a map, as texts, with their estimated records.
-        work_s: How long the items of a batch took, without loading. `records_in` of them are done,
-            and `records_out` of these have returned a value.
-        stamp: What else the outputs depend on, as only its node can tell; see `StoredTask`.
+        work_s: How long the items of a batch took, without loading. For a batch, `records_in`
+            counts the items that are done, and `records_out` those that returned a value.
+        stamp: Facts that the outputs depend on and that only the node knows; see `StoredTask`.
         made_by: If the outputs were restored, the job that has made them.
         failed_items: A byte for each item, 1 if it has failed, compressed by zlib; empty if none.
-        item_errors: Why they have failed.
     """
 
     outputs: tuple[Output, ...]
@@ -717,15 +713,15 @@ class Finished(Message, frozen=True, array_like=True, tag="finished"):
 
 
 class StoredTask(Message, frozen=True, array_like=True):
-    """The outputs of a task that has finished, for another one with the same key.
+    """A finished task's outputs, stored for reuse by a task with the same key.
 
     Attributes:
         key: A hash of the task's inputs (`coordination/state/task_keys.py`).
-        outcome: Without what was printed. It counts only where its `stamp` holds, which has the
-            versions of inputs that may change under their URLs.
+        outcome: The task's outcome without its log. It is valid only while its `stamp` matches,
+            which has the versions of inputs that may change under their URLs.
         at: Wall time at which it was made or last used.
-        blob: The URL of the blob with its kept outputs. Without one they are results, or still
-            on the node of a job that has failed.
+        blob: The URL of the blob with the intermediate outputs. Empty if the outputs are results,
+            or are still on the node where a failed job made them.
         node: Where its task ran.
     """
 
@@ -765,7 +761,7 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
 
     Attributes:
         producers: Task numbers of the previous stage.
-        The producers whose node did not respond: others may still read what it holds.
+        unreached: The producers whose node did not respond; other nodes may still reach it.
         bundles: Bundles whose node did not respond. The coordinator knows their tasks.
     """
 
@@ -775,7 +771,7 @@ class InputsLost(Message, frozen=True, array_like=True, tag="inputs_lost"):
 
 
 RECOMPUTING = InputsLost((), (-1,))
-"""An input is an output of another job, which recomputes it."""
+"""The attempt needs an output of another job, which is recomputing it."""
 YIELDED = InputsLost((), (-2,))
 """The attempt waited for inputs, and something else needed its slot."""
 RETURNED = InputsLost((), (-3,))

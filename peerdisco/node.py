@@ -213,7 +213,7 @@ class Node:
         self.api = self._make_api()
 
     def _make_observers(self) -> None:
-        """What monitoring and the pages know about this node and the others."""
+        """Create the components that report on this node and the others to monitoring and pages."""
         machine, me, jobs = self._machine, self.identity.node_id, self.coordination.groups
 
         def outlook() -> Outlook:
@@ -281,7 +281,7 @@ class Node:
             token_key=self.identity.secret.tag_token_key,
             is_ephemeral=self.config.is_ephemeral,
         )
-        for_lookups = None if site.is_ephemeral else datagrams  # it stays out of routing tables
+        for_lookups = None if site.is_ephemeral else datagrams  # stay out of routing tables
         return Storage(
             site, datagrams=for_lookups, owner_of=owner_of, busy=lambda: bool(self.runner.running())
         )
@@ -293,7 +293,7 @@ class Node:
             memory_bytes_max=config.task_memory_bytes,
             memory_bytes_shared=config.record_memory_bytes,
         )
-        # Coordination is made after the runner, which it needs; so these look it up when called.
+        # The runner must exist before coordination, so these lambdas look coordination up late.
         services = JobServices(
             side_result=lambda *args: self.coordination.outputs.side_result(*args),
             more_inputs=lambda *args: self.coordination.agent.more_inputs(*args),
@@ -352,7 +352,7 @@ class Node:
         )
 
     def _weakest(self) -> Weakest:
-        """The weakest Raft groups, including those of which only a job's record is here."""
+        """The Raft groups that can lose the fewest voters, including jobs that have lost all."""
         spare, groups = self._raft.weakest()
         if voterless := self.coordination.groups.voterless.groups():
             return -1, sorted({*voterless, *(groups if spare < 0 else ())})
@@ -431,14 +431,14 @@ class Node:
                             self._abandon(users)
             finally:
                 await self._announce_stop()
-                await _stop(users)  # first, or they would report that the storage fails
+                await _stop(users)  # before the storage, or they would report it as failing
                 for service in services:
                     service.cancel()
 
     async def _enter(self, tasks: asyncio.TaskGroup) -> list[asyncio.Task[None]]:
-        """Become a member with a layout: of the cluster that is there, or of a new one.
+        """Join the existing cluster or found a new one, and wait until its layout is known.
 
-        Returns the services that it starts then, which use the earlier ones.
+        Then starts the services that need membership and storage, and returns their tasks.
         """
         await self.storage.wait_started()
         reopened = self.layout_group.reopen()
@@ -471,7 +471,7 @@ class Node:
         return client_ports(self.api, self.config, self._hosts, self.access, context)
 
     def _abandon(self, users: list[asyncio.Task[None]]) -> None:
-        """An ephemeral node that stops reports nothing more: its workers may be killed with it."""
+        """Cancel an ephemeral node's services at once: it must not report its workers' deaths."""
         for service in users if self.config.is_ephemeral else ():
             service.cancel()
 
@@ -564,13 +564,12 @@ class Node:
     # -- events between components
 
     def _on_member(self, change: MemberChanged) -> None:
-        """Report suspected members to the Raft groups."""
         member = change.member
         if member.id != self.identity.node_id and member.state is not change.previous:
             self.groups.failure_hint(member.id, suspected=member.state is not MemberState.ALIVE)
 
     async def _exchange(self, address: Address, request: bytes, *, timeout: float) -> bytes:
-        """Compare member lists, over the existing connection to a known node."""
+        """Exchange member lists with an address, reusing the connection if its node is known."""
         resident = self.membership.resident(address)
         if resident is not None:
             return await self.peers.call(resident, EXCHANGE, request, timeout=timeout)
@@ -603,7 +602,7 @@ class Node:
 
 
 def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
-    """The error for the operator, out of a group with the cancellations that it caused."""
+    """Find the first PeerdiscoError in a possibly nested exception group."""
     for error in group.exceptions:
         found = _first(error) if isinstance(error, ExceptionGroup) else error
         if isinstance(found, PeerdiscoError):
@@ -612,7 +611,7 @@ def _first(group: ExceptionGroup[Exception]) -> PeerdiscoError | None:
 
 
 def _store_failed(node: str, stores: Iterable[MetadataStore]) -> StoreFailed | None:
-    """The error for the operator once a store has failed, whichever component noticed it."""
+    """Return a StoreFailed if any store has failed, whichever component noticed it."""
     for failure in filter(None, (store.failure for store in stores)):
         return StoreFailed(
             f"node {node} stopped because its disk failed a write ({failure}). Acknowledged data "

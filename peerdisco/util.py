@@ -32,7 +32,7 @@ def kvgroup(pairs: Iterable[tuple[K, V]]) -> Iterator[tuple[K, Iterator[V]]]:
     """
     groups = groupby(pairs, _first)
     if isinstance(pairs, list) and pairs and not isinstance(pairs[0][0], str | bytes):
-        # While the keys ascend, none has come twice.
+        # As long as the keys ascend, no key can have occurred twice.
         previous: Any = _NO_KEY
         for key, group in groups:
             try:
@@ -142,12 +142,12 @@ def takes_out(reduce: Callable[..., Any]) -> bool:
 def call_reader(
     reader: Callable[..., Iterable[T]], file: IO[bytes], size: int, url: str, params: Any
 ) -> Iterable[T]:
-    """The entries that a map_reader yields; its last argument is optional."""
+    """Call a map_reader, with `params` only if it takes them, and return its entries."""
     return reader(file, size, url, *optional_params(reader, params))
 
 
 def optional_params(stream: Callable[..., Any], params: Any) -> tuple[Any, ...]:
-    """The fourth argument of a reader or a stream: `params`, unless it is an option of its own."""
+    """Return `(params,)` if a reader or stream takes `params` as its fourth argument, else `()`."""
     parameters = _positional(stream)
     if len(parameters) < 4 or (params is None and fourth_option(stream)):
         return ()

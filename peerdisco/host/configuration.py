@@ -16,7 +16,7 @@ from peerdisco.errors import ConfigurationError
 
 SYSTEM_FILE = "/etc/peerdisco/config.toml"
 VARIABLE = "PEERDISCO_CONFIG"
-"""Names one file that is read instead of the usual ones; empty for none."""
+"""The environment variable that names a file to read instead of the usual ones; empty for none."""
 PEER = "peer"
 SET = "set"
 LABELS = "labels"
@@ -31,7 +31,7 @@ class FileSetting:
 
 
 def read_configuration() -> Mapping[str, FileSetting]:
-    """All entries by name; those of the table `set` as `set.storage.repair_bytes_per_s`.
+    """Read all files; entries of the table `set` get names like `set.storage.low_bytes`.
 
     Files that this user may not read are skipped. Raises ConfigurationError.
     """

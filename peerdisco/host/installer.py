@@ -18,7 +18,7 @@ CONTAINER_FILES = ("/.dockerenv", "/run/.containerenv")
 
 
 def own_installer() -> str:
-    """The beginning of that install command, without the packages."""
+    """The command that installs libraries on this node, without the package names."""
     if host := _deployed_as():
         return f"{DEPLOY} {shlex.quote(host)}"
     python = shlex.quote(sys.executable)

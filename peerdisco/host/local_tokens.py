@@ -41,6 +41,6 @@ def token_for(listener: Address) -> str:
 
 
 def _path(listener: Address) -> Path:
-    """The token's file. Unlike the data directory, it is the same in services and shells."""
+    """The token's file is in the home directory, which a user's services and shells share."""
     host, port = listener
     return Path.home() / ".config" / "peerdisco" / f"{host}-{port}.token"

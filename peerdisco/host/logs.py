@@ -54,7 +54,6 @@ class HostLog(logging.Formatter):
     """Formats each event as one line, and keeps the latest. It is the `Log` of a real machine.
 
     Args:
-        node: The name of this node.
         timestamps: Whether text has the time; journald adds it itself.
     """
 
@@ -142,7 +141,7 @@ def _is_journal(stream: TextIO) -> bool:
 
 
 def _is_not_a_second_close(record: logging.LogRecord) -> bool:
-    """Leave out the second closing of a connection, which is harmless.
+    """Filter out the harmless error from closing a connection twice.
 
     CPython closes a transport twice if a protocol closes it when writing resumes
     (python/cpython#156512, fixed in versions from autumn 2026 on).

@@ -50,7 +50,7 @@ def host_machine(
     worker_user: WorkerUser | None = None,
     has_environments: bool = True,
 ) -> Iterator[Machine]:
-    """The machine of a node whose data directory is `root`, while the node runs.
+    """Open the `Machine` of a node whose data directory is `root`, for the duration of the block.
 
     Without `durable`, the data is temporary, and no reserve is kept for a full disk. `worker_user`
     runs workers in other languages, if not the node's own user.

@@ -24,7 +24,7 @@ CHARACTERS = 12
 
 @functools.cache
 def own_build() -> str:
-    """A hash of the source files. The first call reads them all, so no import makes it."""
+    """Hash the source files. The first call reads them all, so never call this at import time."""
     digest = hashlib.sha256()
     for name, path in sorted(_sources()):
         with open(path, "rb", buffering=0) as file:
@@ -42,5 +42,5 @@ def _sources() -> Iterator[tuple[str, str]]:
         for folder, inner, files in os.walk(top):
             inner[:] = [name for name in inner if not name.startswith((".", "__pycache__"))]
             for name in files:
-                if name.endswith(SOURCES) and not name.startswith("."):  # as editors leave them
+                if name.endswith(SOURCES) and not name.startswith("."):  # skip editors' files
                     yield f"{package}{folder.removeprefix(top)}/{name}", f"{folder}/{name}"

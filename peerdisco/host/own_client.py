@@ -20,7 +20,7 @@ CLIENT_PATH = "identity/client"
 
 
 def save(root: Path, client: str) -> None:
-    """Replace the file at once, since programs may be reading it. Raises OSError."""
+    """Store the client string atomically, since programs may be reading it. Raises OSError."""
     new = root / f"{CLIENT_PATH}.new"
     with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(client + "\n")
@@ -29,7 +29,7 @@ def save(root: Path, client: str) -> None:
 
 @contextlib.contextmanager
 def linked(root: Path, port: int) -> Iterator[None]:
-    """Within the block a link leads to the file, if this user has a home to put it in."""
+    """Keep a link to the client string in the user's home, if there is one, within the block."""
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError, RuntimeError):
             link = _link(port)

@@ -15,7 +15,7 @@ class ServiceManager:
     """The manager that started this process; without one, nothing is sent."""
 
     def __init__(self) -> None:
-        # Tasks must not inherit it: programs that they run would report as the service.
+        # Tasks must not inherit the variable: their programs would report as the service.
         self._socket = os.environ.pop("NOTIFY_SOCKET", "")
 
     def notify(self, state: str) -> None:

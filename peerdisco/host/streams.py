@@ -45,8 +45,6 @@ def _failing_input() -> io.TextIOWrapper:
 
 
 class _ClosedInput(io.RawIOBase):
-    """Standard input when there is none."""
-
     name = "<stdin>"
 
     def readable(self) -> bool:

@@ -23,7 +23,6 @@ from peerdisco.security.secrets import ClusterSecret
 from peerdisco_common.bounded import BoundedDict
 
 IDENTITIES_MAX = 4096
-"""Certificates whose node id is cached."""
 
 
 class MutualTls:
@@ -39,17 +38,17 @@ class MutualTls:
         self._identities: BoundedDict[bytes, str | None] = BoundedDict(IDENTITIES_MAX)
 
     def server_context(self) -> ssl.SSLContext:
-        """Clients may connect without a certificate or an identity."""
+        """The peer port's context. It also accepts callers without a certificate."""
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """The caller names the node that it wants as the server host name."""
+        """The context for calling peers; the server host name must name the intended node."""
         return self._context(ssl.PROTOCOL_TLS_CLIENT)
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext:
-        """Clients authenticate by tokens, not by certificates.
+        """The client port's context. Clients authenticate by tokens, not by certificates.
 
         peerdisco's own clients ask for `ANY_NODE` and check the cluster's authority. Browsers
         cannot do that, and get a certificate of a common kind.

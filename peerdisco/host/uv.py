@@ -39,11 +39,11 @@ _URL = re.compile(
     re.IGNORECASE,
 )
 _CUT_LOGIN = re.compile(r"://[^/\s:\[]+:(?!\d+(?![\w-]))[^\s`'\"]+")
-"""What uv shows of a URL whose password has a `#` or `?`: all before that, so without the `@`."""
+"""Matches a URL that uv has cut at a `#` or `?` in its password, so that it lacks the `@`."""
 
 
 def find_uv() -> str | None:
-    """The path of the program: that of this installation, else one on the PATH."""
+    """The path of uv: the one installed with peerdisco, else one on the PATH."""
     try:
         from uv import find_uv_bin
 
@@ -53,12 +53,9 @@ def find_uv() -> str | None:
 
 
 class Settings:
-    """What uv needs to reach this machine's indexes. It has files in `scratch`. Raises OSError.
+    """uv's options and variables for this machine's indexes. Writes to `scratch`; raises OSError.
 
     Credentials are in the variables only, since every user can see the arguments of a process.
-
-    Attributes:
-        variables: All that uv gets.
     """
 
     def __init__(self, scratch: Path) -> None:
@@ -85,9 +82,9 @@ class Settings:
             self.variables["UV_INSECURE_HOST"] = " ".join([*known, *hosts])
 
     def skip_unreachable(self, said: str) -> str:
-        """Leave out a site of pip's that uv has failed to reach, as pip does; its name, if any.
+        """Drop the index that uv's output reports as unreachable, as pip does; return its host.
 
-        Never in favour of PyPI, where a stranger may have a namesake of a private package.
+        Nothing is dropped if PyPI would remain: a stranger may have a private package's name there.
         """
         site = _site(found[1]) if (found := _UNREACHABLE.search(said)) else ""
         sources = [*self._indexes, *self._links]
@@ -105,9 +102,9 @@ class Settings:
             self.variables.pop(name, None)
 
     def leave_first_index(self) -> None:
-        """As with pip, the index of a requirements file replaces that of pip.conf."""
+        """Drop pip.conf's main index: as in pip, that of a requirements file replaces it."""
         if self._indexes:
-            self._indexes[0] = _PYPI  # which is not named to uv
+            self._indexes[0] = _PYPI  # PyPI is uv's default, and is not passed on
             self._name_sources()
 
     def _name_sources(self) -> None:
@@ -119,7 +116,7 @@ class Settings:
         ):
             self.variables.pop(name, None)
             self.variables |= {name: value} if value else {}
-        if self._indexes[1:]:  # they are set up for pip, which looks at all indexes
+        if self._indexes[1:]:  # pip searches all indexes, so uv must too
             self.variables.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")
 
 
@@ -164,12 +161,12 @@ def pip_files() -> list[str]:
 
 
 def _pip_settings() -> dict[str, str]:
-    """What `pip install` would use."""
+    """Read the settings that `pip install` would use, from its files and variables."""
     parser = configparser.RawConfigParser(strict=False)
     for file in pip_files():
         try:
             parser.read(file, encoding="utf-8")
-        except (configparser.Error, ValueError):  # pip reports it; the text may hold a password
+        except (configparser.Error, ValueError):  # not logged: it may quote a password
             continue
     found = [
         item for name in ("global", "install") if name in parser for item in parser.items(name)
@@ -224,7 +221,7 @@ def _identity(pip: Mapping[str, str]) -> dict[str, str]:
 
 
 def _trust(pip: Mapping[str, str], scratch: Path) -> dict[str, str]:
-    """One file with all authorities that pip trusts: those that are named, and the system's."""
+    """Bundle all authorities that pip trusts into a file; return the variables that tell uv."""
     names = ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE")
     bundle, of_curl, of_system = map(os.environ.get, names)
     named = [_path(one) for one in (bundle or of_curl, pip.get("cert")) if one]

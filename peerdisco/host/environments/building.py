@@ -1,7 +1,7 @@
 """Makes one environment with uv, and checks that this node's workers can run in it.
 
 It is a virtual environment with the packages of the lock, and a `.pth` file that names the copy of
-the running peerdisco. So its programs find that, too, and it serves a later release as it is.
+the running peerdisco. So its programs can import peerdisco, and an upgrade needs no rebuild.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from peerdisco_common.plural import plural
 from peerdisco_common.urls import blob_id
 
 CHECK_TIMEOUT_S = 120.0
-"""How long the check of a finished environment may take, until it is built anew."""
+"""A finished environment is rebuilt if checking it takes longer than this."""
 
 INTERFERING = re.compile(
     r"VIRTUAL_ENV|CONDA_PREFIX|PYTHON(PATH|HOME|PYCACHEPREFIX|OPTIMIZE)|UV_(CONSTRAINT|OVERRIDE"
@@ -87,7 +87,7 @@ def name_of(environment: Environment) -> str:
 
 
 class EnvironmentBuild:
-    """The steps for one environment. They raise NoEnvironment, and OSError."""
+    """Builds or reuses one environment. Its methods raise NoEnvironment and OSError."""
 
     def __init__(
         self, environment: Environment, folders: Folders, read_blob: ReadBlob, report: OnProgress
@@ -104,7 +104,7 @@ class EnvironmentBuild:
         self._read_blob = read_blob
 
     async def reuse(self) -> EnvironmentFacts | None:
-        """The finished environment, if there is one and it still works."""
+        """Check the finished environment on disk; return its facts, or None if it is unusable."""
         if self._folders.touch(self.name):
             with suppress(NoEnvironment, TimeoutError):
                 async with asyncio.timeout(CHECK_TIMEOUT_S):
@@ -139,11 +139,11 @@ class EnvironmentBuild:
             await self._folders.finish(self.name)
             return contents
         finally:
-            with suppress(OSError):  # the next start removes it
+            with suppress(OSError):  # the node's next start removes any leftovers
                 self._folders.discard(self._scratch)
 
     def _pins(self) -> list[str]:
-        """Check the lines of the lock: any other could name an index, or another peerdisco."""
+        """Return the lock's lines, checked: anything but a pin could name an index or peerdisco."""
         pins = self._environment.lock.splitlines()
         for pin in pins:
             if not _PIN.fullmatch(pin):
@@ -188,7 +188,7 @@ class EnvironmentBuild:
                     async with self._read_blob(blob_id(wheel.url)) as pieces:
                         async for piece in pieces:
                             await asyncio.to_thread(file.write, piece)
-            except Exception as error:  # any error of the storage
+            except Exception as error:
                 raise NoEnvironment(f"cannot fetch {wheel.name} from DDFS: {error}") from error
 
     async def _install(self, pins: Iterable[str], *, is_offline: bool) -> None:
@@ -198,7 +198,7 @@ class EnvironmentBuild:
         words = ["pip", "install", "--python", str(self._python), "--requirements", str(file)]
         words += ["--no-deps", "--require-hashes", "--compile-bytecode", "--link-mode", "hardlink"]
         local = ["--no-index", "--find-links", str(self._scratch)]
-        while True:  # each round leaves out a site
+        while True:  # each retry leaves out one unreachable index
             options = local if is_offline else self._settings.options
             ended = await self._uv(*words, *options, is_offline=is_offline)
             site = ended.status and self._settings.skip_unreachable("\n".join(ended.lines))
@@ -216,7 +216,7 @@ class EnvironmentBuild:
         raise NoEnvironment(f"cannot install the packages {where}. uv said:\n{ended.last_words}")
 
     async def _check(self) -> EnvironmentFacts:
-        """Import what a worker imports; that also compiles it for this Python."""
+        """Import the worker's modules in the environment, compiling them, and return its facts."""
         variables = worker_variables(self.folder) | mark_of(self._folders.root, "build")
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         ended = await run_program([self._python, "-P", "-c", _CHECK], self.folder, variables)
@@ -253,7 +253,7 @@ class EnvironmentBuild:
         variables |= {
             "UV_CACHE_DIR": str(self._folders.cache),
             "UV_PYTHON_INSTALL_DIR": str(self._downloads),
-            "UV_NO_WRAP": "1",  # a URL must stay on one line, to lose its credentials
+            "UV_NO_WRAP": "1",  # credentials can be masked only in an unbroken URL
             "TMPDIR": str(self._scratch),
         }
         options = ["--color", "never", *(["--offline", "--no-config"] if is_offline else [])]

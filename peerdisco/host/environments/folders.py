@@ -1,4 +1,4 @@
-"""What a node has on its disk for environments, and how it stays whole and within its size.
+"""The folders of a node's environments: their layout, crash recovery and size limit.
 
     environments/
         built/3.13-HASH/     a virtual environment; it counts only if it has the file `finished`
@@ -36,7 +36,7 @@ from peerdisco.worker.foreign.user import ENTERED
 logger = logging.getLogger(__name__)
 
 FINISHED = "finished"
-"""The time of this file says when the environment was used last."""
+"""The file that marks a complete environment; its mtime is the environment's last use."""
 
 TRIMMED_SHARE = 0.75
 """A trim leaves this share of the size limit. It empties the cache, so it should be rare."""
@@ -53,8 +53,8 @@ class Surplus(NamedTuple):
 
     Attributes:
         names: The environments to remove, unfinished ones included.
-        is_over: Whether all together is too large, so that the downloads should go, too.
-        kept_bytes: What the other environments take.
+        is_over: Whether the size limit is exceeded, so that the downloads should be removed too.
+        kept_bytes: The size of the environments that stay.
     """
 
     names: list[str]
@@ -83,7 +83,7 @@ class Folders:
         return self._trash / name
 
     def touch(self, name: str) -> bool:
-        """Note that an environment is used now; whether it is finished and has its interpreter."""
+        """Record a use of an environment; return whether it is finished and has its interpreter."""
         with suppress(OSError):
             os.utime(self.of(name) / FINISHED)
         return (self.of(name) / FINISHED).exists() and (self.of(name) / "bin/python").exists()
@@ -126,14 +126,14 @@ class Folders:
         await asyncio.to_thread(sync_directory, self._built)
 
     async def finish(self, name: str) -> None:
-        """Make a build durable, and only then finished."""
+        """Sync a build to disk, and only then mark it as finished."""
         await asyncio.to_thread(_sync_file_system, self.home)
         # Not in a thread, which might outlive a cancelled build and mark the next one.
         (self.of(name) / FINISHED).touch()
         await asyncio.to_thread(sync_directory, self.of(name))
 
     def surplus(self, in_use: Collection[str], size_bytes_max: int) -> Surplus:
-        """What to remove: unfinished environments, and the least recently used. Blocks."""
+        """Choose the environments to remove: unfinished and least recently used ones. Blocks."""
         others = [one.name for one in self._built.glob("*") if one.name not in in_use]
         used_at = {name: at for name in others if (at := _changed_at(self.of(name) / FINISHED))}
         unfinished = [name for name in others if name not in used_at]
@@ -169,9 +169,9 @@ class Folders:
         self._discard_pythons()
 
     def empty_trash(self) -> None:
-        """Delete what was discarded. Blocks."""
+        """Delete the discarded folders. Blocks."""
         if garbage := list(self._trash.glob(f"{_GARBAGE}*")):
-            for folder in (self._built, self.pythons, self.home):  # nothing may come back in part
+            for folder in (self._built, self.pythons, self.home):  # a crash must not undo a discard
                 sync_directory(folder)
             for folder in garbage:
                 shutil.rmtree(folder, ignore_errors=True)
@@ -209,7 +209,7 @@ def _copy_files(source: Path, target: Path) -> None:
     for folder, _, files in os.walk(source):
         (copy := target / os.path.relpath(folder, source)).mkdir(exist_ok=True)
         for name in files:
-            with suppress(FileNotFoundError, PermissionError):  # byte code of another process
+            with suppress(FileNotFoundError, PermissionError):  # another process writes byte code
                 status = os.stat(file := os.path.join(folder, name))
                 shutil.copyfile(file, copy / name)
                 os.utime(copy / name, ns=(status.st_atime_ns, status.st_mtime_ns))

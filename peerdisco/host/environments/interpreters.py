@@ -43,11 +43,11 @@ if sys.implementation.name == "cpython" and "t" not in sys.abiflags:
 
 
 async def find_python(minor: str, downloads: Path) -> str | None:
-    """The path of an interpreter; one that uv has put into `downloads` is the last choice."""
+    """Return the path of a Python of this minor; one that uv has downloaded is the last choice."""
     if minor == PYTHON:
         return sys.executable
     paths = map(os.path.realpath, _candidates(minor, downloads))
-    for candidate in await asyncio.to_thread(dict.fromkeys, paths):  # a home may be remote
+    for candidate in await asyncio.to_thread(dict.fromkeys, paths):  # a home folder may be on NFS
         ended = await run_program([candidate, "-I", "-S", "-c", _DESCRIBE], Path("/"), os.environ)
         version, _, path = "".join(ended.lines[-1:]).partition(" ")
         if not ended.status and version == minor:

@@ -1,4 +1,4 @@
-"""What workers need, from the node's own installation, so that no index is asked for it."""
+"""Copies the libraries that workers need from the node's installation, instead of an index."""
 
 from __future__ import annotations
 

@@ -15,12 +15,10 @@ from typing import NamedTuple
 from peerdisco.host.uv import without_credentials
 
 LINES_MAX = 12
-"""How many of a program's last lines are kept."""
 LINE_BYTES_MAX = 1 << 20
 SHOWN_CHARACTERS_MAX = 300
-"""The maximum length of a line that is shown to users."""
 SECRET_CHARACTERS_MIN = 6
-"""A shorter value of a variable would be found in harmless words."""
+"""Shorter secrets are not masked, since they would match parts of harmless words."""
 
 _GUARD = """
 exec 3<&0 </dev/null
@@ -82,7 +80,7 @@ async def run_program(
 
 
 def shown(line: str) -> str:
-    """A line without credentials. Some indexes have their token in the path of their URL."""
+    """Mask the credentials in a line, also in URL paths, where some indexes have their token."""
     line = _INNER_PATH.sub(r"\1/...\2", without_credentials(line))
     for name, value in os.environ.items():
         if _SECRET_NAME.search(name) and len(value) >= SECRET_CHARACTERS_MIN:

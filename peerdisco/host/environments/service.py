@@ -31,13 +31,13 @@ CLOSE_TIMEOUT_S = 5.0
 
 @dataclass(slots=True)
 class _Preparation:
-    """One try to make an environment warm, for all who wait for it.
+    """One try to build or reuse an environment and start it, shared by all waiting jobs.
 
     Attributes:
         environment: The environment as the first waiting job asked for it, with its wheels.
         ended: Set at the end, but not on cancellation: a node that stops has not failed.
         progress: The latest line of progress, for jobs that begin to wait later.
-        is_build: Whether it has one of the places for builds, or waits for one.
+        is_build: Whether it builds the environment, or waits for its turn to build.
     """
 
     environment: Environment
@@ -86,7 +86,7 @@ class HostEnvironments:
         self._changed = asyncio.Event()
         self._is_trim_due = False
         self._is_too_large = False
-        """Whether the last trim had to leave too much, since it was in use."""
+        """Whether the last trim stayed above the size limit because environments were in use."""
         self._is_disk_full = False
 
     async def run(self) -> None:
@@ -113,7 +113,7 @@ class HostEnvironments:
         name = name_of(environment)
         await self._started.wait()
         entry = self._entries.setdefault(name, _Entry())
-        if not self._folders.touch(name) and not entry.users:  # somebody has deleted it
+        if not self._folders.touch(name) and not entry.users:  # deleted from outside
             self._cool(entry)
         entry.users.append(on_progress)
         try:
@@ -160,7 +160,7 @@ class HostEnvironments:
                 await processes.prepare()
                 entry.prepared = Prepared(processes, contents.python, contents.versions)
                 entry.idle_since = asyncio.get_running_loop().time()
-        except Exception as error:  # also any of the storage, or a bug: the node goes on
+        except Exception as error:  # even a storage error or a bug must not stop the node
             is_explained = isinstance(error, NoEnvironment)
             preparation.failure = str(error) if is_explained else f"cannot install: {error}"
             self._is_disk_full |= says_no_space(preparation.failure)
@@ -195,7 +195,7 @@ class HostEnvironments:
     def _make_way(self) -> None:
         """Give up builds that no job wants any more, if there are too many.
 
-        Else they go on: a slow node would never get the environment of a series of short jobs.
+        Otherwise such builds continue, or a slow node would never finish one for short jobs.
         """
         builds = [
             (entry, entry.preparation)
@@ -208,7 +208,7 @@ class HostEnvironments:
             preparation.task.cancel()
 
     def _cool_idle(self) -> float:
-        """End the parents that are idle for too long, or too many; the time until the next one."""
+        """End expired or surplus idle worker parents; return the seconds until the next expiry."""
         now, config = asyncio.get_running_loop().time(), self._config
         idle = [(name, one) for name, one in self._entries.items() if not one.is_in_use]
         left_s: list[float] = []
@@ -239,7 +239,7 @@ class HostEnvironments:
                     folders.discard(folders.of(name))
                     logger.info("event=environment_removed name=%s", name)
             is_quiet = not any(one.lock.locked() for one in self._entries.values())
-            if surplus.is_over and is_quiet:  # else it is trimmed again when they have ended
+            if surplus.is_over and is_quiet:  # else a trim follows the running builds
                 folders.discard_downloads()
             self._is_too_large = surplus.kept_bytes > self._config.size_bytes_max or (
                 surplus.is_over and not is_quiet

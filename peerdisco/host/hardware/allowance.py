@@ -24,7 +24,7 @@ def allowed_cores(machine: Path = MACHINE) -> int:
         ("cpu", "cpu.cfs_quota_us", "cpu.cfs_period_us"),
     ):
         for quota, period in _limits(machine, controller, *names):
-            if quota > 0:  # version 1 says -1 for none
+            if quota > 0:  # cgroup v1 writes -1 for no limit
                 cores = min(cores, quota / period)
     return math.ceil(cores)
 
@@ -57,7 +57,7 @@ def _limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]
 
 
 def _groups(machine: Path, controller: str) -> Iterator[Path]:
-    """The directories of this process's control groups, its own first; no controller is v2.
+    """Yield this process's cgroup directory and its parents; an empty `controller` means v2.
 
     A container may see only its own part of the tree, mounted at the top. The path that the kernel
     reports does not exist then.

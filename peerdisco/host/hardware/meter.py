@@ -59,7 +59,7 @@ class HostMeter:
         return self._latest
 
     def _read(self, lag_s: float) -> MachineUsage:
-        import psutil  # a node that nobody watches does without it
+        import psutil  # imported late: an unmonitored node never needs it
 
         try:
             own, memory = psutil.Process(), psutil.virtual_memory()

@@ -1,6 +1,6 @@
 """Finds the address at which other nodes reach this one.
 
-Which of a machine's addresses that is depends on the route. Connecting a datagram socket chooses a
+That address depends on the route to those nodes. Connecting a datagram socket chooses a
 route without sending anything.
 """
 
@@ -89,7 +89,7 @@ def check_global(host: str) -> None:
 
 
 async def wait_for_route(others: Sequence[Address]) -> None:
-    """Wait until there is a route out of this machine, or at least to one of the others."""
+    """Wait until there is a route out of this machine, or to one of the addresses in `others`."""
     has_warned = False
     while is_loopback(outward_host(others)):
         if not has_warned:
@@ -112,12 +112,12 @@ def own_host(before: str) -> str:
         probe.bind((before, 0))
         return before
     now = outward_host()
-    is_reached = not is_loopback(now) and (":" in now) == (":" in before)  # the port's family
+    is_reached = not is_loopback(now) and (":" in now) == (":" in before)  # same IP version
     return now if is_reached else before
 
 
 def outward_host(others: Iterable[Address] = ()) -> str:
-    """The address of the outgoing interface, or of one that leads to one of the others.
+    """The address of the interface with the default route, or with a route to one of `others`.
 
     Loopback when there is none.
     """
@@ -134,7 +134,7 @@ def outward_host(others: Iterable[Address] = ()) -> str:
 def interface_hosts() -> list[str]:
     """The addresses of the network interfaces that are up; of IPv6 when there are no others.
 
-    Multicast needs an interface and no route, and comes from the interface's address.
+    They are found by connecting to a multicast group, which needs an interface but no route.
     """
     for family, level, option, head, group in (
         (socket.AF_INET, socket.IPPROTO_IP, socket.IP_MULTICAST_IF, bytes(8), "224.0.0.1"),

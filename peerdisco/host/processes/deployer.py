@@ -73,10 +73,10 @@ class _Run:
             raise
 
     def poll(self) -> tuple[int | None, bytes]:
-        status = self._process.poll()  # first, so that nothing is printed after an end
+        status = self._process.poll()  # before reading, so an ended run's output is complete
         return status, os.pread(self._printed.fileno(), PRINTED_BYTES_MAX, 0)
 
     def close(self) -> None:
         self.is_closed = True
-        self._process.terminate()  # on this signal it ends its ssh and deletes its archives
+        self._process.terminate()  # on SIGTERM the command ends ssh and deletes its archives
         self._printed.close()

@@ -13,7 +13,7 @@ SAID_BYTES_MAX = 4096
 
 
 async def pack_installer() -> AsyncGenerator[bytes, None]:
-    """The pieces of the archive. Raises OSError."""
+    """Pack this build, and yield the archive in pieces. Raises OSError."""
     with (
         tempfile.TemporaryDirectory(prefix="peerdisco-installer-") as folder,
         tempfile.TemporaryFile() as said,

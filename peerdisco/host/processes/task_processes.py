@@ -31,7 +31,6 @@ FRAME_BYTES_MAX = 64 * 1024 * 1024
 """A longer frame means that the worker is broken."""
 
 WORKER = "peerdisco.worker"
-"""The module that the parent of all task processes runs."""
 
 READ_BYTES = 1 << 16
 READS_MAX = 64
@@ -45,14 +44,14 @@ MATHS_THREADS = (
     "MKL_NUM_THREADS",
     "POLARS_MAX_THREADS",
 )
-"""A task without `cpus` has one slot. Libraries that start a thread for each core when they are
-imported would use the cores of all other slots, and could not be forked."""
+"""Set to 1 by default, since a task without `cpus` has one slot. Libraries that start a thread
+per core on import would use the cores of all other slots, and could not be forked."""
 
 OOM_COUNTERS = ("memory.events", "memory.oom_control")
-"""The files with a control group's counter, in version 2 and in version 1."""
+"""The files with a control group's count of out-of-memory kills, in cgroup v2 and v1."""
 
 SCANS_MAX = 10
-"""Maximum number of scans, since a process may start another one just before it is killed."""
+"""How often leftover processes are searched: one may start another just before it is killed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +119,7 @@ class HostProcesses:
         async with self._starting:
             if (parent := self._parent) is not None:
                 self._parent = None
-                self._disconnect(parent)  # it exits, and kills all its children
+                self._disconnect(parent)  # the parent then kills its children and exits
                 parent.log.close()
                 await parent.process.wait()
 
@@ -148,7 +147,7 @@ class HostProcesses:
             return parent
 
     def _on_parent_gone(self, parent: _Parent) -> None:
-        """Kill what its tasks had started now, since this node may never run another task."""
+        """Kill the dead parent's leftover processes now: this node may never start a new parent."""
         asyncio.get_running_loop().remove_reader(parent.control)
         kill_leftovers(self._mark())
 
@@ -196,7 +195,7 @@ class HostProcess:
         frames: The socket for messages.
         output: The pipe of what it prints.
         status: The pipe of its parent's reports about it; see `handover.py`.
-        on_fresh: Called with a reason when it cannot be forked.
+        on_fresh: Called with the reason if the job's processes cannot be forked.
     """
 
     def __init__(
@@ -259,7 +258,7 @@ class HostProcess:
         return is_killed and self._oom_kills.count() > self._oom_kills_before
 
     async def _exactly(self, size: int) -> bytes:
-        """The next bytes that it sends. Raises ConnectionError when there are no more."""
+        """Receive exactly `size` bytes. Raises ConnectionError when the process sends no more."""
         while len(self._received) < size:
             if self._frames.fileno() < 0:
                 raise ConnectionResetError("the process was already waited for")
@@ -271,7 +270,6 @@ class HostProcess:
         return data
 
     def _read_output(self) -> None:
-        """Forward what was printed."""
         if self._printed is None or self._output < 0:
             return
         with contextlib.suppress(BlockingIOError):
@@ -302,7 +300,7 @@ class HostProcess:
     def _end(self, status: int) -> None:
         self._ended.set_result(status)
         if self._pid:
-            self._kill_group()  # whatever it started ends with it
+            self._kill_group()  # the process's descendants end with it
         self._read_output()
         if self._printed is not None:
             self._loop.remove_reader(self._output)
@@ -317,14 +315,14 @@ class HostProcess:
             try:
                 os.killpg(self._pid, signal.SIGKILL)
             except ProcessLookupError:
-                if not self._ended.done():  # it has not made its process group yet
+                if not self._ended.done():  # the process has not created its group yet
                     os.kill(self._pid, signal.SIGKILL)
 
 
 def worker_variables(environment: Path | None = None) -> dict[str, str]:
-    """This process's environment, in which the worker finds the same peerdisco.
+    """The environment variables for a worker: this process's, set to import the same peerdisco.
 
-    In a virtual `environment`, which has that itself, it finds nothing else of the node's.
+    A virtual `environment` has its own peerdisco, so the node's Python paths are removed.
     """
     packages = str(Path(__file__).parents[3])
     known = os.environ.get("PYTHONPATH", "")
@@ -347,12 +345,7 @@ def worker_variables(environment: Path | None = None) -> dict[str, str]:
 
 
 class OomKills:
-    """Counts out-of-memory kills in this process's control group, or else on the whole machine.
-
-    Args:
-        proc: The mount point of procfs.
-        groups: The mount point of control groups.
-    """
+    """Counts out-of-memory kills in this process's control group, or else on the whole machine."""
 
     def __init__(self, proc: Path = Path("/proc"), groups: Path = Path("/sys/fs/cgroup")) -> None:
         self._file = next(
@@ -366,7 +359,7 @@ class OomKills:
 
 
 def _oom_counter_files(proc: Path, groups: Path) -> list[Path]:
-    """Where the counter may be: below the group's own path, or at the root in a container."""
+    """List the files that may count OOM kills: in the own cgroup, or at the root in a container."""
     found = []
     for line in _text(proc / "self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
@@ -410,7 +403,7 @@ def kill_leftovers(mark: dict[str, str], *, is_prefix: bool = False) -> None:
     for _ in range(SCANS_MAX):
         found = False
         for entry in Path("/proc").glob("[0-9]*"):
-            # It may have ended meanwhile, or belong to another user.
+            # The process may have ended meanwhile, or belong to another user.
             with contextlib.suppress(OSError):
                 if wanted in b"\0" + (entry / "environ").read_bytes():
                     os.kill(int(entry.name), signal.SIGKILL)

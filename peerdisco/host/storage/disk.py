@@ -35,7 +35,6 @@ SYNC_AHEAD_BYTES = 32 << 20
 IOV_MAX = 512
 """Buffers per writev call; Linux and macOS allow 1024."""
 UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
-"""The error numbers of a request that the file system does not support."""
 
 
 class HostDisk:
@@ -164,7 +163,7 @@ class _File:
 
     @contextlib.contextmanager
     def used(self) -> Iterator[int]:
-        """The descriptor, for as long as it is needed."""
+        """Yield the descriptor, and keep it open within the block."""
         with self._lock:
             if not self._users:
                 raise OSError(errno.EBADF, "the file was closed before its turn came")

@@ -58,7 +58,6 @@ class Reserve:
 
     @property
     def missing_bytes(self) -> int:
-        """How much of the full size is missing."""
         return self._wanted_bytes - self._held_bytes
 
     def release(self, recipient: Path | None = None) -> bool:
@@ -113,7 +112,7 @@ class Reserve:
                 logger.info("disk_space_recovered path=%s", self._path.parent)
 
     def _found(self) -> int:
-        """The size that an earlier run left; a copied file may have the length but no blocks."""
+        """Adopt an earlier run's reserve and return its size; a sparse copy counts as empty."""
         try:
             found = self._path.stat()
             is_real = found.st_blocks * BLOCK_BYTES >= found.st_size

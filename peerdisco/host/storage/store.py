@@ -31,8 +31,8 @@ CHECKPOINTS_BESIDE_COMMITS = (
     or (3, 50, 7) <= sqlite3.sqlite_version_info < (3, 51)
     or (3, 44, 6) <= sqlite3.sqlite_version_info < (3, 45)
 )
-"""Other versions may lose a commit that resets the log during a checkpoint, and corrupt the
-database (sqlite.org/wal.html#walresetbug). With them the writer thread makes the checkpoints."""
+"""False for SQLite versions that may corrupt the database if a commit resets the log during a
+checkpoint (sqlite.org/wal.html#walresetbug). With those, the writer thread makes checkpoints."""
 
 PENDING_BATCHES_MAX = 100_000
 """Batches that may wait for the commit in flight before `commit` refuses."""
@@ -48,13 +48,13 @@ LOG_BYTES_MAX = 64 << 20
 """Above this length of the log, commits wait until it is emptied."""
 
 READER_TIMEOUT_MS = 100
-"""How long commits wait for that while another process, such as a backup, reads the database."""
+"""How long emptying the log waits for a reader in another process, such as a backup."""
 
 BUSY_TIMEOUT_MS = 10_000
 
 NO_SPACE = (
     sqlite3.SQLITE_FULL,
-    sqlite3.SQLITE_IOERR_WRITE,  # how it reports an exhausted user quota
+    sqlite3.SQLITE_IOERR_WRITE,  # SQLite's code for an exhausted user quota
     sqlite3.SQLITE_IOERR_SHMSIZE,
 )
 """Errors after which SQLite has committed nothing, so that the write can be retried."""
@@ -139,19 +139,19 @@ class SqliteStore:
             last: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._pending.append(((), last))
             await asyncio.wait([last])
-        self._checkpoints.shutdown()  # first, since the last one may still need the writer
+        self._checkpoints.shutdown()  # first: a running checkpoint may need the writer
         self._threads.shutdown()
         self._writer.close()
         self._reader.close()
 
     def _unreadable(self, error: sqlite3.Error) -> OSError:
-        """The error for readers when the disk returns nothing, or invalid data."""
+        """Poison the store after a failed read, unless it is closed; return the error to raise."""
         if self._closed:
             return OSError(f"{self._path}: the store is closed")
         return self._poison(f"read failed: {error}")
 
     def _poison(self, what: str) -> OSError:
-        """Refuse everything from now on; the first reason stays."""
+        """Make all later commits fail, and return the first failure."""
         if self._failure is None:
             self._failure = OSError(f"{self._path}: {what}")
             logger.critical("store_poisoned error=%s", self._failure)
@@ -209,7 +209,7 @@ class SqliteStore:
                 done.set_result(None)
             else:
                 done.set_exception(self._failure)
-                done.exception()  # the caller may be gone; the next one sees the poisoned store
+                done.exception()  # mark as retrieved, since the caller may be gone
         if self._failure is None:
             self._note_writes(result.result())
             self._start()
