@@ -21,17 +21,17 @@ from peerdisco.client.tagging.walking import expand
 
 @runtime_checkable
 class Waitable(Protocol):
-    """A `Job`, which this module cannot import: jobs read their results through it."""
+    """Stands for `Job`, which cannot be imported here because it imports this module."""
 
     def wait(self) -> ResultUrls:
-        """The URLs of the results, once the job has ended."""
+        """Wait until the job has ended, and return the URLs of its results."""
 
 
 class Replicas(list[str]):
     """The URLs of one result, and the cluster that they belong to.
 
-    It is pickled as a plain list, so connections and tokens never leave this process.
-    `output` is that of its job, if the result only names the parts there.
+    It is pickled as a plain list, so connections and tokens never leave this process. `output` is
+    set if the job had an `output`; the result then only names the parts written there.
     """
 
     def __init__(self, urls: Sequence[str], cluster: Cluster, output: str = "") -> None:
@@ -87,7 +87,7 @@ def result_iterator(
 
 
 def records_or_lines(file: IO[bytes], size: int, url: str) -> Iterator[Any]:
-    """A reader for displaying any blob: its records, or the lines of any other file.
+    """Read any blob for display: yield its records, or its lines if it has no records.
 
     Placeholders stand for objects of classes that this program has not loaded.
     """

@@ -31,9 +31,9 @@ class Target:
     """A parsed peer value.
 
     Attributes:
-        addresses: To be tried in this order.
+        addresses: The nodes' addresses, in the order in which they are tried.
         fingerprint: The hash of the cluster's CA certificate; empty for plain HTTP.
-        token: Sent with every request; empty for none.
+        token: The token that is sent with every request; empty for none.
     """
 
     addresses: tuple[Address, ...]
@@ -97,7 +97,7 @@ def _parse_address(text: str) -> Address:
 
 
 def parse_http(text: str) -> Address | None:
-    """The address in a member's `http`, or None."""
+    """Parse the `http` field of a member; return None if it is empty or invalid."""
     try:
         return _parse_address(text) if text else None
     except BadPeer:

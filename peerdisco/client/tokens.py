@@ -58,7 +58,8 @@ class Tokens:
     def _new(self, path: str, kind: type[T], wish: NewToken) -> T:
         headers = {USER_HEADER: quote(owner(), safe="@")}
         made = self._session.call("POST", path, kind, value=wish, headers=headers)
-        if wish != NewToken() and not made.id:  # it has ignored the wish, and given full access
+        # An older node ignored the options and gave full access.
+        if wish != NewToken() and not made.id:
             raise Refused(501, OLDER_NODE)
         return made
 

@@ -18,7 +18,7 @@ def warn(message: str) -> None:
 
 
 def did_you_mean(name: str, known: Iterable[str], cutoff: float = 0.6) -> str:
-    """A suffix for an error message that suggests the most similar known name; may be empty."""
+    """Return an error message's suffix that suggests the most similar known name, if any."""
     from difflib import get_close_matches  # only needed for errors
 
     return "".join(f"; did you mean {one}?" for one in get_close_matches(name, known, 1, cutoff))

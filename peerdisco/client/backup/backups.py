@@ -1,8 +1,8 @@
 """`Backups`: the backups in one folder, as seen by a program.
 
 A target holds blobs, named by their content and shared by all its backups (`blob_files.py`), and a
-manifest for each backup, which is written last (`manifests.py`). No file is ever changed, so a
-backup that is broken off harms no other. `history.py` says which replaces which; `copying.py`,
+manifest for each backup, which is written last (`manifests.py`). No file is ever changed, so an
+interrupted backup harms no other. `history.py` says which backup replaces which; `copying.py`,
 `restoring.py` and `upkeep.py` do the work.
 """
 
@@ -167,7 +167,7 @@ class Backups:
         """
         if (keep is not None and keep < 1) or (older_than_s is not None and older_than_s < 0):
             raise BadInput("keep must be at least 1, and older_than_s at least 0")
-        history = self._history()  # without any backup, the listing or the target may be wrong
+        history = self._history()  # refuses a target without backups: it may be the wrong one
         named = [backups] if isinstance(backups, str) else backups
         ids, others = {choose(self._target, one) for one in named}, set[str]()
         if keep is not None or older_than_s is not None:
@@ -191,7 +191,7 @@ class Backups:
         return pruned
 
     def _check_foreign(self, chosen: str, own: str, *, overwrite: bool) -> None:
-        """Warn of choosing another cluster's backup if older ones without a cluster may be ours."""
+        """Warn, or refuse to overwrite, if the backup is another cluster's and ours may exist."""
         if (theirs := Manifest(self._target, chosen).backup().cluster) in ("", own):
             return
         history = self._history()
@@ -212,7 +212,7 @@ class Backups:
         return history
 
     def _own_cluster(self) -> str:
-        """The id of the cluster of the last `create`, else of the default one; empty if none."""
+        """Return the id of the last `create`'s cluster, else the default one's, else ''."""
         with suppress(PeerdiscoError):
             return self._cluster or _id_of(_files(None))
         return ""
@@ -225,7 +225,7 @@ class Backups:
         *,
         must_know: bool,
     ) -> str:
-        """The id of the cluster whose backups to use; empty if none names one. Raises BadInput."""
+        """Choose the cluster whose backups to use; '' if no backup names one. Raises BadInput."""
         if cluster is not None:
             return history.cluster_named(cluster)
         if len(clusters := history.clusters) < 2:
@@ -248,13 +248,13 @@ class Backups:
         must_know: bool = False,
         warns: bool = True,
     ) -> str:
-        """The id of the backup to use. Warns if the default may be the wrong one."""
+        """Return the id of the backup to use; warn if the default may be the wrong one."""
         if backup is not None:
             return choose(self._target, backup)
         history = self._history()
         backups = history.of(self._meant(history, cluster, own, must_know=must_know))
         for damaged, error in sorted(history.damaged.items()):
-            if not backups or damaged > backups[-1].id:  # it is probably the newest
+            if not backups or damaged > backups[-1].id:  # the damaged one is probably the newest
                 raise error
             warn(str(error))
         if warns:
@@ -273,7 +273,7 @@ class Backups:
 
 
 def _warn_of_others(own: list[Backup], backups: list[Backup]) -> None:
-    """Name the backups that have what the newest of a cluster lacks."""
+    """Warn if other backups may have data that the cluster's newest backup lacks."""
     newest = own[-1]
     see = "see `peerdisco backup list`"
     perhaps_own = (one for one in backups if one.cluster in ("", newest.cluster))
@@ -304,12 +304,12 @@ def _id_of(files: DDFS) -> str:
 
 
 def _files(peer: Peer) -> DDFS:
-    """Never starts an embedded node, which would lose what is restored when the program ends."""
+    """Connect without starting an embedded node, which would lose restored data at exit."""
     return DDFS(find(peer))
 
 
 def _complete(report: Report, otherwise: str) -> Report:
-    """Raises Incomplete for a report with problems."""
+    """Return the report, or raise Incomplete if it has problems."""
     if not report.problems:
         return report
     lines = [f"  {name}: {why}" for name, why in sorted(report.problems.items())[:PROBLEMS_SHOWN]]

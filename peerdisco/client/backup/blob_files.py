@@ -1,7 +1,7 @@
 """The blobs of all backups in a target: `blobs/AB/b3-AB....SIZE`, each stored once.
 
-A file counts only if it has the size in its name, so one listing shows what is there, and a file
-that was cut short never does.
+A file counts only if it has the size in its name, so one listing shows which blobs are there, and a
+truncated file is never taken for a blob.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ _FILE = re.compile(r"(b3-[0-9a-f]{64})\.(0|[1-9][0-9]{0,18})")
 
 
 def blob_path(blob: str, size: int) -> str:
-    """The file of a blob, whose id must be valid."""
+    """Return the path of a blob's file; the blob's id must be valid."""
     return f"{BLOBS}/{blob[3:5]}/{blob}.{size}"
 
 
 def blob_files(target: BackupTarget) -> Iterator[tuple[str, int, int]]:
-    """For each file of a blob: the id, the size that it should have, and the size that it has."""
+    """Yield the blob id, the expected size and the actual size of each blob file."""
     for name, size in target.files(BLOBS):
         if found := _FILE.fullmatch(name):
             yield found[1], int(found[2]), size
 
 
 def whole_blobs(target: BackupTarget) -> dict[str, int]:
-    """The sizes of the blobs that a target has."""
+    """Return the size of each blob whose file in the target is complete."""
     return {blob: size for blob, size, written in blob_files(target) if size == written}
 
 
@@ -50,7 +50,7 @@ class BlobLocks:
         self._locks = [threading.Lock() for _ in range(LOCKS)]
 
     def of(self, blob: str) -> threading.Lock:
-        """The lock of a blob, which it shares with a few others."""
+        """Return the lock for a blob; a few blobs share each lock."""
         return self._locks[hash(blob) % LOCKS]
 
 

@@ -1,8 +1,8 @@
 """Keeps a prune from deleting blobs that a running backup counts on.
 
-Each writes a file in `running/`, and only then looks for those of the other kind, so at least one
-of them sees the other. A backup then waits; a prune leaves the blobs alone. The file has the time
-in its name and is renewed, so that the claim of a killed program expires.
+Backups and prunes write a claim file in `running/`, and only then look for claims of the other
+kind, so at least one sees the other. A backup then waits; a prune leaves the blobs alone. A claim
+has the time in its name and is renewed, so that the claim of a killed program expires.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from peerdisco.client.warnings import warn
 RUNNING = "running"
 RENEW_S = 30.0
 EXPIRY_S = 1200.0
-"""A holder gives up after half of this; the other half is for clocks that differ."""
+"""The lifetime of a claim. Its holder gives up after half of it, to allow for clock skew."""
 
 
 class Work(enum.StrEnum):
@@ -33,7 +33,7 @@ class Work(enum.StrEnum):
 
 
 class BackupClaim:
-    """Announces work on a target, for the block of a `with`."""
+    """Announces a running backup or prune in the target, for the duration of a `with` block."""
 
     def __init__(self, target: BackupTarget, work: Work) -> None:
         self._target = target
@@ -58,7 +58,7 @@ class BackupClaim:
             warn(f"{error}; it makes others wait for {EXPIRY_S / 60:.0f} minutes")
 
     def check(self) -> None:
-        """Raises PeerdiscoError if others may have taken this program for dead."""
+        """Raise PeerdiscoError if the claim may have expired in the eyes of other programs."""
         if self._has_lapsed or _now() - self._renewed_at > EXPIRY_S / 2:
             raise PeerdiscoError(
                 f"this program was suspended, or could not write to {self._target.name}, for more "
@@ -67,11 +67,11 @@ class BackupClaim:
 
     def _keep(self) -> None:
         while not self._ended.wait(RENEW_S):
-            with suppress(PeerdiscoError):  # `check` reports it, if it lasts
+            with suppress(PeerdiscoError):  # `check` reports a lasting failure
                 self._renew()
 
     def _renew(self) -> None:
-        """Write a new claim, as not every store can replace one. Listings may need the last."""
+        """Write a new claim file, as some stores cannot replace one; keep the last for listings."""
         now = _now()
         path = f"{self._prefix}-{now:.0f}"
         self._target.touch(path)

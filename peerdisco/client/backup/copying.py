@@ -42,7 +42,7 @@ VERSIONS_MAX = 4
 PRUNE_WAIT_S_MAX, PRUNE_POLL_S = 3600.0, 1.0
 NAMES_SHOWN = 5
 OF_RESULTS = (JOB, SEGMENT, DIR, DISCO)
-"""URLs that are read through a job, unless their entry also has a blob."""
+"""The prefixes of URLs that are read through a job, unless their entry also has a blob."""
 
 
 @dataclass(slots=True)
@@ -82,7 +82,7 @@ class Copier:
             )
 
     def _names(self) -> list[str]:
-        """The selected tags. Raises Unavailable if some may be missing."""
+        """List the selected tags. Raises Unavailable if some may be missing."""
         names: dict[str, None] = {}
         unused = dict.fromkeys(self.selection.patterns)
         for prefix in self.selection.prefixes():
@@ -91,7 +91,7 @@ class Copier:
                     if is_asked_for(name, pattern):
                         names[name] = None
                         unused.pop(pattern, None)
-        if not names:  # it would become the newest backup, and displace good ones
+        if not names:  # an empty backup would be the newest, and displace good ones
             like = f" that match {' or '.join(unused)}" if unused else ""
             raise BadInput(f"the cluster has no tags{like}, so no backup was made")
         self.tally.report.problems |= dict.fromkeys(unused, "no tag of the cluster matches this")
@@ -107,7 +107,7 @@ class Copier:
         raise TimedOut(f"a prune of {self.target.name} is still running; no backup was made")
 
     def _saved(self, names: list[str], pool: Pool) -> Iterator[SavedTag]:
-        """The tags with these names, and those that they refer to."""
+        """Save and yield the named tags, and the tags that they refer to."""
         seen = set(names)
         while names:
             self.tally.report.tags_total += len(names)
@@ -123,7 +123,7 @@ class Copier:
             names = inner
 
     def _save(self, name: str) -> SavedTag | None:
-        """One version of a tag, once its blobs are copied; None if it is gone or has a problem."""
+        """Copy a tag's blobs and return that version of it; None if it is gone or has a problem."""
         try:
             return self._save_version(name)
         except TokenNeeded:
@@ -155,7 +155,7 @@ class Copier:
         try:
             for _ in self._blob_pool.map(self._copy, absent):
                 pass
-        except Unavailable as error:  # if it is the whole cluster, the next read of the tag raises
+        except Unavailable as error:  # in a full outage, the next read of the tag raises
             return f"its data cannot be read now: {error}"
         if lost := next((blob for blob in absent if blob not in self._present), None):
             return f"the cluster has lost its blob {lost}: restore it, or remove that entry"
@@ -166,7 +166,8 @@ class Copier:
         try:
             return self.files.cluster.tag(name, token=token)
         except NotFound as error:
-            if error.message.startswith("blob "):  # a part of a long list, not the tag
+            # A blob of its entry list is missing, not the tag.
+            if error.message.startswith("blob "):
                 raise PeerdiscoError(f"cannot read tag {name}: {error}") from error
             return None
         except Refused as error:
@@ -194,7 +195,7 @@ class Copier:
             yield block
 
     def _check_entries(self, tag: SavedTag) -> None:
-        """Note the entries whose data is not in the backup."""
+        """Record a problem or a warning if a tag has entries whose data is not in the backup."""
         urls = [entry[0] for entry in tag.urls if not any(url.startswith(BLOB) for url in entry)]
         if any(url.startswith(OF_RESULTS) for url in urls):
             self.tally.report.problems[tag.name] = (
@@ -204,7 +205,7 @@ class Copier:
             self._outside.append(tag.name)
 
     def _commit(self, manifest: ManifestWriter, claim: BackupClaim) -> None:
-        """Write the manifest, and warn if it could be taken for a much larger backup."""
+        """Write the manifest, and warn if the previous backup is much larger."""
         report, history = self.tally.report, BackupHistory(self.target)
         backup = Backup(
             id=report.backup,

@@ -30,19 +30,19 @@ NOT_OUTSIDE = ("ddfs://", "tag://")
 
 
 class BackupFolder(Protocol):
-    """Files by relative paths. Methods raise whatever the system behind it does."""
+    """Access to files by relative paths. Methods pass on the errors of the underlying system."""
 
     def files(self, folder: str) -> Iterable[tuple[str, int]]:
-        """The base name and the size of each file below a folder, if that exists."""
+        """List the base name and size of each file below a folder; none if it does not exist."""
 
     def open(self, path: str) -> IO[bytes]:
-        """A file for reading, seekable."""
+        """Open a file for reading; it must be seekable."""
 
     def create(self, path: str) -> IO[bytes] | NewFile:
-        """A new file for writing."""
+        """Create a new file for writing."""
 
     def writing(self, path: str, scratch: str) -> AbstractContextManager[IO[bytes] | NewFile]:
-        """A file that appears whole, if the block succeeds; it may be at `scratch` until then."""
+        """Open a file that appears at `path` only on success, and may be at `scratch` till then."""
 
     def remove(self, paths: Sequence[str]) -> None:
         """Delete those of these files that exist."""
@@ -57,7 +57,7 @@ class Missing(TargetFailed):
 
 
 class BackupTarget:
-    """Where backups are. Methods raise TargetFailed, and threads may share it.
+    """The folder or store that holds backups. Thread-safe; methods raise TargetFailed.
 
     Attributes:
         name: The display name, without a password.
@@ -75,12 +75,11 @@ class BackupTarget:
             self._folder = _remote(text, self.name)
 
     def files(self, folder: str) -> Iterator[tuple[str, int]]:
-        """The base name and the size of each file below a folder, if that exists."""
         with self.errors("list", folder):
             yield from self._folder.files(folder)
 
     def open(self, path: str, check: Callable[[], None] = lambda: None) -> BinaryIO:
-        """A file for reading. It raises no OSError, which an upload would blame on the network.
+        """Open a file for reading. It raises no OSError, which uploads would blame on the network.
 
         `check` is called before each read, and may raise to end a long transfer.
         """
@@ -88,7 +87,7 @@ class BackupTarget:
             return io.BufferedReader(_Reader(self, path, self._folder.open(path), check))
 
     def write(self, path: str, blocks: Iterable[bytes]) -> None:
-        """Write a file, which appears only if all its blocks come. Their errors pass unchanged."""
+        """Write a file atomically; errors raised by `blocks` pass through unchanged."""
         with ExitStack() as writing:
             with self.errors("write", path):
                 scratch = f"{PARTIAL}/{secrets.token_hex(16)}.part"
@@ -107,7 +106,6 @@ class BackupTarget:
             self._folder.create(path).close()
 
     def remove(self, path: str) -> None:
-        """Delete a file, if it exists."""
         with self.errors("delete", path):
             self._folder.remove([path])
 
@@ -118,7 +116,7 @@ class BackupTarget:
 
     @contextmanager
     def errors(self, verb: str, path: str) -> Iterator[None]:
-        """Say where an error is from. The libraries of object stores have classes of their own."""
+        """Convert the errors of any store's library to one that names the action and the file."""
         try:
             yield
         except PeerdiscoError:
@@ -156,7 +154,7 @@ class _Reader(RangeFile):
 
 
 class _Local:
-    """A folder of this machine. It is created for its user alone, since data is not encrypted."""
+    """A local folder, created with access for its user alone, since data is not encrypted."""
 
     def __init__(self, root: Path) -> None:
         self._root = root.expanduser().absolute()

@@ -1,7 +1,7 @@
-"""`BackupHistory`: the backups of a target by order and cluster. No clock decides either.
+"""`BackupHistory`: the order of a target's backups and their clusters, found without clocks.
 
-Release 0.3.0 noted neither. Its backups are ordered by their ids, and one belongs to the cluster of
-a later backup only if that has data of most of its tags; else to a cluster without a name.
+Release 0.3.0 recorded neither. Its backups are ordered by their ids. Each belongs to the cluster of
+a later backup only if that backup has data of most of its tags; else to an unnamed cluster.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ SHRINKAGE_MAX = 2
 
 
 class BackupHistory:
-    """What a target has at one moment.
+    """The backups that a target has at one moment.
 
     Attributes:
-        backups: The oldest first.
-        damaged: The errors of those that cannot be read, by their ids.
+        backups: The readable backups, oldest first.
+        damaged: The error of each unreadable backup, by its id.
     """
 
     def __init__(self, target: BackupTarget) -> None:
@@ -46,17 +46,17 @@ class BackupHistory:
 
     @property
     def clusters(self) -> list[str]:
-        """The ids of the clusters that backups name, ending with that of the newest backup."""
+        """The ids of the clusters that have backups, with that of the newest backup last."""
         newest_first = (one.cluster for one in reversed(self.backups) if one.cluster)
         return list(dict.fromkeys(newest_first))[::-1]
 
     def next_order(self) -> tuple[str, int]:
-        """The `order` of a backup that follows all these."""
+        """Return the `order` for a new backup, which sorts after all existing ones."""
         after, number = max(map(_order, self.backups), default=("", 0))
         return after, number + len(self.damaged) + 1
 
     def cluster_named(self, start: str) -> str:
-        """The only cluster whose id begins with a text. Raises BadInput."""
+        """Return the one cluster id that begins with a text. Raises BadInput."""
         found = [one for one in self.clusters if start and one.startswith(start)]
         if len(found) != 1:
             many = "several clusters" if found else "no cluster"
@@ -67,13 +67,13 @@ class BackupHistory:
         return found[0]
 
     def of(self, cluster: str) -> list[Backup]:
-        """The backups of a cluster; for "", that of the newest backup with each set of patterns."""
+        """Return a cluster's backups; "" means the clusters of the newest backup of each series."""
         newest = {one.series: one for one in self.backups}
         wanted = {cluster} if cluster else {self._owners[one.id] for one in newest.values()}
         return [one for one in self.backups if self._owners[one.id] in wanted]
 
     def surely_of(self, cluster: str) -> list[Backup]:
-        """A cluster's backups, without the last ones that name no cluster and may be a copy's."""
+        """Like `of`, but omit each series' last backup without a cluster id: it may be a copy's."""
         own = self.of(cluster)
         last = {one.series: one for one in own if cluster and not one.cluster}
         return [one for one in own if one not in last.values()]
@@ -88,7 +88,7 @@ class BackupHistory:
 
     @cached_property
     def _owners(self) -> dict[str, str]:
-        """The cluster of each backup. An unnamed cluster goes by the id of its last backup."""
+        """The cluster of each backup; an unnamed cluster gets the id of its last backup."""
         owners = {one.id: one.cluster for one in self.backups}
         following: dict[object, dict[str, str]] = {}
         for one in reversed(self.backups):
@@ -113,14 +113,14 @@ def dwarfs(earlier: Backup, later: Backup) -> bool:
 
 
 def contents(backup: Backup) -> str:
-    """A backup's id and size, for messages."""
+    """Format a backup's id and size for a message."""
     return f"{backup.id} ({plural(backup.tags, 'tag')}, {size(backup.bytes)})"
 
 
 def expired(
     backups: Sequence[Backup], keep: int | None, older_than_s: float | None
 ) -> tuple[list[Backup], list[Backup]]:
-    """A cluster's backups beyond both limits: those to remove, and those kept for their size.
+    """Split the backups beyond both limits into those to remove and those kept for their size.
 
     Backups with other patterns do not replace each other, nor does an incomplete one replace the
     last complete one.
@@ -149,5 +149,5 @@ def _order(backup: Backup) -> tuple[str, int]:
 
 
 def _marks(tag: SavedTag) -> list[int]:
-    """What two versions of a tag have in common, but hardly two tags of different clusters."""
+    """Hash a tag's name with each of its blobs or entries, to recognize it in another backup."""
     return [hash((tag.name, data)) for data in tag.blobs or tag.urls]

@@ -1,7 +1,7 @@
 """The manifest of a backup, `backups/ID.jsonl.gz`: a line about the backup, then one for each tag.
 
-A backup exists once its manifest does. Whoever can write to the target can forge one, so nothing
-in it becomes a path but the ids and sizes of blobs, which are checked.
+A backup exists once its manifest does. Whoever can write to the target can forge a manifest, so
+only the ids and sizes of blobs, which are checked, ever become part of a path.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         id: The name, which begins with the time of its start in UTC.
-        patterns: What selected its tags; empty for all.
+        patterns: The patterns that selected its tags; empty for all tags.
         exclude: The patterns that were left out.
-        tags: The number of its tags.
         bytes: The size of their blobs, each counted once.
         problems: Why tags are missing or lack data, by their names; empty if it is complete.
-        cluster: The id of the cluster whose tags it has; empty if release 0.3.0 has made it.
-        order: Greater than that of each backup that the target had when it was completed.
+        cluster: The id of the cluster whose tags it has; empty in backups of release 0.3.0.
+        order: A sort key, greater than that of every backup in the target when this one was
+            completed.
     """
 
     format: int = FORMAT
@@ -103,18 +103,18 @@ def start_of(backup: str) -> datetime:
 
 
 def manifest_path(backup: str) -> str:
-    """The file of a backup."""
+    """Return the path of a backup's manifest."""
     return f"{MANIFESTS}/{backup}{SUFFIX}"
 
 
 def backup_ids(target: BackupTarget) -> list[str]:
-    """The backups in a target, sorted by their ids."""
+    """Return the sorted ids of the backups in a target."""
     names = (name for name, _ in target.files(MANIFESTS) if name.endswith(SUFFIX))
     return sorted(filter(_ID.fullmatch, (name.removesuffix(SUFFIX) for name in names)))
 
 
 def choose(target: BackupTarget, start: str) -> str:
-    """The only backup whose id begins with a text. Raises BadInput."""
+    """Return the one backup id that begins with a text. Raises BadInput."""
     if not (ids := backup_ids(target)):
         raise BadInput(f"{target.name} has no backups")
     found = [one for one in ids if start and one.startswith(start)]
@@ -154,7 +154,7 @@ class Manifest:
         self._id = backup
 
     def backup(self) -> Backup:
-        """The description of the backup, from the first line."""
+        """Read the description of the backup from the manifest's first line."""
         with self._lines() as lines:
             return self._head(next(lines, b""))
 

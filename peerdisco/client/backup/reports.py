@@ -12,11 +12,10 @@ class Report(msgspec.Struct, kw_only=True):
     """The result of a backup, restore or verification, or its progress so far.
 
     Attributes:
-        backup: The id of the backup.
-        tags: How many were saved, restored or verified.
-        tags_total: How many are known to be selected.
-        unchanged: Tags that a restore found in the cluster as they are in the backup.
-        blobs: How many were copied or read; those that were there already do not count.
+        tags: The number of tags saved, restored or verified.
+        tags_total: The number of selected tags found so far.
+        unchanged: The number of tags that a restore found to be in the cluster already.
+        blobs: The number of blobs copied or read, not counting those that were there already.
         bytes: The size of these blobs.
         problems: What is wrong with a tag, by its name.
     """
@@ -61,7 +60,6 @@ class Tally:
         self._lock = threading.Lock()
 
     def add(self, *, tags: int = 0, blobs: int = 0, size: int = 0) -> None:
-        """Count what is done."""
         with self._lock:
             self.report.tags += tags
             self.report.blobs += blobs

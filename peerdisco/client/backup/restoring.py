@@ -1,7 +1,7 @@
 """Restores tags: uploads their blobs, then writes each tag with its owner, tokens and attributes.
 
-The node names an upload by its hash, which verifies it. The upload's lease keeps a blob for a day,
-and the node refuses a tag whose blobs are gone nevertheless; those are then sent again.
+The node names an upload by its hash, which verifies it. The upload's lease keeps a blob for a day.
+If blobs are gone nevertheless, the node refuses their tag, and they are sent again.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class TagRestorer:
             )
 
     def _names(self) -> set[str]:
-        """The selected tags, and those that they refer to."""
+        """Return the names of the selected tags, and of the tags that they refer to."""
         inner = {tag.name: tuple(set(inner_tags(tag.urls))) for tag in self.manifest.tags()}
         lacking = self.manifest.backup().problems
         waiting = [name for name in chain(inner, lacking) if self.selection.matching(name)]
@@ -112,7 +112,7 @@ class TagRestorer:
         return names
 
     def _tags(self, names: set[str]) -> Iterator[SavedTag]:
-        """The named tags, in the form that they will have in the cluster."""
+        """Yield the named tags, with the prefix added to their names and to links between them."""
 
         def moved(url: str) -> str:
             name = inner_tag(url)
@@ -124,7 +124,7 @@ class TagRestorer:
                 yield replace(tag, name=self.prefix + tag.name, urls=urls or tag.urls)
 
     def _attempt(self, tag: SavedTag) -> tuple[SavedTag | None, bool]:
-        """The tag if it is restored, and whether that has changed the cluster."""
+        """Restore a tag; return it (None after a problem), and whether the cluster has changed."""
         try:
             return tag, self._restore(tag)
         except TokenNeeded:
@@ -139,7 +139,7 @@ class TagRestorer:
         return None, False
 
     def _token(self, tag: SavedTag) -> str | None:
-        """A read token must not become a write token, which its holders would then have."""
+        """Choose a tag's token. A read token never becomes a write token: readers could write."""
         ref, given = TagRef(tag.name), token_of(tag.name.removeprefix(self.prefix), self.tokens)
         if tag.read_protected and not tag.write_protected:
             return self.files.read_token(ref, given)
@@ -210,10 +210,10 @@ class TagRestorer:
         *,
         is_begun: bool,
     ) -> bool:
-        """Write the batches that are missing, from the end; whether there were any."""
+        """Write the missing batches of entries, last first; return whether any were missing."""
         cluster = self.files.cluster
         if found is None and not _is_protected(tag):
-            token = None  # it would protect the new tag
+            token = None  # a token would protect the new tag
         version = found.version if found else 0
         done = len(found.urls) if found and is_begun else -1
         for batch, end in zip(reversed(batches), _ends(batches), strict=True):
@@ -234,11 +234,11 @@ class TagRestorer:
         return change()
 
     def _protect(self, tag: SavedTag, token: str | None, *, is_overwritten: bool) -> None:
-        """Give a tag the kinds of tokens that it had. One that a user has set is never removed."""
+        """Give a tag the kinds of tokens that it had; never remove a token that a user has set."""
         cluster = self.files.cluster
         now = cluster.tag(tag.name, token=token)
         events = cluster.tag_history(tag.name, token=token).events
-        # A tag is created with both tokens.
+        # Creating a tag with a token sets both its read and its write token.
         is_new = not is_overwritten and len(events) <= len(entry_batches(_lists(tag)))
         for kind, wanted, has in (
             (TagTokenKind.READ, tag.read_protected, now.read_protected),
@@ -269,7 +269,7 @@ def _is_protected(tag: SavedTag) -> bool:
 
 
 def _is_begun(found: TagView, tag: SavedTag, batches: list[list[list[str]]]) -> bool:
-    """Whether a tag of the cluster is the saved one, or what a broken-off restore leaves of it."""
+    """Whether a tag in the cluster is the saved tag, fully or partly restored."""
     return (
         len(found.urls) in _ends(batches)
         and found.urls == tag.urls[len(tag.urls) - len(found.urls) :]
@@ -280,5 +280,5 @@ def _is_begun(found: TagView, tag: SavedTag, batches: list[list[list[str]]]) -> 
 
 
 def _ends(batches: list[list[list[str]]]) -> Iterator[int]:
-    """How many entries a tag has after each batch."""
+    """Yield the number of entries that a tag has after each batch is written."""
     return accumulate(map(len, reversed(batches)))

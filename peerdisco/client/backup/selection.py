@@ -31,18 +31,17 @@ _PATTERN = re.compile(r"[A-Za-z0-9_\-@:*?\[\]!]+")
 
 @dataclass(frozen=True, slots=True)
 class TagSelection:
-    """Names of tags, with the wildcards of a shell. No `patterns` means all."""
+    """Selects tags by name patterns with shell wildcards; no `patterns` means all tags."""
 
     patterns: tuple[str, ...]
     exclude: tuple[str, ...]
 
     @classmethod
     def of(cls, patterns: str | Iterable[str], exclude: str | Iterable[str]) -> Self:
-        """The selection for a caller's arguments. Raises BadInput."""
+        """Check a caller's patterns and make a selection of them. Raises BadInput."""
         return cls(_checked(patterns), _checked(exclude))
 
     def matching(self, name: str) -> list[str]:
-        """The patterns that select a tag."""
         found = [one for one in self.patterns or ("*",) if fnmatchcase(name, one)]
         return [] if self.excludes(name) else found
 
@@ -51,7 +50,7 @@ class TagSelection:
         return any(fnmatchcase(name, one) for one in self.exclude)
 
     def prefixes(self) -> list[str]:
-        """What the names of all selected tags begin with."""
+        """Return the literal beginnings of the patterns, under which tags must be listed."""
         return sorted({re.split(r"[*?\[\]!]", one)[0] for one in self.patterns or ("*",)})
 
 
@@ -72,7 +71,7 @@ def inner_tags(entries: Iterable[Sequence[str]]) -> Iterator[str]:
 
 
 def inner_tag(url: str) -> str | None:
-    """The tag that a URL names, if it does."""
+    """Return the name of the tag that a URL refers to, or None."""
     try:
         return tagname(url) if istag(url) else None
     except InvalidTag:

@@ -1,4 +1,4 @@
-"""What needs no cluster: verifying a backup, and removing old ones with their blobs."""
+"""Verifies a backup, and removes old backups with their blobs. Neither needs a cluster."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def verify(target: BackupTarget, manifest: Manifest, tally: Tally) -> None:
 def prune(target: BackupTarget, ids: list[str], *, dry_run: bool) -> Pruned:
     """Remove backups, and then all blobs that no other one needs, unless a backup is running."""
     with nullcontext() if dry_run else BackupClaim(target, Work.PRUNE) as claim:
-        # In this order: a backup gives up its claim only after it has written its manifest.
+        # Check claims before listing manifests: a backup writes its manifest, then drops its claim.
         pruned = Pruned(removed=ids, postponed=is_running(target, Work.BACKUP, tidy=not dry_run))
         needed: set[tuple[str, int]] = set()
         for backup in set(backup_ids(target)).difference(ids):

@@ -1,1 +1,1 @@
-"""A function and many items: `peerdisco.map`, the Executor, and the job that both are."""
+"""Calls of a function on many items: `peerdisco.map`, the Executor, and their kind of job."""

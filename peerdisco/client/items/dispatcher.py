@@ -34,12 +34,13 @@ GATHER_S = 0.005
 """Minimum time between two requests that send calls. A call after a pause is sent at once."""
 POLL_S = 10.0
 IDLE_S = 25.0
-"""How long a job without calls is kept, with its initialized processes. Soon after, it would close
-itself."""
+"""How long an idle job and its initialized processes are kept; soon after, it closes itself."""
 JOB_BYTES_MAX = 1 << 30
-"""Above this size of a job's arguments and results, the next calls begin a new job. Twice the
-size of its first calls is not counted: each new job would be sent the values that all calls share,
-and a value may be sent again when it turns out to be shared."""
+"""When a job's arguments and results exceed this size, the next calls begin a new job.
+
+Twice the size of its first calls is not counted: each new job would be sent the values that all
+calls share, and a value may be sent again when it turns out to be shared.
+"""
 SLOTS_AGE_MAX_S = 5.0
 """While calls wait, the cluster is asked for its slots this often."""
 CLEAN_UP_TIMEOUT_S = 5.0
@@ -68,11 +69,11 @@ class _Job:
     """A job, and the calls whose results it owes.
 
     Attributes:
-        items: None until calls are sent.
+        items: The job in the cluster; None until calls are sent.
         owed: The promise and the kind of each call, by its number.
-        adding: The calls that are on their way, and have no numbers yet.
-        count: The number after that of its last call.
-        first_bytes: What was stored for its first calls.
+        adding: The calls that are being sent, and have no numbers yet.
+        count: The number that the next call gets.
+        first_bytes: The bytes that were stored for the job's first calls.
     """
 
     items: ItemJob | None = None
@@ -88,10 +89,10 @@ class _Job:
 
 
 class Dispatcher:
-    """Runs calls in jobs that `new_job` makes, and keeps their promises.
+    """Runs calls in jobs that `new_job` makes, and sets the results of their futures.
 
     Attributes:
-        broken: Why it takes no more calls; empty while it works.
+        broken: The reason why the dispatcher takes no more calls; empty while it works.
     """
 
     def __init__(
@@ -116,7 +117,7 @@ class Dispatcher:
         """Reentrant, since the garbage collector may call `close` in any thread at any time."""
         self._queue: deque[_Waiting] = deque()
         self._due: deque[_Waiting] = deque()
-        """Calls that count as running, but that no job has taken. They go first."""
+        """Calls that count as running although no job has taken them; they are sent first."""
         self._jobs: list[_Job] = []
         self._open: _Job | None = None
         self._threads: list[threading.Thread] = []
@@ -131,7 +132,7 @@ class Dispatcher:
             is_first = self._sender is None
             if self._open is None or is_first:
                 self._begin()
-            # As in a pool with an idle worker, it runs however late the new thread gets its turn.
+            # The first call counts as running at once, as in a pool with an idle worker.
             if is_first and promise.set_running_or_notify_cancel():
                 self._due.append((promise, kind, call))
                 return
@@ -140,7 +141,7 @@ class Dispatcher:
                 self._changed.notify_all()
 
     def check(self) -> None:
-        """Raises what `put` would."""
+        """Raise BrokenExecutor or RuntimeError if no more calls are taken."""
         if self.broken:
             raise BrokenExecutor(self.broken)
         if _running.is_exiting:
@@ -183,9 +184,9 @@ class Dispatcher:
                 thread.join(max(0.0, deadline - time.monotonic()))
 
     def _begin(self) -> None:
-        """Start the threads, in the caller's: early Python 3.12 starts none once a program exits.
+        """Start missing threads from the calling one: early Python 3.12 starts none during exit.
 
-        A thread that was not noted, because of Ctrl-C, ends at once.
+        A thread that Ctrl-C has kept from being registered ends at once.
         """
         if self._sender is None:
             _running.add(self, ends_with_us=self._cluster.ends_with_us)
@@ -200,7 +201,7 @@ class Dispatcher:
         def guarded() -> None:
             try:
                 work()
-            except BaseException as error:  # else callers would wait for ever
+            except BaseException as error:  # otherwise callers would wait forever
                 self._break(f"the executor has stopped because of {error!r}", error)
 
         thread = threading.Thread(target=guarded, name=f"peerdisco-executor-{name}", daemon=True)
@@ -209,7 +210,7 @@ class Dispatcher:
         return thread
 
     def _break(self, reason: str, cause: BaseException | None) -> None:
-        """Fail all calls, and all later ones."""
+        """Fail all current and future calls with BrokenExecutor."""
         with self._changed:
             self.broken = self.broken or reason
             promises = self._take_all()
@@ -222,7 +223,7 @@ class Dispatcher:
         error = BrokenExecutor(self.broken)
         error.__cause__ = cause
         _fail(promises, error)
-        for job in busy:  # their threads may be in a long poll, which this ends
+        for job in busy:  # the purge ends their threads' long polls
             _purge(job)
 
     def _has_waiting(self) -> bool:
@@ -254,12 +255,12 @@ class Dispatcher:
                 self._send(job)
                 time.sleep(max(0.0, due - time.monotonic()))  # noqa: TID251 - a client, not a node
             elif self._has_waiting():
-                with suppress(PeerdiscoError):  # sending reports it
+                with suppress(PeerdiscoError):  # the next send reports the error
                     self._window.workers = self._count_workers()
                 self._counted_at = time.monotonic()
 
     def _take(self) -> list[_Waiting]:
-        """The calls to send now, which cannot be cancelled any more."""
+        """Remove and return the calls to send now; they can no longer be cancelled."""
         sent = sum(len(job.owed) for job in self._jobs)
         free = math.inf
         if self._max_workers and any(job.owed for job in self._jobs if job is not self._open):
@@ -277,7 +278,7 @@ class Dispatcher:
         return taken
 
     def _of_one_generation(self, taken: list[_Waiting]) -> list[_Waiting]:
-        """The leading calls that can share processes; the others stay due."""
+        """Return the leading calls that can share processes, and put the others back."""
         first = list(takewhile(lambda one: one[2].generation == taken[0][2].generation, taken))
         self._due.extendleft(reversed(taken[len(first) :]))
         return first
@@ -313,12 +314,12 @@ class Dispatcher:
             if isinstance(error, Closed) and job.count > 0 and not self.broken:
                 self._due.extendleft(reversed(job.adding))
                 return
-            # Else each window of them would wait for the cluster in turn.
+            # Fail all waiting calls now, or each window of them would wait for the cluster in turn.
             others = self._take_all() if is_outage else []
         _fail([promise for promise, _, _ in job.adding] + others, error)
 
     def _take_all(self) -> list[Promise]:
-        """The promises of all calls that wait, and are not cancelled."""
+        """Remove all waiting calls, and return the promises of those that are not cancelled."""
         promises = [promise for promise, _, _ in _emptied(self._due)]
         queued = (promise for promise, _, _ in _emptied(self._queue))
         return promises + [promise for promise in queued if promise.set_running_or_notify_cancel()]
@@ -338,7 +339,7 @@ class Dispatcher:
             _purge(job)
 
     def _wait_until_owed(self, job: _Job) -> bool:
-        """False if the job has nothing more to do."""
+        """Wait until a job has results to read; return False if it has nothing more to do."""
         with self._changed:
             deadline = time.monotonic() + IDLE_S
             while self.broken or not job.owed:
@@ -355,7 +356,6 @@ class Dispatcher:
             return True
 
     def _read(self, job: _Job) -> None:
-        """Deliver the results that come next."""
         assert job.items is not None
         try:
             done = job.items.poll(POLL_S)
@@ -378,7 +378,7 @@ class Dispatcher:
             values = job.items.read(batch)
         except Exception as error:
             values = [Failure(error)] * batch.count
-        # Before the results: whoever waits for them may at once submit calls of another length.
+        # Update the window before delivering results: their readers may at once submit other calls.
         with self._changed:
             if batch.error is None:
                 self._window.record([one[1] for one in owed if one], batch.work_s)
@@ -390,7 +390,7 @@ class Dispatcher:
         for one in owed:
             if one:
                 _keep(one[0], values[-1])
-            values.pop()  # only its future keeps it alive
+            values.pop()  # from now on only its future keeps the value alive
         with self._changed:
             for number in numbers:
                 job.owed.pop(number, None)
@@ -438,7 +438,7 @@ def _fail(promises: Iterable[Promise], error: BaseException) -> None:
 
 def _purge(job: _Job) -> None:
     if job.items is not None:
-        with suppress(PeerdiscoError):  # it was never submitted, or the cluster is away
+        with suppress(PeerdiscoError):  # the job was never submitted, or the cluster is down
             job.items.job.purge()
 
 
@@ -457,7 +457,8 @@ class _Running:
 
     def add(self, dispatcher: Dispatcher, *, ends_with_us: bool) -> None:
         with self._lock:
-            # Once more after an embedded node has started, since the last hook runs first.
+            # Register again after an embedded node has started, since the last exit hook runs
+            # first.
             if ends_with_us not in self._hooks:
                 try:
                     at_exit(self._finish)

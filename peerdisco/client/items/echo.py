@@ -1,7 +1,7 @@
 """`Echo`: shows in the program what the calls of a job have warned of and printed.
 
-All of it is text from nodes: it is escaped, and nothing that it names is imported or opened. The
-other side is `coordination/state/said.py`.
+All of it is untrusted text from nodes: it is escaped, and nothing that it names is imported or
+opened. The nodes' side is `coordination/state/said.py`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from peerdisco_common.rest.jobs import DoneBatches
 from peerdisco_common.terminal import escape_line, escape_text
 
 LINES_MAX = 1000
-"""The printed lines to show for each job, unless the program has asked for all."""
+"""The maximum number of printed lines shown for a job, unless the program has asked for all."""
 WARNINGS_REMEMBERED_MAX = 1000
 
 _shown: BoundedDict[CallWarning, None] = BoundedDict(WARNINGS_REMEMBERED_MAX)
@@ -31,11 +31,11 @@ _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class Echo:
-    """Follows one job. Threads may share it.
+    """Shows the warnings and printed lines of one job's calls. Threads may share it.
 
     Attributes:
-        show_output: The option of `map`.
-        after: The number of the last event that it has seen.
+        show_output: Whether to show printed lines; None shows them in terminals and notebooks.
+        after: The number of the last event seen.
     """
 
     def __init__(self, job: str, show_output: bool | None = False) -> None:
@@ -49,7 +49,6 @@ class Echo:
 
     @property
     def wants_lines(self) -> bool:
-        """Whether printed lines are to be fetched."""
         if self.show_output is not None:
             return self.show_output
         with suppress(Exception):  # the program may have closed or replaced its standard error
@@ -57,7 +56,7 @@ class Echo:
         return False
 
     def show(self, page: DoneBatches) -> None:
-        """Show what is new in a page. Never raises: no result must get lost because of that."""
+        """Show a page's new warnings and lines. Never raises, so that no result gets lost."""
         if not page.said:
             return
         with self._lock:
@@ -93,7 +92,7 @@ class Echo:
 
     def _warn(self, text: str) -> None:
         warning = CallWarning.of_event(text)
-        if warning is None:  # such as that there are too many
+        if warning is None:  # a notice, such as that there are too many warnings
             rest = escape_line(text.removeprefix(CALL_WARNING))
             sys.stderr.write(f"peerdisco: job {self._job}: {rest}\n")
             return
@@ -102,13 +101,14 @@ class Echo:
             return
         _shown[warning] = None
         message = warning.message if category else f"{warning.category}: {warning.message}"
-        # Not `warn`, which a filter could turn into an exception. No line of the file is looked up.
+        # A filter could turn `warnings.warn` into an exception. The empty line prevents a file
+        # lookup.
         shown, file = Warning(escape_text(message)), escape_line(warning.file)
         warnings.showwarning(shown, category or UserWarning, file, warning.line, None, "")
 
 
 def _as_seen(line: str) -> str:
-    """A line as it looks on a terminal: without colours, and with a progress bar's last state."""
+    """Render a line as a terminal would, without colours: only a progress bar's last state."""
     return escape_text(_COLOUR.sub("", line).rstrip("\r").rpartition("\r")[2])
 
 
@@ -128,5 +128,5 @@ def _is_ignored(warning: CallWarning, category: type[Warning]) -> bool:
 
 
 def _matches(pattern: Any, text: str) -> bool:
-    """Python's default filters hold plain strings in place of patterns."""
+    """Match a warning filter's pattern; Python's default filters hold plain strings instead."""
     return pattern in (None, text) or bool(not isinstance(pattern, str) and pattern.match(text))

@@ -84,7 +84,7 @@ class Executor(futures.Executor):
 
     @property
     def _max_workers(self) -> int:
-        """How many calls to keep going. Dask and others read this name of Python's executors."""
+        """How many calls to keep running; Dask and others read this private name of executors."""
         return self._limit or _workers(self._cluster, None, self._need)
 
     @property
@@ -167,7 +167,7 @@ def _need(options: dict[str, Any]) -> Resources:
 
 
 def _workers(cluster: Cluster, limit: int | None, need: Resources) -> int:
-    """How many calls can run at a time."""
+    """Count how many calls can run at a time."""
     if need == Resources():
         fitting = cluster.slots()
     else:
@@ -178,7 +178,7 @@ def _workers(cluster: Cluster, limit: int | None, need: Resources) -> int:
 
 
 class _Results:
-    """The calls of one `map`. They have no futures, which cost more than a short call does."""
+    """Collects the results of one `map` without futures, which cost more than a short call."""
 
     def __init__(
         self, function: Pinned, items: Iterator[tuple[Any, ...]], timeout: float | None
@@ -189,7 +189,6 @@ class _Results:
         self._deadline = None if timeout is None else time.monotonic() + timeout
 
     def submit(self, executor: Executor, limit: int | None) -> None:
-        """Submit the next items."""
         snapshots = executor._snapshots  # noqa: SLF001 - this is a part of the executor
         try:
             snapshots.submit_all(self._function, islice(self._items, limit), self._new_item)
@@ -202,7 +201,7 @@ class _Results:
         return _Item(self, self._count - 1)
 
     def in_order(self, executor: Executor | None) -> Iterator[Any]:
-        """The results; with an executor, a further item is submitted for each."""
+        """Yield the results in order; given an executor, submit a further item for each."""
         early: dict[int, tuple[Any, BaseException | None]] = {}
         index = 0
         try:
@@ -228,7 +227,7 @@ class _Results:
 
 
 class _Item:
-    """What the dispatcher takes for the future of an item."""
+    """A lightweight stand-in for the future of one item of a `map`."""
 
     __slots__ = ("_index", "_results")
 

@@ -1,7 +1,7 @@
 """`ItemJob`: a job over numbered items, on which `peerdisco.map` and the Executor are built.
 
-It uploads, submits and downloads. How items are pickled is in `peerdisco/items/`, and how results
-are in `peerdisco/dataflow/values/item_results.py`.
+It uploads, submits and downloads. `peerdisco/items/` pickles the items, and
+`peerdisco/dataflow/values/item_results.py` the results.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Closed(PeerdiscoError):
 
 
 def checked_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The values of the options that are set. Raises TypeError for an unknown name, and BadJob."""
+    """Check options and return the values that are set. Raises TypeError and BadJob."""
     for name in options:
         if name in ("cache", "resume"):
             raise TypeError(
@@ -94,12 +94,12 @@ class ItemJob:
     """A job over items. One thread may `add` while another one calls `poll` and `read`.
 
     Attributes:
-        job: For its name and status, and to kill or purge it.
-        count: The items that this object has submitted.
-        outages: Repeats its requests while no node responds, once the job exists.
+        job: The `Job`, for its name and status, and to kill or purge it.
+        count: The number of items that this object has submitted.
+        outages: Repeats requests while no node responds, once the job exists.
         echo: Shows the warnings and printed lines of its calls.
         calls: Pickles the calls that `add` takes; only an open job has it.
-        resumed: What it has taken over, if this object has resumed a map.
+        resumed: How many items were taken over, if this object has resumed a map.
         bytes_sent, bytes_read: The sizes of the blobs that it has stored and of the results read.
     """
 
@@ -116,7 +116,7 @@ class ItemJob:
         self.calls: CallMaker
         self._packages: Packages
         self._libraries: Callable[[], Sequence[Library]]
-        """The libraries that the function and the items so far need; set with `_maker`."""
+        """Returns the libraries that the function and the items so far need; set by `_new`."""
         self._exists = self._may_exist = self._has_tag = False
         self._unlisted: list[str] = []
         self._warnings: dict[str, None] = {}
@@ -161,9 +161,9 @@ class ItemJob:
         options: Mapping[str, Any],
         calls: CallMaker | None = None,
     ) -> ItemJob:
-        """An open job, which is submitted with its first calls. Raises TypeError and BadJob.
+        """Make an open job, to be submitted with its first calls. Raises TypeError and BadJob.
 
-        `calls` is the maker of an Executor's earlier jobs, if there were any.
+        `calls` is the CallMaker of an Executor's earlier jobs, if there were any.
         """
         if initializer is not None:
             _check_function("initializer", initializer)
@@ -174,7 +174,7 @@ class ItemJob:
 
     @classmethod
     def named(cls, name: str, peer: Peer, trusted: bool) -> ItemJob:
-        """A job that another program may have submitted. Nothing is requested yet."""
+        """Refer to an existing job, perhaps of another program, without sending a request."""
         return cls(name, peer, trusted=trusted)
 
     @classmethod
@@ -199,15 +199,15 @@ class ItemJob:
             sharer = calls.sharer
         self._warnings = sharer.by_value.warnings
         maker = BlockMaker(self._store, values, sharer)
-        known = weakref.proxy(maker)  # a map keeps this object, and not what it has pickled
+        known = weakref.proxy(maker)  # a Map keeps this job, but must not keep its pickles
         self._libraries = lambda: libraries_of(known.imports(), values)
         return self, maker
 
     def add(self, calls: Sequence[Call], alone: Container[int] = ()) -> range:
         """Add calls of one generation, and return their numbers.
 
-        Those at the positions in `alone` share their task with no other. Raises Closed, and what
-        `of_items` does. After any of these it takes no more calls, since their numbers would be
+        The calls at the positions in `alone` each get a task of their own. Raises Closed, and what
+        `of_items` raises. After any error the job takes no more calls, since their numbers would be
         uncertain.
         """
         if (maker := self._maker) is None:
@@ -230,7 +230,7 @@ class ItemJob:
         return range(first, self.count)
 
     def _check_libraries(self, maker: BlockMaker) -> None:
-        """Raises Closed if the last calls import a new library: nodes check a job's only once."""
+        """Raise Closed if new calls need a new library: nodes check a job's libraries only once."""
         before, self._imports = self._imports, maker.imports()
         if self._imports == before:
             return
@@ -241,7 +241,7 @@ class ItemJob:
         """Let the job end when the calls so far are done."""
         maker, self._maker = self._maker, None
         if maker is not None and self._exists:
-            with suppress(Refused):  # it has ended, or was purged
+            with suppress(Refused):  # the job has ended, or was purged
                 self.job.cluster.add_items(self.job.name, self.count, (), close=True)
 
     def poll(self, wait_s: float, *, after: int | None = None) -> DoneBatches:
@@ -262,9 +262,10 @@ class ItemJob:
         return done
 
     def read(self, batch: DoneBatch, blob: bytes | None = None) -> list[Any]:
-        """The results of a batch: values, and a `Failure` for each item that has failed.
+        """Read the results of a batch: values, and a `Failure` for each item that has failed.
 
-        `blob` has them, if it was read ahead. Raises PeerdiscoError if they are gone or damaged.
+        `blob` is the batch's data, if it was read ahead. Raises PeerdiscoError if the results are
+        gone or damaged.
         """
         name = self.job.name
         if (error := batch.error) is not None:
@@ -277,7 +278,7 @@ class ItemJob:
 
         values = None
         if blob is not None:
-            with suppress(CorruptRecords):  # it is read again, and explained if it stays so
+            with suppress(CorruptRecords):  # read again below, with a proper error
                 values = item_results(io.BytesIO(blob), trusted=self._is_trusted)
         if values is None:
             (values,) = self.outages.retry(
@@ -292,7 +293,7 @@ class ItemJob:
 
     @contextmanager
     def _submitting(self) -> Iterator[None]:
-        """Deletes the input tag if there is no job whose purge would."""
+        """On an error, delete the input tag unless a job may exist whose purge would delete it."""
         self._may_exist = self._exists
         try:
             yield
@@ -355,7 +356,8 @@ class ItemJob:
             warn(message)
 
     def _store(self, parts: Sequence[Part]) -> str:
-        if self._maker is not None and self._exists:  # or the next job would be sent it again
+        # Refuse before the upload, or the next job would have to be sent the blob again.
+        if self._maker is not None and self._exists:
             self._check_libraries(self._maker)
         if self._packages.are_asked_for and not self.bytes_sent and not self._exists:
             self._packages.prepare(self._libraries())  # it may refuse the job
@@ -371,7 +373,7 @@ class ItemJob:
         return blob.url
 
     def _keep(self, urls: list[str]) -> list[str]:
-        """List blobs of another job, so that they outlive it; returns those that are lost."""
+        """Add another job's blobs to the input tag, so they outlive it; return the lost ones."""
         self._list_blobs()
         lost = []
         for start in range(0, len(urls), UNLISTED_BLOBS_MAX):
@@ -429,7 +431,7 @@ class _PartsFile(RangeFile):
         return self._parts[number][offset - self._starts[number] :][:size]
 
     def read(self, size: int = -1, /) -> Any:
-        """Up to the end of a part, as a view."""
+        """Return a view of the next bytes, at most up to the end of the current part."""
         piece = self.read_at(self.position, size if size >= 0 else self.size)
         self.position += len(piece)
         return piece

@@ -1,8 +1,8 @@
 """The *key* of an item: a hash of its arguments, by which a resumed map finds its earlier result.
 
 It is the `ValueHash` of the item as `stand_ins.py` loads it, so an ordinary map need not record it.
-Two items have the same key only if a worker would build them in the same way, whatever has become a
-parcel. Next: `resumption.py`.
+Two items have the same key only if a worker would build them in the same way, regardless of which
+of their values were pickled separately, as parcels. Next: `resumption.py`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from peerdisco.items.splitting import SCALARS, SHARED_BYTES_MIN
 from peerdisco.program.value_hash import Parts, ValueHash, encoded
 
 Read = Callable[[str], bytes]
-"""The content of a blob."""
+"""A function that returns the content of the blob at a URL."""
 
 _DEFINITION = "definition"
 
@@ -34,7 +34,7 @@ class _Unreadable(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Parcel(Loaded):
-    """A parcel, loaded with stand-ins.
+    """A separately pickled value, loaded with stand-ins.
 
     Attributes:
         within: This parcel and those nested in it, by the ids of their values.
@@ -49,12 +49,12 @@ _Cache = dict[Reference, _Parcel | None]
 
 
 class ItemKeys:
-    """Computes keys, also of the items of several jobs.
+    """Computes the keys of items, which may belong to several jobs.
 
-    A parcel is read and hashed once for all blocks in a row that have it.
+    A parcel is read and hashed only once for all consecutive blocks that have it.
 
     Args:
-        ignored: How many of each item's first arguments do not count.
+        ignored: The number of each item's leading arguments that are left out of its key.
     """
 
     def __init__(self, read: Read, ignored: int = 0) -> None:
@@ -67,7 +67,7 @@ class ItemKeys:
         self._cache: _Cache = {}
 
     def of_block(self, data: bytes, setup: ItemSetup) -> list[bytes | None]:
-        """The key of each item; None if it has none. Raises what `read` raises, and ZstdError."""
+        """Return each item's key, or None if it has none. Raises ZstdError and errors of `read`."""
         content = BlockContent.of(data, self.plain)
         self._table, self._function = setup.table | content.table, setup.function
         self._cache = {at: one for at, one in self._cache.items() if at[0] in self._table}
@@ -78,7 +78,7 @@ class ItemKeys:
 
     def _key(self, entry: Any) -> bytes | None:
         if type(entry) is tuple:
-            with suppress(ValueError):  # unless it has numbers of numpy
+            with suppress(ValueError):  # raised for numpy numbers, which take the slow path
                 return blake3(encoded(entry[self._ignored :])).digest(KEY_BYTES)
         item, holders = _Parcel(), list[Any]()
         try:
@@ -93,11 +93,15 @@ class ItemKeys:
             return _Walk(item.within).of((holders, arguments))[-KEY_BYTES:]
         except (_Unreadable, MemoryError):
             raise
-        except Exception:  # it needs more than a stand-in
+        except Exception:  # the item cannot be loaded with stand-ins alone
             return None
 
     def _of_call(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
-        """Skips the map's function. A part of a parcel counts with the whole, put in `holders`."""
+        """Return the loader of persistent ids for one call; it skips the map's function.
+
+        If the call refers to a part of a parcel, the whole parcel counts, and is added to
+        `holders`.
+        """
         reached: set[Reference] = set()
         is_function = True
 
@@ -149,7 +153,7 @@ class ItemKeys:
         value = named if role == Role.SHARED else _without_long_text(named[VALUE])
         is_library = type(value) is StandInClass and value.parts[0] == "name" and len(named) == 1
         if role & (Role.DEFINITION | Role.SHARED) and not is_library:
-            if role & Role.ARGUMENT and type(value) is tuple:  # a whole call
+            if role & Role.ARGUMENT and type(value) is tuple:  # the parcel holds a whole call
                 return _Parcel({VALUE: value}, within=parcel.within)
             digest = _Walk(parcel.within).of(named)
             return _Parcel({VALUE: self._stand_ins.new(_DEFINITION, digest)})
@@ -160,9 +164,9 @@ class ItemKeys:
 
 
 class _Walk(ValueHash):
-    """The hash of a value is the same wherever it stands, so that of a parcel is made only once.
+    """Hashes a value independently of its position, so that each parcel is hashed only once.
 
-    For that, an object that comes again counts by its distance from the last new one.
+    To that end, a repeated object is identified by its distance from the last new object.
     """
 
     def __init__(self, parcels: Mapping[int, _Parcel]) -> None:
@@ -170,7 +174,7 @@ class _Walk(ValueHash):
         self._parcels = parcels
         self._equals: dict[bytes, list[StandInClass]] = {}
         self.layers = [(0, self.numbers)]
-        """The objects so far, with those of parcels: what to add to their numbers, and these."""
+        """Pairs of an offset and the numbers of the objects seen, for this walk and its parcels."""
 
     def _token(self, value: Any) -> bytes | None:
         if type(value) is StandInClass and value.parts[0] == _DEFINITION:
@@ -180,14 +184,15 @@ class _Walk(ValueHash):
             return b"=%b%d;" % (digest, equals.index(value))
         for first, numbers in self.layers:
             if id(value) in numbers:
-                self.count += 1  # so what contains it is not taken for the same elsewhere
+                # Count the repetition, so that its container does not hash the same elsewhere.
+                self.count += 1
                 return b"@%d;" % (self.count - first - numbers[id(value)])
         if (parcel := self._parcels.get(id(value))) is not None:
             return self._of_parcel(parcel, value)
         return self._known.get(id(value))
 
     def _of_parcel(self, parcel: _Parcel, value: object) -> bytes | None:
-        """The hash of a parcel; None if this walk has already met some of its objects."""
+        """Return a parcel's hash; None if this walk has already met some of its objects."""
         if parcel.walked is None:
             walk = _Walk({at: one for at, one in parcel.within.items() if one is not parcel})
             parcel.walked = walk.of(value), walk
@@ -207,7 +212,7 @@ class _Walk(ValueHash):
         )
 
     def _in_runs(self, items: Sequence[Any]) -> Iterator[Any]:
-        """Each container has its own hash, since it might be a parcel."""
+        """Encode small items together; else yield each singly, since it might be a parcel."""
         if SCALARS.issuperset(map(type, items)) or all(map(_is_small, items)):
             yield from (True, encoded(items))
         else:
@@ -224,13 +229,13 @@ class _Walk(ValueHash):
 
 def _is_small(value: Any) -> bool:
     kind = type(value)
-    if kind is memoryview:  # within a pickle it would be bytes, and `marshal` takes it for that
+    if kind is memoryview:  # both pickle and `marshal` treat a read-only view as bytes
         return bool(value.readonly and len(value) < SHARED_BYTES_MIN)
     return kind in SCALARS or (kind in (str, bytes) and len(value) < SHARED_BYTES_MIN)
 
 
 def _without_long_text(value: Any) -> Any:
-    """A stand-in with the hash of a long text; else the value."""
+    """Replace a long string or bytes by a stand-in with its hash; return other values as is."""
     kind = type(value)
     if kind not in (str, bytes) and not (kind is memoryview and value.readonly):
         return value

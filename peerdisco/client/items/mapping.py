@@ -1,7 +1,7 @@
 """`peerdisco.map`: the builtin `map` as one job, and `Map`, which reads its results.
 
-A `Map` keeps the list of batches that are done, and the values of only one of them. All else stays
-in the cluster, so results can be read again, by any program, and also of a job that was killed.
+A `Map` keeps the list of batches that are done, but the values of only one batch. Everything else
+stays in the cluster, so any program can read the results again, even after the job was killed.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ FRAME_S = 0.2
 STATUS_TIMEOUT_S = 2.0
 """Timeout of the status request for the display, which must not delay results."""
 READ_AHEAD_MAX = 8
-"""Batches that are downloaded at the same time, since a large cluster ends many in a round trip."""
+"""How many batches are downloaded at once; a large cluster finishes many in a round trip."""
 READ_AHEAD_BYTES_MAX = 4 << 20
-"""A larger batch is read only when the program wants it."""
+"""A batch above this size is not read ahead."""
 
 T = TypeVar("T")
 
@@ -170,7 +170,7 @@ class Map(Generic[T]):
                 yield self._failed(index, result) if type(result) is Failure else result
 
     def __reversed__(self) -> Iterator[T]:
-        # Python's own would take an item's IndexError for the end.
+        # Python's default would take an item's IndexError for the end of the sequence.
         return (self[index] for index in reversed(range(self._count)))
 
     @overload
@@ -233,7 +233,7 @@ class Map(Generic[T]):
         return f"<Map {self.name} of {plural(self._count, 'item')}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Only its name is pickled. As with a `Job`, the copy uses the default cluster."""
+        """Pickle only the name and options. As with a `Job`, the copy uses the default cluster."""
         again = partial(Map, return_exceptions=self.return_exceptions, show=self._progress.show)
         if (show_output := self._items.echo.show_output) is not None:
             again = partial(again, show_output=show_output)
@@ -252,7 +252,7 @@ class Map(Generic[T]):
                 yield known
 
     def _as_done(self) -> Iterator[DoneBatch | int]:
-        """All batches in the order of their ends; see `_read`."""
+        """Yield all batches in the order in which they ended; see `_read`."""
         given, left = 0, self._count
         while left:
             if given == len(self._done):
@@ -264,9 +264,10 @@ class Map(Generic[T]):
                 yield batch
 
     def _read(self, batches: Iterator[DoneBatch | int]) -> Generator[tuple[int, list[Any]]]:
-        """The first index and the results of each batch.
+        """Yield the first index and the results of each batch.
 
-        While its next batch is not done, `batches` yields the number of those that it has seen.
+        While the next batch is not done, `batches` yields the number of done batches that it has
+        seen.
         """
         ahead: deque[tuple[DoneBatch, Future[bytes | None]]] = deque()
         while True:
@@ -285,9 +286,9 @@ class Map(Generic[T]):
             yield batch.first, results
 
     def _await_next(self, batches: Iterator[DoneBatch | int]) -> DoneBatch | None:
-        """The next batch, or None after the last. Raises if the job has ended without it."""
+        """Wait for the next batch; None after the last. Raises if the job has ended without it."""
         while isinstance(batch := next(batches, None), int):
-            has_ended = self._has_ended  # first, since another thread may be adding batches
+            has_ended = self._has_ended  # read first: another thread may be adding batches
             if batch < len(self._done):
                 continue
             if has_ended:
@@ -312,7 +313,7 @@ class Map(Generic[T]):
 
     @contextmanager
     def _waiting(self) -> Iterator[None]:
-        """Progress is shown only within this, so it never mixes with what the program prints."""
+        """Wrap a wait; progress is shown only then, so it never mixes with the program's output."""
         try:
             yield
         except KeyboardInterrupt as interrupt:
@@ -320,7 +321,7 @@ class Map(Generic[T]):
                 interrupt.add_note(advice)
             raise
         except NotFound:
-            self.job.status()  # that it was purged says more than that a blob is missing
+            self.job.status()  # if the job was purged, that is the clearer error
             raise
         finally:
             self._progress.hide()
@@ -332,7 +333,7 @@ class Map(Generic[T]):
             return error
         heading = f"Map {self.name} has failed for item "
         notes = [*vars(error).get("__notes__", ())]
-        # It may have been raised before.
+        # The same exception may have been raised before: drop the note that it got then.
         notes = [note for note in notes if not str(note).startswith(heading)]
         others = "With return_exceptions=True, exceptions are values and the others can be read."
         own = "\n".join(
@@ -342,7 +343,7 @@ class Map(Generic[T]):
         raise error
 
     def _advice(self) -> str:
-        """How to stop the job and how to find it again; empty if it ends without that."""
+        """Say how to stop the job and find it again; empty unless it outlives this program."""
         if self._has_ended or not self._missing or self.job.cluster.ends_with_us:
             return ""
         return (
@@ -358,7 +359,7 @@ class Map(Generic[T]):
         )
 
     def _raise_end(self) -> NoReturn:
-        """Raise why the job has ended without some items."""
+        """Raise the error with which the job ended before all its items were done."""
         try:
             self.job.result(show=False)
         except Exception as error:
@@ -373,8 +374,6 @@ class Map(Generic[T]):
 
 
 class _Progress:
-    """The display of a map."""
-
     def __init__(self, job: Job, show: Show) -> None:
         self.show = show
         self._job = job
@@ -384,7 +383,7 @@ class _Progress:
 
     @contextmanager
     def frame(self) -> Iterator[None]:
-        """Show the progress during a poll, and long enough to be seen."""
+        """Show the progress during a poll, for at least FRAME_S so that it can be seen."""
         began = time.monotonic()
         if self._display is not None:
             self._draw(self._status)  # at once, so that it hardly flickers
@@ -394,7 +393,7 @@ class _Progress:
             time.sleep(max(began + FRAME_S - time.monotonic(), 0))  # noqa: TID251 - a client
 
     def hide(self) -> None:
-        """Remove it from the terminal, until the next frame."""
+        """Remove the progress display from the terminal until the next frame."""
         with self._drawing:
             if self._display is not None:
                 self._display.stop(erase=True)
@@ -414,7 +413,7 @@ class _Progress:
                 self._display.update(status)
 
     def _refresh(self, wait_s: float = 0.0) -> JobView | None:
-        """The status, at the job's end or after that time; None if the cluster does not say."""
+        """Fetch the status, waiting up to `wait_s` for the job's end; None in an outage."""
         try:
             self._status = self._job.cluster.job(
                 self._job.name, since=VERSION_NEVER, wait_s=wait_s, patience_s=STATUS_TIMEOUT_S
@@ -425,10 +424,10 @@ class _Progress:
 
 
 def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
-    """The blob of a batch; None if it is large or fails, and so is left to `ItemJob.read`.
+    """Start downloading a batch's blob; the future gets None if it is large or the read fails.
 
-    It is not unpickled yet: that may import a module which is waiting for these results. The thread
-    is in no pool, since the program's exit would wait for one.
+    The blob is not unpickled yet: that may import a module which is waiting for these results. The
+    thread is in no pool, since the program's exit would wait for a pool.
     """
     data: Future[bytes | None] = Future()
 
@@ -447,7 +446,7 @@ def _download(cluster: Cluster, batch: DoneBatch) -> Future[bytes | None]:
 
 
 def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
-    """The cluster of the new map, by default that of the earlier one; and that one's full name."""
+    """Return the new map's cluster, by default the earlier map's, and the earlier map's name."""
     job = resume.job if isinstance(resume, Map) else resume
     if isinstance(job, Job):
         return job.cluster if peer is None else connect(peer), job.name
@@ -461,7 +460,7 @@ def _resumed(resume: object, peer: Peer) -> tuple[Cluster, str]:
 
 
 def _only_map(cluster: Cluster, name: str) -> str:
-    """The full name of the one map that was given this name; a guess could be another's results."""
+    """Return the full name of the one map with this name; a guess could read another's results."""
     jobs = list(cluster.all_jobs(f"{name}@"))
     if not jobs:
         hint = "`peerdisco job list` shows all jobs"

@@ -17,7 +17,7 @@ POLL_S = 5.0
 
 
 def resumption_of(cluster: Cluster, name: str, ignored: int) -> Resumption:
-    """What a map has done, by its full name. Raises BadJob, and the errors of requests."""
+    """Load what the map with this full name has done. Raises BadJob and errors of requests."""
     try:
         pack = cluster.job_pack(name)
         _check(name, pack)
@@ -48,7 +48,7 @@ def _check(name: str, pack: bytes) -> None:
 
 
 def _done(cluster: Cluster, name: str) -> list[DoneBatch]:
-    """Wait for a map's end, and return its batches: it goes on after an item's exception."""
+    """Wait for a map's end, which an item's exception does not bring, and return its batches."""
     done: list[DoneBatch] = []
     count, wait_s = 0, 0.0
     while True:

@@ -2,9 +2,9 @@
 
 The client compares keys (`item_keys.py`), and reads no result. It cuts the new map's blocks into
 pieces, each with a `Plan` that says where the value of each item is, if it has one. Tasks copy
-these values in place of calling the function, so the new job has ordinary batches and results.
-Until then its own tag keeps the old blobs, and a map that resumes it follows its plans.
-Next: `peerdisco/worker/items/taking.py`.
+these values instead of calling the function, so the new job has ordinary batches and results. Until
+they are copied, the new job's tag keeps the old blobs, and a map that resumes the new job follows
+its plans. Next: `peerdisco/worker/items/taking.py`.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from peerdisco.messages import BLOCK_LOGGED_BYTES_MAX, Block
 
 PIECE_BLOBS = 256
 PIECE_BYTES = 64 << 20
-"""The old results of a piece, all of which a node fetches for any batch of it."""
+"""Limits the earlier results of one piece, since a node fetches them all for any of its batches."""
 
 LISTED_MAX = 100_000
-"""Blobs that all pieces list together. With more, as after a shuffle, the pieces become larger."""
+"""Limits the blobs listed by all pieces. Beyond it, as after a shuffle, pieces become larger."""
 
 STRETCHES_MAX = 256
 """A stretch of items that are all taken, or all run, has its own pieces unless the map is more than
@@ -81,18 +81,18 @@ class Resumed(NamedTuple):
 
 
 class Resumption:
-    """What an earlier map has done. Its methods raise what `read` does.
+    """What an earlier map has done. Its methods pass on the errors of `read`.
 
     Args:
         pack: The job pack of the earlier map.
-        ignored: How many of each item's first arguments do not count.
+        ignored: The number of each item's leading arguments that are not compared.
     """
 
     def __init__(self, pack: bytes, done: Iterable[Done], read: Read, ignored: int = 0) -> None:
         self._read = read
         self._item_keys = ItemKeys(read, ignored)
         self._results: dict[str, int] = {}
-        """The number of each blob of results."""
+        """Numbers the blobs of results, by URL."""
         self._sizes: list[int] = []
         parsed = jobpack.parse(pack)
         options = self._item_keys.plain(jobpack.payload(pack, parsed).functions)
@@ -109,7 +109,7 @@ class Resumption:
         store: Store,
         keep: Callable[[list[str]], Collection[str]],
     ) -> tuple[list[Block], Resumed]:
-        """The blocks that the new map gets in place of these.
+        """Replace the new map's blocks by pieces that take over values, and count the items.
 
         `keep` protects blobs for the new job, and returns those that are lost.
         """
@@ -126,7 +126,7 @@ class Resumption:
         return self._pieces(blocks, places, store) if taken else list(blocks), resumed
 
     def _items(self, blocks: Sequence[Block], setup: ItemSetup) -> tuple[list[Any], list[int]]:
-        """The key of each item, and the value that its job was to take over for it."""
+        """Return each item's key, and the place of the value that its job planned to take over."""
         keys: list[bytes | None] = []
         places: list[int] = []
         keys_of = self._item_keys.of_block
@@ -147,7 +147,7 @@ class Resumption:
         return keys, places
 
     def _base(self, url: str, size: int) -> int:
-        """The place of the first value in a blob."""
+        """Register a blob of results, and return the place of its first value."""
         if url not in self._results:
             self._results[url] = len(self._sizes)
             self._sizes.append(size)
@@ -156,7 +156,7 @@ class Resumption:
     def _add(self, batch: Done) -> None:
         places = self._places
         if not batch.url:
-            if places[batch.first] < 0:  # else it has crashed while its value was copied
+            if places[batch.first] < 0:  # else the crash only hit the copying of a good value
                 places[batch.first] = _FAILED
             return
         base = self._base(batch.url, batch.size)
@@ -167,7 +167,7 @@ class Resumption:
                 places[number] = _FAILED
 
     def _matched(self, keys: list[bytes | None]) -> list[int]:
-        """The place of each new item's value. No value is taken twice."""
+        """Find the place of an earlier value for each new item. No value is taken twice."""
         places = [_NEW] * len(keys)
         left: dict[bytes, list[int]] = {}
         # Among equal items, each keeps the value at its index; the others come in their order.
@@ -215,7 +215,7 @@ class Resumption:
     def _cuts(
         self, blocks: Sequence[Block], places: list[int], factor: int
     ) -> Iterator[tuple[Block, int, range, dict[int, int]]]:
-        """For each piece: its block, the items of that before it, its items, and its blobs."""
+        """Yield for each piece its block, its offset in that block, its items, and its blobs."""
         borders, first = _borders(places), 0
         for block in blocks:
             start, end = first, first + block.count
@@ -239,13 +239,13 @@ class Resumption:
 
 
 def _within(place: int, blobs: dict[int, int]) -> int:
-    """A place among the blobs of a piece."""
+    """Convert a place among all blobs to one among the blobs of a piece."""
     blob, position = located(place)
     return RUN if place < 0 else blobs[blob] * jobpack.BLOCK_ITEMS_MAX + position
 
 
 def _borders(places: list[int]) -> list[int]:
-    """Where the long stretches of taken items and of others begin and end; then the end of all."""
+    """Return the bounds of long stretches of all taken or all run items, then the map's end."""
     borders: list[int] = []
     start = 0
     for _, stretch in groupby(place >= 0 for place in places):

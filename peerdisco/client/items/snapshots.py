@@ -17,7 +17,7 @@ from peerdisco.jobpack import Unpicklable
 
 
 class Pinned(NamedTuple):
-    """The function of a `map` as it was then; or the function itself, if it cannot be pickled."""
+    """The function of a `map` as pickled at its start, or itself if it cannot be pickled."""
 
     function: Function | Taken
     kind: Hashable
@@ -25,7 +25,7 @@ class Pinned(NamedTuple):
 
 
 class Snapshots:
-    """Hands pickled calls to a dispatcher. One that cannot be pickled fails alone."""
+    """Pickles calls for a dispatcher. A call that cannot be pickled fails without the others."""
 
     def __init__(self, calls: CallMaker, dispatcher: Dispatcher) -> None:
         self._calls, self._dispatcher = calls, dispatcher
@@ -33,7 +33,7 @@ class Snapshots:
         renew_in_children(self)
 
     def renew(self) -> None:
-        """In a forked child, no other thread is pickling."""
+        """Make a new lock, since no other thread is pickling in a forked child."""
         self._lock = threading.RLock()
 
     def pinned(self, function: Function) -> Pinned:
@@ -42,7 +42,7 @@ class Snapshots:
             self._calls.sharer.next_epoch()
             try:
                 return _named(self._calls.sharer.pinned(function), function)
-            except Exception:  # each call will say why
+            except Exception:  # each call will report the error
                 return _named(function, function)
 
     def submit(
@@ -76,7 +76,7 @@ class Snapshots:
         *,
         is_alone: bool,
     ) -> None:
-        """`is_alone` says that the program may change its values before and after this call."""
+        """Pickle and queue a call; `is_alone` if values may change just before and after it."""
         self._dispatcher.check()
         try:
             with self._lock:
@@ -103,7 +103,7 @@ def _named(sent: Function | Taken, function: Function) -> Pinned:
 
 
 def _for_future(error: Exception) -> Exception:
-    """An exception without its frames, which would keep the arguments alive."""
+    """Prepare an error for a future: drop its frames, which would keep the arguments alive."""
     if not isinstance(error, Unpicklable):
         return error.with_traceback(None)
     refusal = BadJob(str(error))

@@ -22,11 +22,11 @@ NAMES_MAX = 4096
 
 _VALUE_MODULES = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
 _VALUE_NAMES = frozenset({"builtins.complex", "builtins.range", "numpy.dtype", "numpy.scalar"})
-"""What these build is no more than its value, so it does not matter who shares it."""
+"""Names that build plain values, for which object identity does not matter."""
 
 _CODE_ARGUMENTS = 18
 _CODE_PLACES = (10, 13, 14)
-"""Among the arguments of a code object: its file, its first line, and its table of lines."""
+"""The positions of the file, first line and line table among a code object's arguments."""
 
 
 class Built:
@@ -39,7 +39,6 @@ class Built:
         self.is_value = getattr(parts[0], "makes_values", False)
 
     def __call__(self, *arguments: Any) -> Built:
-        """What calling the object gives."""
         if self.parts[1:] == [("CodeType",)] and len(arguments) == _CODE_ARGUMENTS:
             arguments = tuple(one for n, one in enumerate(arguments) if n not in _CODE_PLACES)
         return Built(self, arguments)
@@ -64,15 +63,14 @@ class StandInClass(type):
     is_value = True
     makes_values = False
     internal = ""
-    """The name, if it stands for a function of cloudpickle."""
+    """The function's name, if this stands for a function of cloudpickle."""
 
     def __call__(cls, *arguments: Any) -> Any:
-        """What calling it gives."""
         return cls.called(cls, arguments)
 
 
 class StandIns:
-    """Loads pickles, also while it loads another."""
+    """Loads pickles with stand-ins. It is reentrant."""
 
     def __init__(self) -> None:
         self._names: BoundedDict[tuple[str, str], StandInClass] = BoundedDict(NAMES_MAX)
@@ -81,7 +79,7 @@ class StandIns:
     def load(
         self, data: Any, outside: Callable[[Any], Any] = repr, buffers: Any = None
     ) -> tuple[Any, Any]:
-        """The value of a pickle, and its memo. `outside` loads persistent ids."""
+        """Return the value of a pickle, and its memo. `outside` loads persistent ids."""
         unpickler = _Unpickler(data, buffers, self._named, outside)
         outer, self._pairs = self._pairs, []
         try:
@@ -95,7 +93,7 @@ class StandIns:
             self._pairs = outer
 
     def plain(self, data: bytes) -> Any:
-        """The value of a pickle that refers to no parcel."""
+        """Load a pickle that refers to no parcel."""
         return self.load(data)[0]
 
     def new(self, *parts: Any) -> StandInClass:
@@ -118,7 +116,8 @@ class StandIns:
             case internals.MAKE_TYPE_VARIABLE, (*others, _):
                 arguments = tuple(others)
             case internals.MAKE_FUNCTION, (_, dict(module), *_):
-                _drop(module, "__file__", "__path__", LABEL)  # those that it uses are in its state
+                # Globals that it uses are in its state.
+                _drop(module, "__file__", "__path__", LABEL)
             case internals.FILL_FUNCTION, (_, (_, dict(slots))):
                 _drop(slots, internals.SUBMODULES)
             case internals.FILL_CLASS, (_, (dict(attributes), _)):

@@ -1,8 +1,8 @@
 """How many calls of an Executor may be in the cluster at a time.
 
-A call that was sent cannot be cancelled, so the window is as small as keeps the slots busy: two
-calls for each. Short calls need more, to form batches. As in TCP's slow start, each one that ends
-widens the window, until that holds `AHEAD_S` of work; a slow batch narrows it at once.
+A call that was sent cannot be cancelled, so the window is just large enough to keep the slots busy:
+two calls per slot. Short calls need more, to form batches. As in TCP's slow start, each call that
+ends widens the window, until it holds `AHEAD_S` of work; a slow batch narrows it at once.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ AHEAD_S = 0.5
 """For how long the calls that were sent should keep the slots busy."""
 AHEAD_CALLS_MAX = 50_000
 GROWTH = 8
-"""How many calls each short one adds to the window: a few say little about those that follow."""
+"""How many calls each short call adds to the window; a few calls predict little about the rest."""
 KINDS_MAX = 1000
 CALL_MIN_S = 1e-7
 
 
 class Window:
-    """Has a size for each kind of call, since one function says nothing of another."""
+    """Limits the calls in the cluster, separately for each function, as their durations differ."""
 
     def __init__(self) -> None:
         self.workers = 1
         self._ahead: dict[Hashable, int] = {}
 
     def record(self, kinds: Sequence[Hashable], work_s: float) -> None:
-        """Note a batch that has ended: the kind of each call, and their time together."""
+        """Adjust the window to a finished batch, given each call's kind and their total time."""
         if len(self._ahead) > KINDS_MAX:
             self.reset()
         for kind, count in Counter(kinds).items():
@@ -43,7 +43,7 @@ class Window:
         self._ahead.clear()
 
     def size(self, kind: Hashable) -> int:
-        """A call of this kind may be sent while fewer calls than this are in the cluster."""
+        """Return how many calls may be in the cluster after a call of this kind is sent."""
         return CALLS_PER_WORKER * self.workers + self._ahead.get(kind, 0)
 
     def is_short(self, kind: Hashable) -> bool:
@@ -51,12 +51,12 @@ class Window:
         return self._ahead.get(kind, 0) >= self.workers
 
     def needs_refill(self, kind: Hashable, sent: int) -> bool:
-        """Whether to send again. Batches are cut from one request, so it should have many calls."""
+        """Whether to send more calls; waiting for room lets one request fill whole batches."""
         return 2 * sent < CALLS_PER_WORKER * self.workers + self.size(kind)
 
 
 def kind_of(function: object) -> Hashable:
-    """What calls of the same code have in common; unlike the function, it keeps no data alive."""
+    """Return a key for calls of the same code; unlike the function, it keeps no data alive."""
     function = function.func if isinstance(function, partial) else function
     code = getattr(function, "__code__", None)
     return (str(getattr(function, "__qualname__", type(function))), id(code))

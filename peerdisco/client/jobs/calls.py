@@ -55,7 +55,7 @@ def bind_options(functions: dict[str, Any], params: Any) -> None:
 
 
 def warn_of_none_params(functions: Mapping[str, Any]) -> None:
-    """For a job without params: its functions got None from 0.1.0, and may still look for that."""
+    """Warn if a function compares `params` with None, which only release 0.1.0 passed."""
     for name, function in functions.items():
         if _expects_none(name, function):
             warn(
@@ -77,7 +77,7 @@ def _expects_none(name: str, function: Any) -> bool:
 
 
 def _params_argument(name: str, function: Callable[..., Any]) -> str | None:
-    """The function's name for the job's params, if it takes them."""
+    """Return the name of the argument in which a function takes the job's params, if any."""
     parameters = inspect.signature(function).parameters.values()
     names = [one.name for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
     if "params" in names:
@@ -95,7 +95,7 @@ def wire_of_calls(functions: Mapping[str, Any]) -> int:
     """The lowest wire version whose nodes call these functions as this release does."""
     if is_total(functions.get("sort")):
         return Feature.FUNCTION_OPTIONS.since
-    with suppress(TypeError):  # without a signature, it fails on any node
+    with suppress(TypeError):  # a reduce without a signature fails on any node
         reduce = functions.get("reduce")
         if reduce is not None and takes_out(reduce) != (argument_count(reduce) > 2):
             return Feature.FUNCTION_OPTIONS.since
@@ -145,7 +145,7 @@ def _name(stream: Any) -> str:
 
 
 def _places(functions: Mapping[str, Any]) -> Iterator[tuple[Any, str]]:
-    """The dictionary and the key of each reader and each chain of streams."""
+    """Yield the dictionary and the key that hold each reader and each chain of streams."""
     for holder in (functions, *functions.get("stages", {}).values()):
         for name, given in holder.items():
             if name.endswith(("_reader", "put_stream")) and given is not None:

@@ -39,13 +39,13 @@ THREADS_MAX = 32
 POLL_S = 10.0
 """Default duration of one long poll; a node reports a change at once."""
 POLL_MIN_S, POLL_MAX_S = 0.05, 30.0
-"""Nodes respond to a long poll after the maximum at the latest, unless they are dead."""
+"""The limits of one long poll; a live node always responds within the maximum."""
 FIRST_WAIT_S = 1.0
 """How long the first status request waits for the end: most small jobs need no second one."""
 FIRST_TIMEOUT_MIN_S = 6.0
 """Lets the first status request fail over from a dead node, even with `timeout=0`."""
 TIMEOUT_MIN_S = 2.0
-"""Minimum timeout of later status requests, and that of requests which must not block."""
+"""The minimum timeout of status requests after the first, and of those that must not block."""
 PAUSE_S = 0.25
 """Pause between two status requests, and after a failed one."""
 
@@ -99,7 +99,7 @@ class Outages:
     is_silent: bool = False
 
     def retry(self, request: Callable[[], T], deadline: float = math.inf) -> T:
-        """Raises NoCluster and Unavailable after the deadline, or if the job is not known."""
+        """Repeat a request during an outage; raise after the deadline, or if the job is unknown."""
         while True:
             try:
                 return request()
@@ -205,7 +205,7 @@ class Future:
             self._raise_if_cancelled(error)
             if (own := original_exception(error)) is None:
                 return error
-            own.__cause__ = error  # it has the traceback from the node
+            own.__cause__ = error  # the JobError has the traceback from the node
             return own
         return None
 
@@ -273,7 +273,7 @@ class Future:
 
     def _current_completion(self) -> _Completion:
         with _creating:
-            # Its name changes when it is submitted again.
+            # The job's name changes when it is submitted again.
             if self._completion is None or self._completion.name != self.name:
                 self._completion = _Completion(self)
             return self._completion
@@ -384,10 +384,9 @@ class _Completion:
                 logger.exception("event=callback_failed job=%s", self.name)
 
     def poll(self, wait_s: float) -> bool:
-        """Wait a while, and finish if the job has ended or its status cannot be had.
+        """Wait up to `wait_s`, and finish if the job has ended or its status is unavailable.
 
-        Returns whether it has finished. A cluster that has had the job may come back, so it is
-        waited for.
+        Returns whether it has finished. An outage is waited out if the cluster has had the job.
         """
         is_over = self.state == FINISHED or self._is_over(wait_s, math.inf)
         if is_over is None:
@@ -467,7 +466,6 @@ class _Watchers:
         self._settles_at_exit = False
 
     def watch(self, completion: _Completion) -> None:
-        """Poll a job until it has ended."""
         with self._lock:
             if completion in self._watched:
                 return
@@ -502,14 +500,14 @@ class _Watchers:
             watched = list(self._watched)
         for completion in watched:
             if not completion.settle():
-                break  # or each job would delay the exit
+                break  # otherwise each job would delay the exit in turn
 
 
 _watchers = _Watchers()
 
 
 def original_exception(failure: JobError) -> Exception | None:
-    """The exception that a function of the job raised; None if it cannot be rebuilt here.
+    """Rebuild the exception that a function of the job raised; None if that is impossible here.
 
     Nodes send it as data: the name of its class, its arguments and its attributes. Only classes
     that this program has loaded are used, and none of their code runs here.

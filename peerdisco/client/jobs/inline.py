@@ -57,11 +57,8 @@ OWN_LIBRARIES = "{} runs tasks with the libraries of this program, not with the 
 class InlineJob:
     """Runs a whole job, one task after the other, and is then its `JobHost`.
 
-    Args:
-        arguments: All arguments of `Job.run`.
-
     Attributes:
-        cluster: For reading the results; their files exist as long as this object does.
+        cluster: The cluster for reading the results; their files exist as long as this object does.
     """
 
     ends_with_us = True
@@ -87,7 +84,7 @@ class InlineJob:
         return self._view
 
     def events(self, name: str, *, after: int = 0) -> tuple[EventView, ...]:
-        """There are none: the tasks print to this process's own streams."""
+        """Return no events: the tasks print to this process's own streams."""
         del name, after
         return ()
 
@@ -208,7 +205,7 @@ def run_again(
 def _task_inputs(
     cluster: Cluster, spec: JobSpec, view: JobView, stage: int, number: int
 ) -> tuple[int, list[Input]]:
-    """The label and the inputs that a task had in the cluster. Raises NotFound and BadJob."""
+    """Return the label and inputs that a task had in the cluster. Raises NotFound and BadJob."""
     if stage:
         places = [(output_address(url), url) for url in cluster.stage_outputs(spec.name, stage - 1)]
         parts = [TaskOutput(one.task, one.label, node_of(url)) for one, url in places]
@@ -239,7 +236,7 @@ def _task_inputs(
 
 
 def _first_inputs(cluster: Cluster, spec: JobSpec) -> Iterator[Input]:
-    """The inputs of the first stage, with tags expanded."""
+    """Yield the inputs of the first stage, with tags expanded."""
     for one in spec.listed_inputs():
         for replicas in expand(cluster, [one.urls], token=default_token(write=False)):
             origin = one.origin or str(file_name(replicas) or "")
@@ -268,7 +265,7 @@ class _LazyCluster(Cluster):
 
 
 class _Workspace(_LazyCluster):
-    """The cluster, with a temporary folder that stays as long as result URLs refer to this."""
+    """A cluster with a temporary folder, which is deleted once no result URL refers to it."""
 
     def __init__(self, peer: Peer) -> None:
         super().__init__(peer)
@@ -282,7 +279,7 @@ class _Workspace(_LazyCluster):
 
 
 class _LocalUploads(_LazyCluster):
-    """Used only while an inline job is packed: its input files go into the workspace's folder."""
+    """A cluster for packing an inline job: it stores input files in the workspace's folder."""
 
     def __init__(self, workspace: _Workspace) -> None:
         super().__init__(workspace)

@@ -93,7 +93,7 @@ def find_inputs(
     protected: OnProtectedTag = lambda _: None,
     in_table: OnTableFile = lambda _: None,
 ) -> list[Location]:
-    """Where each input is; nothing is pushed yet. Raises BadInput and TokenNeeded.
+    """Locate each input, without uploading anything. Raises BadInput and TokenNeeded.
 
     `schemes` are those that functions of the job open.
     """
@@ -103,7 +103,7 @@ def find_inputs(
         try:
             places = _find(cluster, given, protected, in_table)
         except BadInput:
-            check_ended(given)  # the better reason
+            check_ended(given)  # an unfinished job's output gets a clearer error
             raise
         found += places
         if not isinstance(given, str | Path) or places in ([Path(given)], [(given,)]):
@@ -116,7 +116,7 @@ def find_inputs(
 
 
 def stored_names(cluster: Cluster, found: Sequence[Location]) -> Iterator[str]:
-    """The names of the stored files among the inputs; tags are read as the names are taken."""
+    """Yield the names of the stored files among the inputs, reading tags only as needed."""
     entries = (entry for entry in found if isinstance(entry, tuple))
     for entry in expand(cluster, entries, ignore_missing=True):
         if file := file_name(entry):
@@ -144,9 +144,9 @@ def push_inputs(
     """Upload the local files, keeping the order of the inputs; no tag refers to them yet.
 
     With `split`, files are chunked by lines, or by the `rows` of a dialect, as `DDFS.chunk` does;
-    each chunk is one task. Otherwise the job's own reader gets them whole. `encoding` is that of
-    their text. The files `in_tables` are named so that they have their partition columns. Unless
-    `cut` gives the size of chunks, it suits the cluster. Those with `known` URLs are not sent.
+    each chunk is one task. Otherwise the job's own reader gets them whole. Files in `in_tables` get
+    names that include their partition columns. The size of chunks is that of `cut`, or else chosen
+    to suit the cluster. Chunks whose URLs are in `known` are not sent again.
     """
     paths = [entry for entry in found if isinstance(entry, Path)]
     if paths and split and cut.chunk_bytes is None:
@@ -173,7 +173,7 @@ def push_inputs(
 
 
 Pushed = list[list[tuple[BlobView, Part | None]]]
-"""For each file its blobs, each with the part of the file that it holds; None for a whole file."""
+"""The blobs of each file, each with the part of the file that it holds, or None for all of it."""
 
 
 def _chunk_bytes(cluster: Cluster, paths: Sequence[Path], *, has_rows: bool) -> int:
@@ -219,7 +219,6 @@ def _chunked(
 
 
 def _check_schemes(urls: Mapping[str, str], own: tuple[str, ...]) -> None:
-    """Raises BadInput for a URL whose scheme is not supported."""
     known, similarity = own, TYPO_SIMILARITY
     try:
         from fsspec import available_protocols
@@ -256,7 +255,7 @@ def _as_list(inputs: Iterable[Input]) -> list[Input]:
 def _find(
     cluster: Cluster, entry: Input, protected: OnProtectedTag, in_table: OnTableFile
 ) -> list[Location]:
-    """A file of this machine, or the URLs of inputs elsewhere."""
+    """Resolve one input to local files, or to the URLs of inputs elsewhere."""
     if isinstance(entry, Path):
         return _local_files(entry, in_table)
     if not isinstance(entry, str):
@@ -286,7 +285,7 @@ def _find(
     if "/" not in entry and _tag_exists(cluster, entry):
         return _find_tag(cluster, entry, protected)
     if found := sorted(glob(entry, recursive=True)):
-        # `**` matches a folder and its files.
+        # `**` matches both a folder and its files, so duplicates are dropped.
         return list(
             dict.fromkeys(file for one in found for file in _local_files(Path(one), in_table))
         )
@@ -298,14 +297,14 @@ def _find(
 
 
 def _readable_by_nodes(cluster: Cluster, url: str) -> str:
-    """An input's URL as nodes read it. A blob's is kept, since it contains the file name."""
+    """Convert a URL for the nodes to read. A blob's URL is kept, since it has the file name."""
     return url if blob_of(url) or url.startswith(BLOB) else over_http(cluster, url)
 
 
 def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Location]:
-    """The tag's URL, or its current entries if reading it needs a token.
+    """Return the tag's URL, or its current entries if reading it needs a token.
 
-    So a token never enters a job, and the nodes need none.
+    This way a token never enters a job, and the nodes need none.
     """
     ref = parse_tag(text)
     token = ref.token if ref.token is not None else default_token(write=False)
@@ -316,7 +315,7 @@ def _find_tag(cluster: Cluster, text: str, protected: OnProtectedTag) -> list[Lo
 
 
 def _local_files(path: Path, in_table: OnTableFile) -> list[Location]:
-    """A file, or the files of a table that is a folder."""
+    """Return the file at a path, or the files of a table if the path is its folder."""
     try:
         if path.is_dir():
             if names := local_table(path):
@@ -336,7 +335,8 @@ def _tag_exists(cluster: Cluster, name: str) -> bool:
     except TokenNeeded:
         return True
     except Refused as refusal:
-        if isinstance(refusal, NotFound) or refusal.status == BAD_REQUEST:  # not even a tag's name
+        # 400: an invalid tag name.
+        if isinstance(refusal, NotFound) or refusal.status == BAD_REQUEST:
             return False
         raise
     return True

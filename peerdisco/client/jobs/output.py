@@ -45,7 +45,7 @@ _STAGED = re.compile(rf"(?<![^/]){TEMPORARY}/[0-9a-f]{{8}}/[^/]+\Z")
 
 
 def with_output(stages: tuple[StageSpec, ...], values: dict[str, Any]) -> tuple[StageSpec, ...]:
-    """The stages of a job with these checked values, which get their format. Raises BadJob."""
+    """Append the commit stage if there is an `output`, and fill in its format. Raises BadJob."""
     if (output := values.get("output")) is None:
         for name in values.keys() & {"output_format", "output_columns"}:
             raise BadJob(f"{name} needs an output: pass output='tag://name' or a URL")
@@ -98,7 +98,7 @@ def _check_tag(cluster: Cluster, output: str) -> None:
 
 
 def store_parts(cluster: Cluster, spec: JobSpec, parts: Sequence[Input]) -> None:
-    """Make the parts of an inline job, which are files here, the contents of its tag."""
+    """Upload the local parts of an inline job, and make them the contents of its output tag."""
     name = tag_name(spec.output)
     blobs = upload(cluster, [whole(Path(file_path(one.urls[0]))) for one in parts], tag=name)
     names = part_names(spec.name, spec.output_format, len(parts))
@@ -106,9 +106,9 @@ def store_parts(cluster: Cluster, spec: JobSpec, parts: Sequence[Input]) -> None
 
 
 def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
-    """Inputs without those files of a job's output that are not its parts. Raises BadInput.
+    """Drop the inputs that lie in a job's output but are not committed parts. Raises BadInput.
 
-    Those that the user has `named` one by one stay, except for a `_SUCCESS` beside parts.
+    Files that the user has `named` one by one stay, except for a `_SUCCESS` beside parts.
     """
     names = [str(one) if isinstance(one, Path) else one[0] for one in found]
     places = [name.rpartition("/") for name in names]
@@ -136,7 +136,7 @@ def only_committed(found: Sequence[L], named: Container[L]) -> list[L]:
 
 
 def check_ended(entry: object) -> None:
-    """Raises BadInput for a folder, or a pattern in one, with only what a job has yet to commit."""
+    """Raise BadInput for a folder, or a pattern in one, that has only uncommitted parts."""
     if isinstance(entry, str | Path):
         folder = re.sub(r"(/[^/]*\*[^/]*)*/?\Z", "", str(entry), count=1) + "/"
         if {name for name in _files(folder)[0] if name[0] != "."} == {TEMPORARY}:
@@ -150,7 +150,7 @@ def _not_ended(folder: str) -> BadInput:
 
 
 def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
-    """The names in a folder, none if it cannot be listed here, and a reader of its `_SUCCESS`."""
+    """Return a folder's file names (none if unlistable), and a function that reads `_SUCCESS`."""
     try:
         if is_foreign(folder):
             system, path = locate(folder)
@@ -159,12 +159,12 @@ def _files(folder: str) -> tuple[set[str], Callable[[], bytes]]:
             return files - {""}, lambda: system.cat_file(f"{path.rstrip('/')}/{SUCCESS}")
         place = Path(file_path(folder) if folder.startswith(FILE) else folder)
         return set(os.listdir(place)), (place / SUCCESS).read_bytes
-    except Exception:  # only the nodes may be able to
+    except Exception:  # perhaps only the nodes can list the folder
         return set(), bytes
 
 
 def _listed(folder: str) -> set[str]:
-    """The parts in a folder's `_SUCCESS`; none if it has none, or cannot be listed here."""
+    """Return the parts that a folder's `_SUCCESS` lists; none if that file cannot be found."""
     files, read = _files(folder)
     try:
         parts = set(read().decode().split()) if SUCCESS in files else set()

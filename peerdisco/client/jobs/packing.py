@@ -53,20 +53,20 @@ if TYPE_CHECKING:
 RESUMABLE_S = 86_400.0
 """The default of `resumable_for`."""
 KEEP_S = 3600.0
-"""How long a failed job keeps its Raft group, which finds its outputs for clients."""
+"""How long a failed job keeps its Raft group, through which clients find its outputs."""
 CACHED_CUT = Cut("", CHUNK_BYTES, is_growing=True, split_bytes=CHUNK_BYTES)
 """How a job with `cache` cuts each file, whatever the cluster and the other inputs are."""
 
 PICKLING = ModuleLock()
-"""The modules to be pickled by value are registered with cloudpickle for all threads at once."""
+"""Held while pickling, since cloudpickle's registry of by-value modules is global."""
 
 
 def packed(
     cluster: Cluster, name: str, plan: JobPlan, packages: Packages | None = None
 ) -> tuple[bytes, tuple[tuple[str, ...], ...]]:
-    """The job pack, and the URLs of the files that were uploaded for it.
+    """Upload a job's local files; return its job pack and the tag entries of those files.
 
-    `packages` will submit it; None for a job that stays in this process.
+    `packages` is None for a job that runs in this process.
     """
     from peerdisco import jobpack  # programs that only look at jobs do not need it
 
@@ -86,7 +86,7 @@ def packed(
             _check(_build(spec, plan.functions, []), count, packages)
         pushed = [(one, _push(cluster, name, one, old, cuts)) for one in sources]
         files = tuple(file for _, some in pushed for file in some.pushed)
-        if spec.reuse is not None and spec.reuse.ranges:  # they must outlive the resumed job
+        if spec.reuse is not None and spec.reuse.ranges:  # ranges must outlive the resumed job
             files += ((spec.reuse.ranges,),)
         divided = [_splits(cluster, *one) for one in pushed]
         spec = msgspec.structs.replace(
@@ -141,7 +141,7 @@ def _with_reuse(
     sources: Sequence[_Source],
     old: ResumedJob | None,
 ) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """The spec with all that finds stored tasks, and the cuts that these had, oldest first."""
+    """Add what finds stored tasks to a spec; also return those tasks' cuts, oldest first."""
     cuts: tuple[Cut, ...] = ()
     if spec.resumable_s or old is not None:
         types = {one.name: one.partition_types for one in sources}
@@ -156,7 +156,7 @@ def _with_reuse(
             spec, cuts = recipes.cut_as_cached(cluster, spec)
     if old is not None:
         spec = old.continued_by(spec, plan.values.get("recompute_from"))
-        if spec.reuse is None or spec.reuse.resumes:  # else only the cache has something for it
+        if spec.reuse is None or spec.reuse.resumes:  # else it reuses only the cache
             cuts += old.spec.cuts
     return spec, cuts
 
@@ -176,7 +176,7 @@ class _Source:
     Attributes:
         plan: The plan of a job with only this input.
         in_tables: The files that were found in the folder of a table.
-        wire: The lowest wire version whose nodes read it correctly.
+        wire: The lowest wire version whose nodes read this input correctly.
         partition_types: The types of the partition columns, by their names.
     """
 
@@ -195,7 +195,7 @@ def _find(cluster: Cluster, name: str, plan: JobPlan, protected: OnProtectedTag)
     found = find_inputs(cluster, inputs, plan.values.get("schemes", ()), protected, in_tables.add)
     given = (str(entry if isinstance(entry, Path) else entry[0]) for entry in found)
     names = [name_in_table(one) if one in in_tables else one for one in given]
-    stored, stored_again = tee(stored_names(cluster, found))  # only Parquet jobs take them
+    stored, stored_again = tee(stored_names(cluster, found))  # lazy: only Parquet jobs read them
     typed, types = with_partition_types(plan.reader, chain(names, stored))
     if typed is not plan.reader:
         plan.set_reader(typed)  # an inline job runs these functions, not the pack's
@@ -221,7 +221,7 @@ def _push(
 
 
 def _cut(source: _Source, cuts: Sequence[Cut]) -> Cut:
-    """How an input must be cut: as in the `cuts` of earlier jobs, else as the cache needs."""
+    """Choose how to cut an input: as in the `cuts` of earlier jobs, else as the cache needs."""
     values = source.plan.values
     cut = CACHED_CUT if "cache" in values and "runner" not in values else Cut()
     for earlier in cuts:
@@ -252,7 +252,7 @@ def _with_inputs(
 def _splits(
     cluster: Cluster, source: _Source, pushed: PackInputs
 ) -> tuple[list[tuple[str, str, Split]], Cut]:
-    """The files that become several tasks, if the first stage reads row groups; the input's cut."""
+    """Choose the Parquet files to divide among several tasks; also return the input's cut."""
     plan, cut = source.plan, pushed.cut
     size, first = plan.values.get("split_size"), plan.stages[0]
     if first.grouping is not Grouping.SPLIT or not reads_row_groups(plan.functions, first.name):
@@ -268,7 +268,7 @@ def _splits(
 
 
 def _labels(inputs: tuple[tuple[str, ...], ...]) -> tuple[int, ...]:
-    """The label of each input: a job's kept outputs retain theirs, and files have 0."""
+    """Return each input's label: a job's kept outputs retain theirs, and files have 0."""
     labels = [0] * len(inputs)
     for number, urls in enumerate(inputs):
         if urls and urls[0].startswith(JOB):
@@ -287,7 +287,7 @@ def _opened_by_fsspec(spec: JobSpec, sources: list[_Source]) -> Iterator[str]:
 
 
 def _with_lock(spec: JobSpec, plan: JobPlan, packages: Packages) -> None:
-    """Let recipes see the lock, which changes with a project's code even if no version does."""
+    """Put the lock into the plan for recipes: a project's code may change while no version does."""
     from peerdisco import jobpack
 
     if packages.follows_imports and "cache" in plan.values:

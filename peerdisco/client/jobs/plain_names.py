@@ -15,7 +15,7 @@ NAMES_LISTED_MAX = 5
 
 
 def ask_for_full_name(name: str, jobs: Sequence[JobSummary]) -> str:
-    """The text of an error that lists the newest of the jobs which have this plain name."""
+    """Return an error message that lists the newest jobs with this plain name."""
     heading = f"{len(jobs)} jobs are named {name!r}; pass the full name of one. The newest are:"
     if len(jobs) == 1:
         heading = f"a job is named {name!r}; pass its full name:"
@@ -23,7 +23,7 @@ def ask_for_full_name(name: str, jobs: Sequence[JobSummary]) -> str:
 
 
 def instead_of_shorthand(cluster: Cluster, name: str) -> str:
-    """The text of an error for a shell's `@` or `@?TEXT`; empty for other names, or no such job."""
+    """Return an error message for `@` or `@?TEXT`, which only commands accept; else ''."""
     if name.startswith("@"):
         wanted = name[1:].removeprefix("?")
         with suppress(Refused, Unavailable):

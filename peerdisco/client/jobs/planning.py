@@ -52,7 +52,7 @@ class JobPlan(NamedTuple):
         splits: Whether the first stage reads lines or rows, so that files may be split.
         rows: The dialect of the tables, if the first stage reads rows.
         worker: The display name of the program, if a worker in another language runs the tasks.
-        by_input: For each named input the plan of a job that reads only that.
+        by_input: For each named input, the plan of a job that reads only that input.
     """
 
     stages: tuple[StageSpec, ...]
@@ -65,12 +65,10 @@ class JobPlan(NamedTuple):
 
     @property
     def reader(self) -> Any:
-        """The reader of the inputs, or None."""
         holder, key = self._place_of_reader()
         return holder.get(key)
 
     def set_reader(self, reader: Any) -> None:
-        """Replace the reader of the inputs in `functions`."""
         holder, key = self._place_of_reader()
         holder[key] = reader
 
@@ -82,14 +80,13 @@ class JobPlan(NamedTuple):
 
     @property
     def options(self) -> RunOptions:
-        """The options for failures and resources."""
         return RunOptions(**sent_to(Destination.RUN_OPTIONS, self.values))
 
 
 def takes_job_options(run: Callable[P, T]) -> Callable[P, T]:
-    """Decorates `Job.run`: it gets `collect_arguments`, and its docstring the help of each option.
+    """Wrap `Job.run` to apply `collect_arguments`, and add each option's help to its docstring.
 
-    Its signature can therefore show the real defaults, for editors.
+    This lets the signature of `run` show the real defaults, for editors.
     """
 
     @wraps(run)
@@ -107,7 +104,7 @@ def takes_job_options(run: Callable[P, T]) -> Callable[P, T]:
 
 
 def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
-    """All arguments of a run: those that are given, else the job's attributes, else the defaults.
+    """Return all arguments of a run: the given ones, else the job's attributes, else defaults.
 
     A job with a pipeline has no functions but those of its stages, so `map` and the like may be
     attributes for other purposes.
@@ -121,7 +118,7 @@ def collect_arguments(job: object, given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict[str, Any]:
-    """The options that are not given, and that a job's attributes or a module's globals set.
+    """Return the options that a job's attributes or a module's globals set, unless `given`.
 
     Programs for the first release may use the names of later options for other things. So in a job
     with a map or a reduce, such an attribute is left out with a warning if it is no valid option.
@@ -138,7 +135,7 @@ def options_in(holder: object, source: Source, given: Mapping[str, Any]) -> dict
                 _check_attribute(name, value)
         except AttributeError:
             continue
-        except Exception as error:  # also of a property
+        except Exception as error:  # a property may raise, too
             if not is_doubtful:
                 raise
             warn(f"the job's {name} is not used as the option of that name: {error}")
@@ -164,7 +161,7 @@ def warn_of_ignored(holder: object, given: Container[str]) -> None:
 
 def _check_attribute(name: str, value: Any) -> None:
     """Raises BadOption for a value that cannot be meant as the option."""
-    if value is None or isinstance(value, Iterator):  # a check would use it up
+    if value is None or isinstance(value, Iterator):  # a check would consume an iterator
         return
     OPTIONS[name].check(name, value)
     if name == "pipeline" and not has_stages(value):
@@ -172,7 +169,7 @@ def _check_attribute(name: str, value: Any) -> None:
 
 
 def planned(arguments: Mapping[str, Any]) -> JobPlan:
-    """The plan of a job with these arguments; missing ones are not set. Raises BadJob."""
+    """Make the plan of a job from its arguments, which may be incomplete. Raises BadJob."""
     try:
         named = arguments_by_input(arguments)
         plan = _plan_named(named) if named else _plan(arguments)
@@ -202,7 +199,7 @@ def _plan_named(named: Mapping[str, Mapping[str, Any]]) -> JobPlan:
     plans = {name: _plan(arguments) for name, arguments in named.items()}
     first = next(iter(plans.values()))
     functions = {**first.functions, "by_input": {n: one.functions for n, one in plans.items()}}
-    for one in plans.values():  # the job has these once
+    for one in plans.values():  # the job stores these only once, not per input
         one.functions.pop("params", None)
         one.functions.pop("required_files", None)
     return first._replace(functions=functions, by_input=plans)
@@ -261,7 +258,7 @@ def _plan_pipeline(arguments: Mapping[str, Any]) -> JobPlan:
 
 
 def _is_ready_reader(streams: Sequence[Any]) -> bool:
-    """Whether a chain is just one of our readers, of which it is known where files may be split."""
+    """Whether a chain is a single built-in reader, for which files can be split safely."""
     from peerdisco.dataflow.reader_kinds import ReaderKind, kind_of  # its package loads zstandard
 
     return len(streams) == 1 and kind_of(streams[0]) is not ReaderKind.FILES
@@ -281,7 +278,7 @@ def _plan_classic(arguments: Mapping[str, Any]) -> JobPlan:
     if not maps and not reduces:
         raise BadJob("a job needs a map or a reduce function, or a pipeline")
     inputs = values.get("input")
-    if not isinstance(inputs, Sized) or len(inputs):  # without inputs they may never be called
+    if not isinstance(inputs, Sized) or len(inputs):  # with no inputs, they may never be called
         _check_signatures(values.get("map"), values.get("reduce"))
     functions = sent_to(Destination.WORKER, values)
     if warnings := _unused_options(values):
@@ -302,7 +299,7 @@ def _check_total_order(values: Mapping[str, Any]) -> None:
 
 
 def _unused_options(values: Mapping[str, Any]) -> tuple[str, ...]:
-    """A warning for each option of a stage that the job does not have."""
+    """Return a warning for each option that belongs to a stage which the job lacks."""
     return tuple(
         f"{name} has no effect: the job has no {stage} function"
         for stage in ("map", "reduce")
@@ -343,7 +340,7 @@ def _check_signatures(mapper: Any, reducer: Any) -> None:
 
 
 def _is_plain(function: Any) -> bool:
-    """Whether its signature is that of its code; other callables may accept more."""
+    """Whether a callable is a plain function or method, whose signature can be trusted."""
     if isinstance(function, PerProcess):
         function = function.method
     function = getattr(function, "__func__", function)

@@ -53,12 +53,12 @@ class Display:
         raise NotImplementedError
 
     def stop(self, *, erase: bool = False) -> None:
-        """Leave the terminal to the program until the next update."""
+        """Hand the terminal back to the program until the next update."""
 
 
 @contextmanager
 def display(show: Show) -> Iterator[Display | None]:
-    """The display that was asked for, which is stopped at the end; None for none."""
+    """Yield the display that `show` asks for, or None, and stop it at the end of the block."""
     shown = new_display(show)
     try:
         yield shown
@@ -68,7 +68,7 @@ def display(show: Show) -> Iterator[Display | None]:
 
 
 def new_display(show: Show, *, default: bool = False) -> Display | None:
-    """The display that was asked for; `default` holds if the environment does not say either."""
+    """Make the display that `show` asks for; None defers to the environment, then to `default`."""
     configured = os.environ.get("PEERDISCO_SHOW", os.environ.get("DISCO_EVENTS", default))
     wanted = configured if show is None else show
     if not wanted:
@@ -82,7 +82,7 @@ def new_display(show: Show, *, default: bool = False) -> Display | None:
 
 
 def is_interactive() -> bool:
-    """Whether somebody sees what is shown: on a terminal, or in a notebook."""
+    """Whether standard error is a terminal, or the program runs in a notebook."""
     return _in_notebook() or (sys.stderr is not None and sys.stderr.isatty())
 
 
@@ -94,13 +94,13 @@ def show_step(text: str) -> None:
 
 
 def printed_in(event: EventView | Said) -> str | None:
-    """The line that a task has printed; None for any other event."""
+    """Return the line that a task has printed, or None for any other event."""
     found = _PRINTED.fullmatch(event.text)
     return found[1] if found else None
 
 
 def show_printed(events: Iterable[EventView]) -> None:
-    """Write what tasks have printed; a line that several have printed only once."""
+    """Write the lines that tasks have printed, each distinct line once."""
     for line in dict.fromkeys(one for one in map(printed_in, events) if one is not None):
         sys.stderr.write(for_stream(line, sys.stderr) + "\n")
 
@@ -239,7 +239,7 @@ class Notebook(Display):
 class _Pace:
     """The rate of a job's items since this program first saw it run, and the time that is left.
 
-    It is the mean of all that time, since slow items end in waves with nothing between them.
+    The rate is the mean over all that time, since slow items end in waves with gaps between them.
     """
 
     def __init__(self) -> None:
@@ -247,7 +247,7 @@ class _Pace:
         self._done_then: int | None = None
 
     def of(self, job: JobView) -> list[str]:
-        """The rate and the time left as texts; none while unknown, or for a job without items."""
+        """Format the rate and the time left; empty while unknown, or for a job without items."""
         if not job.items:
             return []
 
@@ -278,7 +278,7 @@ class _Bar(NamedTuple):
 
 
 def _bars_of(job: JobView, pace: _Pace) -> list[_Bar]:
-    """One for the tasks of each stage, or one for the job's items; and one while nodes prepare."""
+    """Return a bar for each stage, or one for the job's items, plus one while nodes prepare."""
     step = escape_line(job.preparing.removeprefix(PREPARING))
     preparing = [_Bar("environment", 0, 0, [step])] if step else []
     if job.items:
@@ -333,7 +333,7 @@ def may_reuse(job: JobView) -> bool:
 
 
 def reuse_tally(job: JobView) -> str:
-    """How many tasks of a job were taken over, and how many have run."""
+    """Say how many tasks of a job were reused, and how many have run."""
     reused = sum(stage.reused for stage in job.stages)
     return f"{plural(reused, 'task')} reused, {job.tasks_done - reused} run"
 
@@ -361,7 +361,7 @@ def _in_notebook() -> bool:
 
 
 def _hint(job: JobView) -> str:
-    """A pointer to the events of a job with failed attempts; else empty."""
+    """Say where to find the events of a running job with failed attempts; else return ''."""
     if job.state.is_final or not any(stage.failed for stage in job.stages):
         return ""
     return f"Some attempts failed and are being retried; see `peerdisco job events {job.name}`."
@@ -389,8 +389,8 @@ def _new_progress() -> Progress:
         MofNCompleteColumn(),
         TextColumn("{task.fields[note]}", style="dim", markup=False),
     )
-    # Else rich would send what other threads print into a file to the terminal.
+    # Redirect stdout only if it is a terminal, or output meant for a file would go there.
     is_shared = sys.stdout is not None and sys.stdout.isatty()
-    # While it draws, rich puts its own proxy before an EscapingStream, and sees through only one.
+    # Bypass the EscapingStream: rich adds its own proxy while it draws, and unwraps only one.
     console = Console(file=getattr(sys.stderr, "rich_proxied_file", sys.stderr))
     return Progress(*columns, console=console, redirect_stdout=is_shared)

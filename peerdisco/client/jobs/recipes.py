@@ -46,8 +46,11 @@ from peerdisco_common.codec import BadMessage
 CACHE_S = 7 * 86_400.0
 """The default of `cache_for`."""
 AUTO_LABELS = 256
-"""With `partitions="auto"`, whatever the number of inputs: what a map writes must not depend on
-the others. A count with a combiner took 4 % more CPU than with 64, and with 1024 a fifth more."""
+"""The fixed number of labels of a cached job with `partitions="auto"`.
+
+A map's output must not depend on the number of inputs. A count with a combiner took 4 % more CPU
+than with 64 labels, and with 1024 a fifth more.
+"""
 DETAILS_MAX = 100
 """The maximum number of a stage's functions and globals that can be named as a miss's cause."""
 
@@ -71,16 +74,17 @@ _SPARE_ATTRIBUTES = frozenset(
     | {"_peer", "_inline_job", "_run_arguments", "_completion", "_known_side_results"}
     | {"_extra", "_jobargs", "settings"}  # of a Disco job
 )
-"""A method takes its whole job along, with the other stage, the inputs and the last run's name."""
+"""A job's attributes to leave out of keys, since a bound method is pickled with its whole job."""
 
 
 def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
-    """The spec of a job with `cache`. Call it with `PICKLING` held. Raises BadJob."""
+    """Add the recipes to the spec of a job with `cache`. Needs `PICKLING` held; raises BadJob."""
     modules = find_own_modules()
     while True:
         with own_modules_by_value(modules):
             recipes = tuple(_Recipes(spec, plan))
-        # What the functions import is loaded by now, with what that imports: all of it is sent.
+        # Hashing loads what the functions import, and that is sent too: repeat until no module is
+        # new.
         before, modules = modules, find_own_modules()
         if modules == before:
             break
@@ -94,9 +98,9 @@ def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
 
 
 def cut_as_cached(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, tuple[Cut, ...]]:
-    """The spec with the labels, and the cuts, of the last resuming job that has used its cache."""
+    """Adopt the labels, and return the cuts, of the last resuming job that used this cache."""
     assert spec.reuse is not None
-    with suppress(Refused, Unavailable, KeyError, ValueError, BadMessage):  # mostly there is none
+    with suppress(Refused, Unavailable, KeyError, ValueError, BadMessage):  # usually none is stored
         labels, cuts = labels_and_cuts(cluster.attributes(cache_tag(spec, 0))[CUTS])
         reuse = msgspec.structs.replace(spec.reuse, labels=labels)
         return msgspec.structs.replace(spec, reuse=reuse), cuts
@@ -130,7 +134,7 @@ class _Recipes:
         if number == 0 and not self._word and (classes := self._later_classes()):
             values["the classes of later stages"] = classes
         whole = [self._fingerprint(*item) for item in values.items()]
-        if any(one.is_open for one in whole):  # its process has the functions of all stages
+        if any(one.is_open for one in whole):  # a worker has all stages' functions loaded
             for other in range(len(self._stages)):
                 values = self._values(other) | values
             whole = [self._fingerprint(*item) for item in values.items()]
@@ -152,12 +156,12 @@ class _Recipes:
             "Python": self._spec.python,
             "peerdisco": own_build(),  # the client's; nodes compare theirs in `restore_or_run.py`
         }
-        if self._word:  # others may use the same one
+        if self._word:  # other users and jobs may use the same word
             further["cache"] = self._word, self._spec.owner, self._spec.name.partition("@")[0]
         return parts | {name: _hash(value) for name, value in further.items()}
 
     def _details(self, number: int) -> Iterator[tuple[str, str]]:
-        """Hashes of what is inside the parts, only so that a miss can name its cause."""
+        """Yield a hash of each global and function, so that a cache miss can name its cause."""
         found: dict[str, list[object]] = {}
         for item in self._values(number).items():
             one = self._fingerprint(*item)
@@ -168,11 +172,11 @@ class _Recipes:
                 name = f"the code of {function.__qualname__}"
                 found.setdefault(name, []).append(function.__code__)
         for name, values in found.items():
-            with suppress(Unkeyable):  # it holds the job, whose spare attributes may be anything
+            with suppress(Unkeyable):  # a value may hold the job, with unhashable attributes
                 yield name, Fingerprint(values, with_code=False).digest[:8].hex()
 
     def _values(self, number: int) -> dict[str, Any]:
-        """The functions and options of a stage, by their names for the user."""
+        """Return the functions and options of a stage, by the names that users see."""
         plan = self._plan
         values = dict(self._options(plan, number))
         for name, one in plan.by_input.items() if number == 0 else ():
@@ -187,7 +191,7 @@ class _Recipes:
         return values
 
     def _later_classes(self) -> tuple[type, ...]:
-        """The classes that only later stages name; the first one's input may hold them."""
+        """Return the classes that only later stages name; the first stage's input may hold them."""
         first, *later = (
             _sent_classes(self._fingerprint(*item) for item in self._values(number).items())
             for number in range(len(self._stages))
@@ -207,7 +211,7 @@ class _Recipes:
             yield f"{name} of stage {stage!r}", value
 
     def _place(self, number: int) -> dict[str, object]:
-        """What the tasks of a stage take from the rest of the job; see `worker/tasks.py`."""
+        """Return what else in the job affects a stage's tasks; see `worker/tasks.py`."""
         functions, stage = self._plan.functions, self._stages[number]
         holders = [functions, *functions.get(STAGES, {}).values()]
         has_own_format = any(name.endswith("output_stream") for one in holders for name in one)
@@ -221,7 +225,7 @@ class _Recipes:
         }
 
     def _worker_files(self) -> Iterator[tuple[str, object]]:
-        """The files of a worker in another language; a `cache` string replaces its program."""
+        """Yield the parts of a foreign worker; a `cache` string stands in for its program."""
         if (data := self._plan.values.get(DISCO_PACK)) is None:
             return
         from zipfile import ZipFile
@@ -280,9 +284,9 @@ def _check_names(classes: Iterable[type]) -> None:
 def _package_files(
     fingerprints: Sequence[Fingerprint], places: Mapping[bytes, str], *, with_code: bool
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
-    """The files of the program's packages that are sent for these values, or that they name."""
+    """Yield the files of the program's packages that these values need or name."""
     functions = [function for one in fingerprints for function in one.contents.own_functions()]
-    is_open = any(one.is_open for one in fingerprints)  # it may import them whole, from these files
+    is_open = any(one.is_open for one in fingerprints)  # then it may import any of the files
     walked = {function.__globals__.get("__file__") for function in functions if not is_open}
     sent = {package.name: package for package in needed_packages(functions, lambda _: None)}
     named = {places[place]: os.fsdecode(place) for one in fingerprints for place in one.found}
@@ -305,7 +309,7 @@ def _package_files(
 
 
 def _syntax(source: bytes) -> str | bytes:
-    """The syntax of a source file, without comments and line numbers."""
+    """Dump the syntax tree of a source file, which omits comments and line numbers."""
     import ast
 
     with suppress(SyntaxError, ValueError, RecursionError):

@@ -139,7 +139,7 @@ class Records:
             yield from map(row_of, self, repeat(columns))
 
     def _tables(self) -> Iterator[pa.Table]:
-        """The tables that functions have yielded, one at a time; none if they yielded pairs."""
+        """Yield the tables that functions have yielded; nothing if they yielded pairs."""
         from peerdisco.dataflow.records import result_tables
 
         stored = chain.from_iterable(self._parts(result_tables))
@@ -154,7 +154,7 @@ class Records:
 
 
 def _integers(values: list[Any]) -> Any:
-    """A column of pandas for values whose integers it has made floats; None if floats will do."""
+    """Make a pandas column that keeps large integers exact; None if floats lose nothing."""
     import pandas as pd
 
     integers = [int(value) for value in values if isinstance(value, Integral)]

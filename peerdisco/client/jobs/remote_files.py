@@ -17,9 +17,9 @@ from peerdisco_common.urls import split_chain
 
 
 def remote_files(url: str, in_table: Callable[[str], object] = lambda _: None) -> list[str]:
-    """The URL itself, or with asterisks the URLs of the files that match now. Raises BadInput.
+    """Return the URL itself, or for a pattern the URLs of its matches. Raises BadInput.
 
-    `in_table` is called with each that is found in the folder of a table.
+    `in_table` is called with each URL that is found in the folder of a table.
     """
     if "*" in url:
         return _matching(url, in_table)
@@ -48,13 +48,13 @@ def _matching(pattern: str, in_table: Callable[[str], object]) -> list[str]:
 
 
 def _table(url: str, in_table: Callable[[str], object]) -> list[str]:
-    """The files of a folder as Spark and pandas write it. Raises BadInput for any other."""
+    """List the files of a table's folder as Spark and pandas write it. Raises BadInput."""
     first, chain, archive = split_chain(url)
     folder = first.removesuffix("/")
     try:
         system, path = locate(url)
         found = [name for name in system.find(path) if not name.endswith("/")]
-    except Exception as error:  # as in `_matching`
+    except Exception as error:  # the errors of fsspec have no common base
         raise BadInput(f"cannot list {url}: {type(error).__name__}: {error}") from error
     names = [name.lstrip("/").removeprefix(path.strip("/")).lstrip("/") for name in found]
     if not (files := table_files(folder, names)):
@@ -66,7 +66,7 @@ def _table(url: str, in_table: Callable[[str], object]) -> list[str]:
 
 
 def _url_of(match: str, pattern: str, path: str) -> str:
-    """The pattern's URL, with its host, login and archive, for a match of its `path`.
+    """Build the URL of a match, with the host, login and archive of the pattern.
 
     Empty if the file system has rewritten the part of the path that has the wildcards.
     """

@@ -50,7 +50,7 @@ class ResumedJob:
             raise _refusal(name, f"{why}. {AFRESH}")
 
     def continued_by(self, spec: JobSpec, recompute_from: str | None) -> JobSpec:
-        """The spec of a job that takes over from this one. Raises BadJob if they do not fit."""
+        """Return a new job's spec, set to take over from this one. Raises BadJob on a misfit."""
         names = [stage.name for stage in spec.stages]
         count = None if recompute_from is None else names.index(recompute_from)
         taken = [n for n, one in enumerate(self.spec.stages[:count]) if one.name in self._finished]
@@ -72,7 +72,7 @@ class ResumedJob:
 
     @cached_property
     def uploaded(self) -> set[str]:
-        """The URLs of the blobs that were uploaded for it, unless one may have made it fail."""
+        """The URLs of the blobs uploaded for the job; empty if one may have caused its failure."""
         error, tag = self._view.error, self.spec.temporary_tag
         if tag and (error is None or error.kind == ErrorKind.USER):
             with suppress(Refused, Unavailable):
@@ -80,7 +80,7 @@ class ResumedJob:
         return set()
 
     def _ranges(self) -> str | None:
-        """The key ranges by which its maps have partitioned; None if they must be sampled."""
+        """Return the key ranges that the job's maps used; None if they must be sampled anew."""
         ranges = (self.spec.reuse or Reuse()).ranges if self._view.sampling else self._view.ranges
         try:
             if ranges:
@@ -135,7 +135,7 @@ def _why_unknown(cluster: Cluster, name: str) -> str:
 
 
 def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]) -> Iterator[str]:
-    """Why the stages `taken` do not fit a job that resumes the first `count` stages, or all."""
+    """Yield reasons why the `taken` stages do not fit a job that resumes `count` stages, or all."""
     remedy = "Make them the same, or run it without resume"
     if old.python != new.python:
         yield f"it ran with Python {old.python}, and this job has Python {new.python}. {remedy}"
@@ -163,7 +163,7 @@ def _misfits(old: JobSpec, new: JobSpec, count: int | None, taken: Sequence[int]
 
 
 def _retyped(had: Mapping[str, str], has: Mapping[str, str]) -> Iterator[str]:
-    """The partition columns in which 12 would stand beside "12"."""
+    """Yield a reason for each partition column whose type differs, as in 12 and "12"."""
     for name in {**had, **has}:
         source, _, column = name.partition("=")
         theirs, ours = (types.get(name, types.get(f"{source}=")) for types in (had, has))
@@ -184,7 +184,7 @@ def _partitions(spec: JobSpec) -> str:
 
 
 def _stages(stages: Sequence[StageSpec], count: int | None) -> str:
-    """The first stages, and whether others follow."""
+    """Describe the first `count` stages, and say whether others follow."""
     first = [f"{stage.name} ({stage.grouping})" for stage in stages[:count]]
     return ", ".join(first) + (" and later ones" if len(stages) > len(first) else "")
 

@@ -46,7 +46,7 @@ COMPRESSIONS: dict[str, Callable[[Path], Any]] = {
     "xz": lambda path: lzma.open(path, "wb"),  # noqa: SIM115 - likewise
     "zst": lambda path: import_module("zstandard").open(path, "wb"),
 }
-"""Opens a file for writing, by the last extension of its name."""
+"""The function that opens a file for writing, by the last extension of its name."""
 OTHER_COMPRESSIONS = ("7z", "br", "deflate", "gzip", "lz4", "lzma", "snappy", "zip", "zstd")
 
 
