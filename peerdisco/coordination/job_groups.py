@@ -127,7 +127,6 @@ class JobGroups:
             await self._sweep()
 
     def route(self, job: str) -> tuple[str, tuple[str, ...]] | None:
-        """Leader and voters of a group on this node, if it has the group."""
         hosted = self._hosted.get(job)
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
@@ -151,9 +150,8 @@ class JobGroups:
             )
         is_late = not (request.campaign or request.candidate or job in self._hosted)
         if is_late and await self.job_records.may_be_over(job):
-            return Response(
-                ResponseCode.UNKNOWN
-            )  # this node may have deleted the group, and its votes
+            # This node may have deleted the group, and its votes with it.
+            return Response(ResponseCode.UNKNOWN)
         try:
             async with self._forming.setdefault(job, asyncio.Lock()):
                 await self._join(request)

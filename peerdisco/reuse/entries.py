@@ -53,10 +53,10 @@ TAG_CHARACTERS_MAX = 256 << 20
 """A tag refuses an entry if it would be larger than this with all its rows of that entry's size."""
 ROW_CHARACTERS_MAX = 1 << 20
 WASTE_CHARACTERS_MIN = 64 << 10
-"""A reader rewrites a tag that is mostly waste, if that is at least this much."""
+"""The least waste for which a reader rewrites a tag that is mostly waste."""
 REWRITES_MAX = 8
 JOBS_MAX = 64
-"""Names of jobs that a tag remembers, the latest ones."""
+"""How many of the latest names of jobs a tag remembers."""
 NAMES_PER_PAGE = 1000
 IDLE_S = 86400.0
 """An empty tag stays this long, since a task may still run for it."""
@@ -66,7 +66,7 @@ TOKEN_BYTES = 16
 STAGE = "stage"
 """The attribute with the name of the stage."""
 JOB = "job:"
-"""Begins an attribute for each job that uses the tag; its value is how long entries stay."""
+"""The prefix of a tag's attribute for each job that uses it, which says how long entries stay."""
 
 
 class NotCached(StorageError):
@@ -78,7 +78,7 @@ class Heading:
     """What a tag says about its entries.
 
     Attributes:
-        jobs: Plain names of those that use a cache; the full name of one that has failed.
+        jobs: The plain names of the jobs that use a cache, or the full name of a failed job.
         keep_s: How long entries stay after their last use: the longest that these jobs ask for.
     """
 
@@ -125,19 +125,19 @@ class EntryTags:
     async def open(self, spec: JobSpec, stage: int) -> str:
         """Create the tag of a cached stage, unless a quota forbids it. It must precede `add`.
 
-        Returns a sentence on why the tasks of the last job of that name are not found, if so.
+        Returns a sentence on why the tasks of the last job of this name are not found, or "".
         """
         assert spec.reuse is not None
         tag = cache_tag(spec, stage)
         found = await self._head(tag)
-        with suppress(OverQuota, NoSuchTag):  # the tasks warn
+        with suppress(OverQuota, NoSuchTag):  # the tasks warn when they cannot cache
             if found is None:
                 await self._storage.admit(tag, spec.owner)
                 await self._tags.append(tag, [], caller=await self._caller(tag, spec.owner))
             await self._describe(tag, found, spec, stage, plain_name(spec.name), spec.reuse.cache_s)
             if spec.reuse.resumes and not stage:
                 caller = await self._caller(tag, spec.owner)
-                with suppress(Limit):  # of hundreds of named inputs
+                with suppress(Limit):  # the cuts of hundreds of named inputs may be too long
                     await self._tags.set_attribute(tag, CUTS, cuts_text(spec), caller=caller)
         ends_at = found.modified + Heading.of(found).keep_s if found and found.entries else 0
         is_empty = ends_at <= self._wall_time()
@@ -177,7 +177,7 @@ class EntryTags:
             raise NotCached("the stage's cache is full, or the task has too many outputs")
 
     async def used(self, tag: str, keys: Iterable[bytes]) -> None:
-        """Let entries stay, counted from now."""
+        """Mark entries as used now, which restarts their lifetime."""
         rows = use_rows(keys, self._wall_time())
         if rows and (found := await self._head(tag)) is not None:
             await self._tags.append(tag, rows, caller=await self._caller(tag, found.owner))
@@ -185,7 +185,7 @@ class EntryTags:
     async def keep(self, spec: JobSpec, stage: int, entries: Sequence[StoredTask]) -> None:
         """Write what a stage of a failed job has finished, for `spec.resumable_s` from now.
 
-        It counts against quotas, but is never refused: its bytes are stored already.
+        The tag counts against quotas, but is never refused: its bytes are stored already.
         """
         tag, now = resume_tag(spec.name, stage), self._wall_time()
         if rows := await _fitting(
@@ -196,9 +196,9 @@ class EntryTags:
             await self._describe(tag, None, spec, stage, spec.name, spec.resumable_s)
 
     async def drop(self, tag: str, *, if_version: int | None = None) -> list[EncodedEntry]:
-        """Delete a tag and the blobs that only it has; the entries that it had, if it was there."""
+        """Delete a tag and the blobs that only it has; return the live entries that it had."""
         contents, caller = None, await self._caller(tag)
-        with suppress(Unavailable):  # one that has lost a segment must be removable too
+        with suppress(Unavailable):  # a tag that has lost a segment must be removable too
             if (contents := await self.contents(tag)) is None:
                 return []
         await self._tags.delete(tag, now=True, if_version=if_version, caller=caller)
@@ -238,7 +238,7 @@ class EntryTags:
         return TagContents(found, table, [one for one in table.entries.values() if one.at > since])
 
     async def remove(self, tag: str, keys: Collection[bytes]) -> list[EncodedEntry]:
-        """Remove some entries, and the blobs that only they have; those that were there."""
+        """Remove entries and the blobs that only they have; return the removed entries."""
         for _ in range(REWRITES_MAX):
             contents = await self.contents(tag)
             removed = [one for one in contents.live if one.key in keys] if contents else []
@@ -259,7 +259,7 @@ class EntryTags:
         if (head := await self._head(tag)) is None:
             return None
         now, keep_s = self._wall_time(), Heading.of(head).keep_s
-        # Every use changes the tag, so this holds also if its entries cannot be read.
+        # Every use modifies the tag, so this expiry holds even if the entries are unreadable.
         ends_at = head.modified + (keep_s if tag.startswith(RESUME_TAG) else max(keep_s, IDLE_S))
         if ends_at <= now:
             await self.drop(tag, if_version=head.version)
@@ -274,7 +274,7 @@ class EntryTags:
     async def _describe(
         self, tag: str, found: Tag | None, spec: JobSpec, stage: int, job: str, keep_s: float
     ) -> None:
-        """Set the attributes. That of the job is always written: the tag counts as used then."""
+        """Set a tag's attributes. The job's is always written, which marks the tag as used."""
         caller = await self._caller(tag, spec.owner)
         known = Heading.of(found) if found else None
         await self._tags.set_attribute(tag, JOB + job, repr(keep_s), caller=caller)
@@ -290,14 +290,14 @@ class EntryTags:
         return replace(stored, outcome=replace(stored.outcome, logged_results=()))
 
     async def _admit(self, tag: str, new: Sequence[EncodedEntry]) -> tuple[Tag, list[Row]]:
-        """The tag, and the rows that fit into it. Raises NotCached."""
+        """Check limits and quotas; return the tag and the rows that fit. Raises NotCached."""
         if (found := await self._head(tag)) is None:
             raise NotCached("the stage's cache was dropped, or a quota does not allow its tag")
         rows = await _fitting(new, found.entries)
         try:
             await self._storage.admit(tag, found.owner, rows)
         except OverQuota as error:
-            quota = str(error).rpartition(":")[0]  # without the figures, which differ for each task
+            quota = str(error).rpartition(":")[0]  # drop the figures, which differ for each task
             raise NotCached(f"{quota}; see `peerdisco ddfs quota show`") from None
         return found, rows
 
@@ -327,7 +327,7 @@ class EntryTags:
             return None
 
     async def _caller(self, tag: str, owner: str = "") -> Caller:
-        """Protected tags have a token that is in a register, which no client can read."""
+        """The caller for a tag. Protected tags need a token that no client can read."""
         if not tag.startswith(PROTECTED_CACHE_TAG):
             return Caller(name=owner)
         if not self._token:

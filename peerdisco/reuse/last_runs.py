@@ -25,7 +25,7 @@ class LastRun(Message, frozen=True, array_like=True):
 
 
 async def note_run(registers: Registers, spec: JobSpec, stage: int, *, is_empty: bool) -> str:
-    """Make a job the last of its name; what has changed, or nothing. Raises Unavailable.
+    """Record a job as the last of its name, and return what has changed. Raises Unavailable.
 
     `is_empty` is whether the stage's cache has no entries.
     """
@@ -59,4 +59,5 @@ def _changed_parts(before: Recipe, now: Recipe) -> str:
     names += [f"{name} (gone)" for name in old if name not in new]
     if len(names) > PARTS_NAMED_MAX:
         names[PARTS_NAMED_MAX:] = [f"and {len(names) - PARTS_NAMED_MAX} more"]
-    return ", ".join(names) or "which objects its functions and params share"  # no part says that
+    # The sharing of objects is the only difference that no named part records.
+    return ", ".join(names) or "which objects its functions and params share"

@@ -14,8 +14,10 @@ PROTECTED_CACHE_TAG = CACHE_TAG + "protected:"
 RESUME_TAG = REUSE_TAG + "resume:"
 HASH_BYTES = 16
 CUTS = "cuts"
-"""An attribute of a first stage's cache. A job that resumes must cut its files and label its keys
-as the failed one did. It notes here how, so that later jobs do the same and find its tasks."""
+"""The attribute of a first stage's cache that says how a resuming job cut files and keys.
+
+That job cuts as the failed one did; later jobs must do the same to find its tasks.
+"""
 
 
 def cache_tag(spec: JobSpec, stage: int) -> str:
@@ -33,7 +35,7 @@ def cuts_text(spec: JobSpec) -> str:
 
 
 def labels_and_cuts(text: str) -> tuple[int, tuple[Cut, ...]]:
-    """What a value of `CUTS` says. Raises ValueError and BadMessage."""
+    """Decode a value of `CUTS`. Raises ValueError and BadMessage."""
     return decode(bytes.fromhex(text), tuple[int, tuple[Cut, ...]])
 
 
@@ -48,5 +50,5 @@ def plain_name(job: str) -> str:
 
 
 def hashed(*parts: object) -> str:
-    """A part of a name that stands for values of any length."""
+    """Hash values of any length into a short part of a name."""
     return blake3(encode(parts)).hexdigest(HASH_BYTES)

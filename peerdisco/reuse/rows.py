@@ -26,10 +26,10 @@ from peerdisco_common.urls import BLOB
 STORED = "stored"
 USED = "used"
 USED_KEY_BYTES = 8
-"""A use names only the beginning of a key: a collision just lets an entry stay longer."""
+"""A row of uses has only this prefix of each key: a collision just lets an entry stay longer."""
 USES_PER_ROW_MAX = 16_384
 DECODED_BYTES_MAX = 16 << 20
-"""An entry that is larger without compression is a miss."""
+"""An entry that decompresses to more than this counts as a miss."""
 
 Row = tuple[str, ...]
 
@@ -39,9 +39,9 @@ class EncodedEntry:
     """A `StoredTask` that is not decoded.
 
     Attributes:
-        at: Wall time of its last use.
-        size: Bytes of its outputs and side results.
-        blobs: URLs of those that it keeps.
+        at: Wall time of the entry's last use.
+        size: The bytes of the task's outputs and side results.
+        blobs: The URLs of the blobs that the entry keeps.
     """
 
     key: bytes
@@ -79,7 +79,7 @@ class Table:
 
     Attributes:
         characters: The size of all rows.
-        written: How many entries the rows have, with those that a newer one has replaced.
+        written: How many entries the rows have, including those that were replaced.
     """
 
     def __init__(self) -> None:

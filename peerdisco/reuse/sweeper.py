@@ -69,7 +69,8 @@ class Sweeper:
         self._due = {tag: self._due[tag] for tag in names if tag in self._due}
         for tag in names:
             now = self._wall_time()
-            if now < self._due.get(tag, now) <= now + UNREAD_S_MAX:  # else the clock has jumped
+            # A due time that is too far ahead means a clock jump.
+            if now < self._due.get(tag, now) <= now + UNREAD_S_MAX:
                 continue
             try:
                 if found := await self._entries.expire(tag):

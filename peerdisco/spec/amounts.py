@@ -23,7 +23,7 @@ class BadOption(ValueError):
 
 
 def integer(name: str, value: Any, minimum: int, maximum: float = math.inf) -> Any:
-    """An integer within limits."""
+    """Check that a value is an integer within limits, and return it."""
     if not is_integer(value) or not minimum <= value <= maximum:
         limits = f"from {minimum} to {maximum}" if maximum < math.inf else f"of {minimum} or more"
         raise BadOption(f"{name} must be an integer {limits}; got {value!r:.100}")
@@ -31,12 +31,12 @@ def integer(name: str, value: Any, minimum: int, maximum: float = math.inf) -> A
 
 
 def priority(name: str, value: Any) -> Any:
-    """A priority; None for the default."""
+    """Check a priority; the default, 0, becomes None."""
     return integer(name, value, -PRIORITY_MAX, PRIORITY_MAX) or None
 
 
 def seconds(name: str, value: Any) -> float:
-    """Seconds; 0 for no limit."""
+    """Check a time limit in seconds; infinity becomes 0, which means no limit."""
     if not _is_number(value) or not value > 0:
         raise BadOption(
             f"{name} must be a number of seconds above 0, or math.inf for no limit; "
@@ -46,7 +46,7 @@ def seconds(name: str, value: Any) -> float:
 
 
 def retention(name: str, value: Any) -> float:
-    """Seconds for which something stays; 0 for not at all."""
+    """Check a retention time in seconds; 0 keeps nothing."""
     if not _is_number(value) or not 0 <= value <= RETENTION_DAYS_MAX * DAY_S:
         raise BadOption(
             f"{name} must be a number of seconds from 0 to {RETENTION_DAYS_MAX * DAY_S} "
@@ -56,7 +56,7 @@ def retention(name: str, value: Any) -> float:
 
 
 def share(name: str, value: Any) -> float:
-    """A share below 1."""
+    """Check a share from 0 to below 1."""
     if not _is_number(value) or not 0 <= value < 1:
         raise BadOption(
             f"{name} must be a share from 0 to below 1, such as 0.01; got {value!r:.100}"
@@ -65,7 +65,7 @@ def share(name: str, value: Any) -> float:
 
 
 def memory(name: str, value: Any) -> Any:
-    """Bytes, from a number or a text such as `512M`; 0 for no limit."""
+    """Convert a number or a text such as `512M` to bytes; infinity becomes 0, for no limit."""
     size: Any = parse_size(value) if isinstance(value, str) else value
     if size == math.inf:
         return 0
@@ -78,7 +78,7 @@ def memory(name: str, value: Any) -> Any:
 
 
 def split_size(name: str, value: Any) -> Any:
-    """Bytes, from a number or a text; 0 for whole files."""
+    """Convert a number or a text such as `64M` to bytes; 0 stands for whole files."""
     size: Any = parse_size(value) if isinstance(value, str) else value
     if not is_integer(size) or size < 0 or 0 < size < SPLIT_BYTES_MIN:
         raise BadOption(
@@ -89,12 +89,12 @@ def split_size(name: str, value: Any) -> Any:
 
 
 def cpus(name: str, value: Any) -> Any:
-    """A number of slots."""
+    """Check the number of slots that a task takes."""
     return integer(name, value, 1, CPUS_MAX)
 
 
 def gpus(name: str, value: Any) -> int:
-    """Thousandths of a device, rounded down so that three thirds fit one."""
+    """Convert GPUs to thousandths of a device, rounded down so that three thirds fit one."""
     if _is_number(value) and 0 <= value <= GPUS_MAX:
         if value == int(value):
             return int(value) * GPU
@@ -107,7 +107,7 @@ def gpus(name: str, value: Any) -> int:
 
 
 def labels(name: str, value: Any) -> tuple[str, ...]:
-    """Labels, from a list, a mapping from names to values, or a text with commas between."""
+    """Convert a list, a mapping or a text with commas to sorted labels."""
     if isinstance(value, Mapping) and all(isinstance(one, str) for one in value.values()):
         value = [f"{key}={one}" for key, one in value.items()]
     is_list = isinstance(value, list | tuple | set | frozenset) and all(
@@ -124,7 +124,7 @@ def labels(name: str, value: Any) -> tuple[str, ...]:
 
 
 def is_integer(value: object) -> bool:
-    """Whether it is an int, and no bool."""
+    """Whether a value is an int, and not a bool."""
     return isinstance(value, int) and not isinstance(value, bool)
 
 

@@ -1,4 +1,4 @@
-"""Into how many labels the maps of a job with `partitions="auto"` cut. Pure.
+"""How many labels the maps of a job with `partitions="auto"` write. Pure.
 
 Clients need it too, to resume such a job. Next: `coordination/state/partitions.py`.
 """

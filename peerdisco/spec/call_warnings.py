@@ -1,6 +1,6 @@
 """A warning of a call, as the text of a job's event. Pure.
 
-`worker/call_warnings.py` makes them, and `client/items/echo.py` shows them in the program.
+`worker/call_warnings.py` makes these texts, and `client/items/echo.py` shows them in the program.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Notices that the tasks of a job wrote the columns of its results in different orders. Pure.
 
-A reader of all results matches them by name (`ColumnOrder`). But each task of a next job reads only
-a part, so the fields of its pairs would be in the order of that part.
+A reader of all results matches columns by name (`ColumnOrder`). But each task of a next job reads
+only a part, so the fields of its pairs would be in the order of that part.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def order_of(name: str, keys: Sequence[str], columns: Sequence[str]) -> Order:
 
 
 def order_warnings(first: dict[str, int], orders: Iterable[Order]) -> list[str]:
-    """A warning for each order of a task that differs from the `first`; new ones are added."""
+    """Return a warning for each order that differs from `first`, and add new tables to it."""
     warnings = []
     for columns, order in orders:
         if len(first) < ORDERS_MAX:

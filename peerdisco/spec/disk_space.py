@@ -12,8 +12,10 @@ import errno
 import os
 
 MARGIN_BYTES_MAX = 256 << 20
-"""Each of the two metadata stores has a log of `LOG_BYTES_MAX` or more, which
-stays while it is copied into the database."""
+"""The largest margin. It must hold the logs of both metadata stores, `LOG_BYTES_MAX` or more.
+
+A log stays on the disk while it is copied into its database.
+"""
 MARGIN_PART = 50
 """The margin is 1/50 of the file system, at most `MARGIN_BYTES_MAX`: on 10 GB about the usual size
 of the logs. Below it a node accepts no puts either; see `StorageConfig.read_only_share`."""
@@ -27,7 +29,7 @@ NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 def says_no_space(message: str) -> bool:
-    """Whether a message quotes one of these errors."""
+    """Whether a message quotes the error of a full disk or an exhausted quota."""
     return any(os.strerror(number) in message for number in NO_SPACE)
 
 

@@ -58,9 +58,9 @@ class ErrorGroup(Message, frozen=True, array_like=True):
     """Errors that belong together.
 
     Attributes:
-        traceback: The end of the first one's.
-        examples: The first few, each of another task or item.
-        nodes: The first few on which they happened, each with its count.
+        traceback: The end of the first error's traceback.
+        examples: The first few errors, each of another task or item.
+        nodes: The first few nodes on which the errors happened, each with its count.
         first_at, last_at: Wall times of the first and the latest error.
     """
 
@@ -76,7 +76,7 @@ class ErrorGroup(Message, frozen=True, array_like=True):
 
 
 def single(failing: Failing, example: Example, traceback: str = "") -> ErrorGroup:
-    """The group of one error."""
+    """Make a group of a single error."""
     message, read = (text[:MESSAGE_CHARACTERS_MAX] for text in (example.message, example.input))
     frames = _FRAME.findall(traceback)[-FRAMES_COMPARED:]
     kind = message.partition(":")[0] if frames else _NUMBER.sub("", message)
@@ -89,7 +89,7 @@ def single(failing: Failing, example: Example, traceback: str = "") -> ErrorGrou
 
 
 def placed(group: ErrorGroup, stage: str, node: str, at: float) -> ErrorGroup:
-    """A group of one attempt, with where and when that ran."""
+    """Add the stage, node and time of an attempt to a group of its errors."""
     examples = tuple(replace(one, node=node) for one in group.examples)
     nodes = ((node, group.count),)
     return replace(group, examples=examples, stage=stage, nodes=nodes, first_at=at, last_at=at)
@@ -98,7 +98,7 @@ def placed(group: ErrorGroup, stage: str, node: str, at: float) -> ErrorGroup:
 def with_group(
     groups: Sequence[ErrorGroup], new: ErrorGroup, most: int = GROUPS_MAX
 ) -> tuple[ErrorGroup, ...]:
-    """The groups with further errors. Beyond `most` there is one more for each kind of failing."""
+    """Merge `new` into the groups. Beyond `most`, one catch-all per `Failing` takes the rest."""
     if len(groups) >= most and all(_key(group) != _key(new) for group in groups):
         new = replace(new, signature="", traceback="", stage="")
     for place, group in enumerate(groups):

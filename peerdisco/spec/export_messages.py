@@ -28,15 +28,15 @@ _IMAGES = {
 
 
 class Export(Message, frozen=True, array_like=True):
-    """What to make.
+    """The node's request to the exporter: which preview or download to make.
 
     Attributes:
-        sources: How many there are.
-        name: The name of the file that they make; empty for the results of a job.
-        is_text: Whether they are chunks of lines, also if these are stored as records.
+        sources: How many sources there are.
+        name: The name of the file that the sources make up; empty for the results of a job.
+        is_text: Whether the sources are chunks of lines, even if stored as records.
         form: The format of a download; empty for what is stored, and CSV for records.
         columns: Names for the columns, as in `Records.save`.
-        has_items: Whether they are the results of items.
+        has_items: Whether the sources are the results of items.
     """
 
     sources: int
@@ -49,16 +49,16 @@ class Export(Message, frozen=True, array_like=True):
 
 
 class Open(Message, frozen=True, array_like=True, tag=True):
-    """Asks for `Opened`."""
+    """Asks the node to open a source; the response is `Opened`."""
 
     source: int
 
 
 class Opened(Message, frozen=True, array_like=True):
-    """A source.
+    """The size of an opened source.
 
     Attributes:
-        lost: In its place, the number of an item whose worker was lost, and the error.
+        lost: The number and error of an item whose worker was lost, in place of a source.
     """
 
     size: int
@@ -78,7 +78,7 @@ class ExportPiece(Message, frozen=True, array_like=True, tag="Piece"):
 
     Attributes:
         form: The format that was written; empty for what is stored.
-        is_last: Without such a piece, the download is incomplete.
+        is_last: Whether this is the last piece; a download without one is incomplete.
     """
 
     data: bytes
@@ -97,5 +97,5 @@ FromExporter = Open | Read | ExportPiece | Refusal
 
 
 def image_type(head: bytes) -> str:
-    """The media type of a raster image by its first bytes; empty for anything that could run."""
+    """The media type of a raster image, by its first bytes; empty for all else, such as SVG."""
     return next((kind for kind, start in _IMAGES.items() if re.match(start, head, re.DOTALL)), "")

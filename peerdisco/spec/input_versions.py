@@ -42,7 +42,7 @@ RANGES_MAX = 100_000
 FOOTER_BYTES_MAX = 16 << 20
 """Only this much of a footer is in a file's checksum."""
 TICK_S, COARSE_TICK_S = 0.05, 2.0
-"""How long a file system may give changes the same time; the latter if that is whole seconds."""
+"""How long a file system may give changes the same time; the latter if its times are whole."""
 
 ID_KEYS = ("ETag", "etag", "generation", "version")
 TIME_KEYS = ("mtime", "modify")
@@ -119,7 +119,7 @@ class FileVersion:
 
 @contextmanager
 def unchanged(file: BinaryIO, name: str) -> Iterator[BinaryIO]:
-    """A file to read in place of a newly opened one; the block may close it.
+    """Yield a reader for a newly opened file; the block may close the reader.
 
     Raises FileChanged after the block if a local file has changed.
     """
@@ -207,8 +207,8 @@ def validator_of_headers(header: Headers) -> str:
 def version_of_document(url: str, header: Headers, size: int | None) -> str:
     """A strong ETag, or else a strong Last-Modified (RFC 9110, 8.8.2.2) with the size.
 
-    They hold only for `url`, at which the redirects end. The query of a signed one varies with each
-    request; any other query may say which document is meant.
+    Either holds only for `url`, at which the redirects end. The query of a signed URL varies with
+    each request and is left out; any other query may say which document is meant.
     """
     if etag := _strong_etag(header):
         return f"{url.partition('?')[0] if _SIGNED.search(url) else url} {etag}"
@@ -232,11 +232,11 @@ class InputVersions:
         self.by_url: dict[str, str] = {}
 
     def note(self, url: str, version: str) -> None:
-        """An input that is seen in two versions has none."""
+        """Note the version of an input; one that is seen in two versions counts as unknown."""
         self.by_url[url] = version if self.by_url.get(url, version) == version else ""
 
     def note_file(self, url: str, file: IO[bytes]) -> None:
-        """Note the version of an open local file. Only the system sets the time of a change."""
+        """Note the version of an open local file, by its ctime, which only the system sets."""
         version = ""
         with suppress(OSError, ValueError):  # it has no descriptor, or was closed
             now = os.fstat(file.fileno())
@@ -247,11 +247,11 @@ class InputVersions:
     def note_info(self, url: str, info: Mapping[str, Any]) -> None:
         """Note the version in the metadata of fsspec.
 
-        In a chained URL these may be a cache's, or what an archive says about its member.
+        For a chained URL the version is unknown: the metadata may be a cache's or an archive's.
         """
         found = validator_of_info(info, ID_KEYS)
         if not found and (changed := _seconds(info.get("mtime") or info.get("modify"))):
-            created = _seconds(info.get("created"))  # of a local file, its ctime
+            created = _seconds(info.get("created"))  # for a local file, this is its ctime
             found = f"{changed} {created}" if self._is_past(max(changed, created)) else ""
         self.note(url, f"{info.get('size')} {found}" if found and not split_chain(url)[1] else "")
 
@@ -260,7 +260,7 @@ class InputVersions:
 
 
 def _seconds(time: object) -> float:
-    """A time of fsspec since the epoch; 0 if it is none. FTP's is a text."""
+    """Convert a time of fsspec, even FTP's text, to seconds since the epoch; 0 if invalid."""
     if isinstance(time, str):
         with suppress(ValueError):
             time = datetime.strptime(time[:14], "%Y%m%d%H%M%S").replace(tzinfo=UTC)

@@ -35,13 +35,13 @@ class Destination(enum.Enum):
     """Where the code that obeys an option finds its checked value."""
 
     CLIENT = enum.auto()
-    """In `Plan.values`; it is not sent."""
+    """The value stays on the client, in `Plan.values`."""
     SPEC = enum.auto()
-    """In a field of `JobSpec`, which the coordinator reads."""
+    """The value is a field of `JobSpec`, which the coordinator reads."""
     RUN_OPTIONS = enum.auto()
-    """In a field of `JobSpec.options`; the accepting node fills in those that are not set."""
+    """The value is a field of `JobSpec.options`; the accepting node fills in defaults."""
     WORKER = enum.auto()
-    """In a field of `WorkerOptions`; it is pickled, so only workers can read it."""
+    """The value is a field of `WorkerOptions`, which is pickled: only workers can read it."""
 
 
 class Source(enum.Flag):
@@ -63,7 +63,7 @@ class Flag(NamedTuple):
 
     Attributes:
         kind: Converts the text. An option that takes a function gets the one that the text names.
-        alone: The text that the flag stands for without a value, if it needs none.
+        alone: The value of the flag when it is given without one; empty if it needs one.
     """
 
     help: str
@@ -83,9 +83,9 @@ class Option(NamedTuple):
     Attributes:
         help: Markdown, for the reference and for `help(Job.run)`.
         field: The option's name at its destination, if that differs.
-        wire: The lowest wire version whose nodes obey it; older ones would ignore it.
-        stage: The stage of a classic job that it belongs to. A pipeline cannot have it.
-        internal: Whether only peerdisco itself sets it, so that `run` has no such parameter.
+        wire: The lowest wire version whose nodes obey the option; older ones would ignore it.
+        stage: The stage of a classic job that the option belongs to; pipelines cannot have it.
+        internal: Whether only peerdisco sets the option, so that `run` has no such parameter.
     """
 
     name: str
@@ -278,7 +278,7 @@ _TABLE = (
         "Whether each task, however short, has a process of its own, and the job loads its "
         "libraries anew.",
         Destination.WORKER,
-        checks.switch,  # nodes look for its name; see `worker/process/libraries.py`
+        checks.switch,  # nodes look for this option's name (`worker/process/libraries.py`)
         default=False,
         wire=2,
         sources=Source.MODULE,

@@ -12,10 +12,10 @@ from peerdisco.messages import Environment, Library
 OTHER_VERSIONS = "nodes have other versions of the job's libraries, so results may differ"
 OTHER_PACKAGES = "the job's packages have other versions than the program that submitted it"
 VERSIONS_WARNINGS = (f"WARNING: {OTHER_VERSIONS}", f"WARNING: {OTHER_PACKAGES}")
-"""How the warnings begin that clients always show, unless they have shown all their rows."""
+"""The prefixes of the warnings that clients always show, unless they have shown all rows."""
 
 PREPARING = "Preparing the environment: "
-"""Begins the events of a node that builds an environment."""
+"""The prefix of the events of a node that builds an environment."""
 
 UNLOADABLE = (
     "Modules that are installed on your machine must also be installed on the nodes, or be among "
@@ -25,13 +25,13 @@ UNLOADABLE = (
 WHERE_NEEDED = "on the nodes, or among the job's packages=[...]"
 
 DEPLOY = "peerdisco deploy --upgrade"
-"""The installer of a deployed node is this command with its host."""
+"""The command that, followed by a host, installs libraries on a deployed node."""
 
 NAMES_SHOWN_MAX = 5
 ROWS_MAX = 20
 
 Difference = tuple[str, str, str]
-"""A library's name, the client's version, and that of some nodes."""
+"""A library's name, the client's version, and the version on some nodes."""
 
 
 def described(libraries: Iterable[Library]) -> str:

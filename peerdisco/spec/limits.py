@@ -16,11 +16,11 @@ PARTITIONS_MAX = (1 << 63) - 1
 LABEL_DIGITS_MAX = 40
 """Enough for a hash of 128 bits."""
 OUTPUTS_MAX = 100_000
-"""Per task: one for each label, or each file that a worker in another language names."""
+"""The most outputs of a task: one per label, or per file of a worker in another language."""
 ZIP_ENTRIES_MAX = 100_000
-"""In the zip of a Disco job pack, which every task unpacks."""
+"""The most entries in the zip of a Disco job pack, which every task unpacks."""
 SPEC_BYTES_MAX = 31 << 20
-"""The size of a job's spec, which is one entry of its log."""
+"""The largest size of a job's spec, which is one entry of its log."""
 
 _LABEL_END = 10**LABEL_DIGITS_MAX
 _SINCE = " (a limit since 0.3.0)"
@@ -31,7 +31,7 @@ class OverLimit(ValueError):
 
 
 def check_stages(names: Sequence[str]) -> None:
-    """Raises OverLimit."""
+    """Raise OverLimit if there are too many stages, or a name is too long."""
     if len(names) > STAGES_MAX:
         raise OverLimit(
             f"a job can have at most {STAGES_MAX} stages, not {len(names)}: split it into "
@@ -46,7 +46,7 @@ def check_stages(names: Sequence[str]) -> None:
 
 
 def check_partitions(count: int) -> None:
-    """Raises OverLimit."""
+    """Raise OverLimit if the number of partitions is out of range."""
     if not 0 <= count <= PARTITIONS_MAX:
         raise OverLimit(
             f"partitions must be from 0 to {PARTITIONS_MAX}: use a few for each slot of the "
@@ -55,7 +55,7 @@ def check_partitions(count: int) -> None:
 
 
 def check_label(label: int) -> None:
-    """Raises OverLimit."""
+    """Raise OverLimit if a label has too many digits."""
     if abs(label) >= _LABEL_END:
         raise OverLimit(
             f"a label can have at most {LABEL_DIGITS_MAX} digits: use smaller numbers{_SINCE}"
@@ -63,7 +63,7 @@ def check_label(label: int) -> None:
 
 
 def check_outputs(count: int) -> None:
-    """Raises OverLimit."""
+    """Raise OverLimit if a task has too many outputs."""
     if count > OUTPUTS_MAX:
         raise OverLimit(
             f"a task can write at most {OUTPUTS_MAX} outputs: use fewer partitions, labels or "

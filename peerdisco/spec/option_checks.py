@@ -21,17 +21,17 @@ NOT_ASYNC = (
 )
 
 BYTES = "bytes"
-"""As a job's encoding: lines of files are not decoded."""
+"""The `encoding` with which lines of files are not decoded."""
 TOTAL = "total"
-"""As a job's `sort`: its results are sorted as a whole."""
+"""The value of `sort` with which results are sorted as a whole."""
 AUTO = "auto"
-"""As a job's `partitions`: its reduces are sized by the data."""
+"""The value of `partitions` with which reduces are sized by the data."""
 FILES_DIRECTORY = "lib"
 """Where tasks find the `required_files` that are given as a list, in their working directory."""
 SAME = "same"
-"""As a job's `packages`: the client's versions of what it imports."""
+"""The value of `packages` for the client's versions of what the job imports."""
 SCRIPT = "script"
-"""As a job's `packages`: those in the header of the running program."""
+"""The value of `packages` for the requirements in the header of the running program."""
 INPUT_NAME_CHARACTERS_MAX = 100
 _PACKAGE_FILES = (".txt", ".in", ".toml", ".lock")
 
@@ -41,36 +41,36 @@ None if it means that the option is not set. Raises BadOption."""
 
 
 def switch(_name: str, value: Any) -> bool | None:
-    """True, or not set."""
+    """Convert a true value to True, and a false one to None, which means not set."""
     return True if value else None
 
 
 def boolean(name: str, value: Any) -> bool:
-    """True or False, and nothing that only counts as such."""
+    """Check that a value is exactly True or False."""
     if not isinstance(value, bool):
         raise BadOption(f"{name} must be True, False or None; got {value!r:.100}")
     return value
 
 
 def truth(text: str) -> bool:
-    """The value of a flag that can turn something on or off. Raises ValueError."""
+    """Parse the `true` or `false` of a flag. Raises ValueError."""
     if text.lower() not in ("true", "false"):
         raise ValueError(f"{text!r} is neither true nor false")
     return text.lower() == "true"
 
 
 def unless_empty(check: Check) -> Check:
-    """A check for which an empty value, or 0, means that the option is not set."""
+    """Wrap a check so that an empty value, or 0, means that the option is not set."""
     return lambda name, value: check(name, value) if value else None
 
 
 def unless_zero(check: Check) -> Check:
-    """A check whose result 0, or an empty one, means that the option is not set."""
+    """Wrap a check so that an empty result, or 0, means that the option is not set."""
     return lambda name, value: check(name, value) or None
 
 
 def one_function(name: str, value: Any) -> Any:
-    """A function that is no `async def`."""
+    """Check that a value is a function, and not an `async def`."""
     if not callable(value):
         raise BadOption(f"{name} must be a function; got {value!r:.100}")
     check_not_async(name, value)
@@ -84,7 +84,7 @@ def check_not_async(name: str, function: Any) -> None:
 
 
 def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
-    """A chain of streams; a single function is a chain, too. Raises BadOption."""
+    """Convert a list of stream functions, or a single one, to a tuple. Raises BadOption."""
     chain = streams if isinstance(streams, list | tuple) else (streams,)
     if not all(map(callable, chain)):
         raise BadOption(f"{name} must be a list of functions; got {streams!r:.100}")
@@ -94,7 +94,7 @@ def stream_chain(name: str, streams: Any) -> tuple[Callable[..., Any], ...]:
 
 
 def named_inputs(name: str, inputs: Any) -> dict[str, Any]:
-    """Inputs by their names."""
+    """Check a mapping from names to inputs."""
     if not isinstance(inputs, Mapping) or not inputs:
         raise BadOption(
             f"{name} must map names to inputs, as in {{'orders': 'orders.csv'}}; got "
@@ -111,7 +111,7 @@ def named_inputs(name: str, inputs: Any) -> dict[str, Any]:
 
 
 def partitions(name: str, value: Any) -> Any:
-    """A number of partitions, or `AUTO`."""
+    """Check that a value is a number of partitions, or `AUTO`."""
     if isinstance(value, str) and value == AUTO:
         return AUTO
     if not amounts.is_integer(value) or value < 0:
@@ -120,7 +120,7 @@ def partitions(name: str, value: Any) -> Any:
 
 
 def sort_kind(text: str) -> bool | str:
-    """The value of `--sort`. Raises ValueError."""
+    """Parse the value of `--sort`. Raises ValueError."""
     kinds: dict[str, bool | str] = {"true": True, "false": False, TOTAL: TOTAL}
     if text.lower() not in kinds:
         raise ValueError(f"{text!r} is none of {', '.join(kinds)}")
@@ -128,7 +128,7 @@ def sort_kind(text: str) -> bool | str:
 
 
 def number_or_auto(text: str) -> int | str:
-    """The value of `--partitions`. Raises ValueError."""
+    """Parse the value of `--partitions`. Raises ValueError."""
     if text.lower() == AUTO:
         return AUTO
     if not text.isdecimal():
@@ -137,7 +137,7 @@ def number_or_auto(text: str) -> int | str:
 
 
 def encoding(_name: str, value: Any) -> Any:
-    """A text encoding, or `BYTES`."""
+    """Check that a value is a text encoding, or `BYTES`."""
     try:
         if value == BYTES or (isinstance(value, str) and "".encode(value) is not None):
             return value
@@ -149,14 +149,14 @@ def encoding(_name: str, value: Any) -> Any:
 
 
 def string(name: str, value: Any) -> str:
-    """Any string."""
+    """Check that a value is a string."""
     if not isinstance(value, str):
         raise BadOption(f"{name} must be a string; got {value!r:.100}")
     return value
 
 
 def cache(name: str, value: Any) -> bool | str | None:
-    """True, or a word that stands in for the code."""
+    """Check that a value is a bool, or a word that is compared in place of the code."""
     if not isinstance(value, bool) and not (isinstance(value, str) and value.strip()):
         raise BadOption(f"{name} must be True, False or a word such as 'v3'; got {value!r:.100}")
     switches = ("true", "false", "yes", "no", "on", "off", "1", "0", "none")
@@ -169,7 +169,7 @@ def cache(name: str, value: Any) -> bool | str | None:
 
 
 def cache_word(text: str) -> bool | str:
-    """The value of `--cache`, which must not swallow the argument after it. Raises ValueError."""
+    """Parse the value of `--cache`, refusing a swallowed next argument. Raises ValueError."""
     if text.lower() in ("true", "false"):
         return truth(text)
     if not re.fullmatch(r"\w[\w.+-]*(?<!\.py)", text) or os.path.isfile(text):
@@ -180,7 +180,7 @@ def cache_word(text: str) -> bool | str:
 
 
 def job_name(name: str, value: Any) -> str:
-    """The name of a job, from itself or from the object that stands for it."""
+    """Convert a job, or its name, to the name."""
     text = value if isinstance(value, str | os.PathLike) else getattr(value, "name", None)
     if not isinstance(text, str) or not text:
         raise BadOption(f"{name} must be a job, or the name of one; got {value!r:.100}")
@@ -188,14 +188,14 @@ def job_name(name: str, value: Any) -> str:
 
 
 def runner(name: str, value: Any) -> Any:
-    """The name of a runner."""
+    """Check that a value names a runner."""
     if value != "inline":
         raise BadOption(f"{name} must be 'inline' or None; got {value!r:.100}")
     return value
 
 
 def required_files(name: str, files: Any) -> dict[str, bytes]:
-    """Contents by their paths in the working directory of a task."""
+    """Read the required files; return their contents by path in a task's working directory."""
     if isinstance(files, Mapping):
         for path, content in files.items():
             parts = PurePosixPath(path).parts if isinstance(path, str) else ()
@@ -217,7 +217,7 @@ def required_files(name: str, files: Any) -> dict[str, bytes]:
 
 
 def required_modules(name: str, modules: Any) -> tuple[str, ...]:
-    """Names of modules that can be imported."""
+    """Check that the named modules can be imported, and return their names."""
     names = [modules] if isinstance(modules, str) else list(modules)
     if not all(isinstance(module, str) for module in names):
         raise BadOption(f"{name} must be a list of names of modules; got {modules!r:.100}")
@@ -230,14 +230,14 @@ def required_modules(name: str, modules: Any) -> tuple[str, ...]:
 
 
 def scheme_openers(name: str, schemes: Any) -> dict[str, Callable[..., Any]]:
-    """Functions by the schemes of the URLs that they open."""
+    """Check a mapping from schemes of URLs to the functions that open them."""
     if not isinstance(schemes, Mapping) or not all(map(callable, schemes.values())):
         raise BadOption(f"{name} must map schemes of URLs to functions; got {schemes!r:.100}")
     return dict(schemes)
 
 
 def output_url(name: str, value: Any) -> str:
-    """The URL of a tag or a folder that tasks can write."""
+    """Check that a value is the URL of a tag or a folder that tasks can write."""
     url = string(name, os.fspath(value) if isinstance(value, os.PathLike) else value)
     if split_token(url)[1] is not None:
         raise BadOption(f"{name} cannot have a tag's token, since every user can read a job")
@@ -258,14 +258,14 @@ def output_url(name: str, value: Any) -> str:
 
 
 def output_format(name: str, value: Any) -> Any:
-    """One of `FORMATS`."""
+    """Check that a value is one of `FORMATS`."""
     if not isinstance(value, str) or value not in FORMATS:
         raise BadOption(f"{name} must be one of {', '.join(FORMATS)}; got {value!r:.100}")
     return value
 
 
 def columns(name: str, value: Any) -> list[str]:
-    """Unique names, from a list or a text with commas between."""
+    """Convert a list, or a text with commas, to unique names of columns."""
     names = [one.strip() for one in value.split(",")] if isinstance(value, str) else value
     names = list(names) if isinstance(names, Iterable) else []
     if not names or not all(one and isinstance(one, str) for one in names):
@@ -276,14 +276,14 @@ def columns(name: str, value: Any) -> list[str]:
 
 
 def entry_count(name: str, value: Any) -> Any:
-    """A number of entries."""
+    """Check that a value is a number of entries."""
     if not amounts.is_integer(value) or value < 0:
         raise BadOption(f"{name} must be a number of entries; got {value!r:.100}")
     return value
 
 
 def exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
-    """One exception class or several, as a tuple."""
+    """Convert one exception class or several to a tuple."""
     classes = tuple(value) if isinstance(value, Iterable) else (value,)
     if not all(isinstance(one, type) and issubclass(one, Exception) for one in classes):
         raise BadOption(f"{name} must be a list of exception classes; got {value!r:.100}")
@@ -291,7 +291,7 @@ def exception_classes(name: str, value: Any) -> tuple[type[Exception], ...]:
 
 
 def packages(name: str, value: Any) -> str | tuple[str, ...]:
-    """A keyword, the absolute path of a file, or requirements. Errors show no credentials."""
+    """Convert to a keyword, a file's absolute path, or requirements. Errors hide credentials."""
     if isinstance(value, str) and value in (SAME, SCRIPT):
         return value
     if isinstance(value, str | os.PathLike):
@@ -315,7 +315,7 @@ def packages(name: str, value: Any) -> str | tuple[str, ...]:
 
 
 def _refuse_misplaced(name: str, lines: list[str]) -> None:
-    """An index may have a stranger's project of such a name, and building it would run its code."""
+    """Refuse keywords and files: building a stranger's project of that name would run its code."""
     for line in map(str.strip, lines):
         is_file = line.endswith(_PACKAGE_FILES) or (line.endswith(".py") and os.path.isfile(line))
         if line.lower() in (SAME, SCRIPT):
@@ -331,16 +331,16 @@ def _refuse_misplaced(name: str, lines: list[str]) -> None:
 
 
 def packages_flag(text: str) -> str | list[str]:
-    """The value of `--packages`: as the option, but requirements have commas between them."""
+    """Parse the value of `--packages`, in which requirements are separated by commas."""
     looks_like_file = text.endswith((*_PACKAGE_FILES, ".py")) and "," not in text
     if text in (SAME, SCRIPT) or looks_like_file or os.path.isfile(text):
         return text
-    # Not at the commas in `a>=1,<3` and `a[b,c]`.
+    # Do not split at the commas in `a>=1,<3` and `a[b,c]`.
     return [one.strip() for one in re.split(r",(?!\s*[<>=!~]|[^\[]*\])", text) if one.strip()]
 
 
 def wheels(name: str, value: Any) -> bool | str:
-    """True, False, or the absolute path of a folder."""
+    """Convert a value to True, False, or the absolute path of a folder."""
     if isinstance(value, bool):
         return value
     if isinstance(value, str | os.PathLike) and os.path.isdir(value):
@@ -350,5 +350,5 @@ def wheels(name: str, value: Any) -> bool | str:
 
 
 def wheels_flag(text: str) -> bool | str:
-    """The value of `--wheels`."""
+    """Parse the value of `--wheels`."""
     return {"true": True, "false": False}.get(text.lower(), text)

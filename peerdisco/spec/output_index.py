@@ -25,7 +25,7 @@ CHECKSUM_BYTES = 8
 """Enough to detect accidental corruption; it is no protection against tampering."""
 
 KEY_BYTES = 17
-"""A label as bytes that sort like it; see `limits.LABEL_DIGITS_MAX`."""
+"""The size of a label encoded as bytes that sort like it; see `limits.LABEL_DIGITS_MAX`."""
 _KEY_OF_0 = 1 << (8 * KEY_BYTES - 1)
 ENTRY = struct.Struct(f">{KEY_BYTES}sQQQ{CHECKSUM_BYTES}s?")
 """The fields of an `IndexEntry`, with its label as a key."""
@@ -50,11 +50,9 @@ class Checksum:
     def __init__(self) -> None:
         self._hash = blake3()
         self.add: Callable[[bytes], object] = self._hash.update
-        """Adds the next piece."""
 
     @property
     def value(self) -> bytes:
-        """The checksum of all pieces so far."""
         return self._hash.digest(CHECKSUM_BYTES)
 
 
@@ -64,7 +62,7 @@ def checksum_of(data: bytes) -> bytes:
 
 
 def key_of(label: int) -> bytes:
-    """A label as it is in an index."""
+    """Encode a label as the key of an index entry."""
     return (label + _KEY_OF_0).to_bytes(KEY_BYTES, "big")
 
 
@@ -74,12 +72,12 @@ def label_of(key: bytes) -> int:
 
 
 def encode_index(entries: Iterable[tuple[int, int, int, int, bytes, bool]]) -> bytes:
-    """The index of entries, which are in label order."""
+    """Encode entries, which must be in label order, as an index."""
     return b"".join([ENTRY.pack(key_of(entry[0]), *entry[1:]) for entry in entries])
 
 
 def digest_of(index: bytes) -> str:
-    """Attempts with the same digest have written the same bytes under the same labels."""
+    """Hash an index. Attempts with equal digests wrote the same bytes under the same labels."""
     return blake3(index).hexdigest(CHECKSUM_BYTES)
 
 
@@ -99,7 +97,7 @@ def entry_at(index: bytes, position: int) -> IndexEntry:
 
 
 def outputs_of(index: bytes, directory: str, listed_max: int = 0) -> tuple[Output, ...]:
-    """The outputs in an index, named by their positions; more than `listed_max` as one."""
+    """List the outputs of an index; more than `listed_max` are summarised as one."""
     entries = list(ENTRY.iter_unpack(index))
     if 0 < listed_max < len(entries):
         size, records = (sum(entry[field] for entry in entries) for field in (2, 3))
@@ -136,7 +134,7 @@ class IndexPart(NamedTuple):
 
 
 class Pages:
-    """What it takes to read and check a part of an intact index without the rest."""
+    """The first keys and checksums of an index's pages, to read and check only some of them."""
 
     def __init__(self, index: bytes) -> None:
         starts = range(0, len(index), PAGE_BYTES)
@@ -149,7 +147,7 @@ class Pages:
         return range(start, max(start, bisect_right(self._keys, key_of(last_label))))
 
     def checked(self, pages: range, data: bytes) -> IndexPart | None:
-        """Pages as they were read; None if they are damaged."""
+        """Check the data of some pages, and return their entries; None if they are damaged."""
         starts = range(0, len(pages) * PAGE_BYTES, PAGE_BYTES)
         found = b"".join(checksum_of(data[at : at + PAGE_BYTES]) for at in starts)
         known = self._checksums[pages.start * CHECKSUM_BYTES : pages.stop * CHECKSUM_BYTES]
@@ -157,7 +155,7 @@ class Pages:
 
 
 def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
-    """Where the outputs from one position to before another begin and end in the data file."""
+    """The range of the data file that has the outputs at the positions `start` to `stop - 1`."""
     _, offset, size, _, _, _ = ENTRY.unpack_from(index, start * ENTRY.size)
     if stop == start + 1:
         return offset, offset + size
@@ -166,7 +164,7 @@ def span_of(index: bytes, start: int, stop: int) -> tuple[int, int]:
 
 
 def section(place: int, attempt: bytes, start: int, entries: bytes) -> bytes:
-    """A part of an index for a table. Tasks are read in the order of their `place`."""
+    """Encode a part of an index as a section of a table; `place` orders the tasks."""
     return _SECTION.pack(place, start, len(entries) // ENTRY.size, len(attempt)) + attempt + entries
 
 

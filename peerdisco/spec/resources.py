@@ -16,7 +16,7 @@ GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
 CPUS_MAX = 1024
 GPUS_MAX = 128
 LABELS_BYTES_MAX = 200
-"""The size of a node's labels with commas: they are gossiped in one value with its other facts."""
+"""The largest size of a node's labels with commas: one gossiped value must hold them."""
 
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS",  # also Arrow, torch and scikit-learn
@@ -82,8 +82,8 @@ def taken_by(tasks: Iterable[tuple[Resources, Sequence[int]]], capacity: Capacit
 def resources_of(spec: JobSpec, stage: int) -> Resources:
     """What each task of a stage asks for: the stage's own values, else those of the job.
 
-    The cluster's default for memory is a limit, and says nothing of what a task needs. A job that
-    a task has submitted reserves none either, or it could wait for that of the task for ever.
+    The cluster's default for memory is only a limit, and reserves nothing. A job that a task has
+    submitted reserves no memory either, or it could wait forever for that task's memory.
     """
     own, job = spec.stages[stage], spec.options
     is_only_limit = job.is_nested or (job.has_default_memory and own.memory_bytes is None)
@@ -114,7 +114,7 @@ def wire_of_stages(stages: Iterable[StageSpec]) -> int:
 
 
 def check_resources(asked: Resources) -> None:
-    """Raises ValueError for what our own client never asks."""
+    """Raise ValueError for resources that peerdisco's own client never asks for."""
     is_whole = asked.gpus % GPU == 0 and 0 <= asked.gpus <= GPUS_MAX * GPU
     if not 0 <= asked.cpus <= CPUS_MAX or not (is_whole or 0 < asked.gpus < GPU):
         raise ValueError(f"cpus={asked.cpus}, gpus={asked.gpus} thousandths")

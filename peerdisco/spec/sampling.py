@@ -14,7 +14,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 STAGE_NAMES = ("sample", "ranges")
-"""What events and errors call the two stages meanwhile."""
+"""The names of the two stages in events and errors while the job samples."""
 
 INPUTS_MIN, INPUTS_MAX = 64, 4096
 INPUTS_STEP = 8
@@ -22,7 +22,7 @@ INPUTS_STEP = 8
 those between two sampled ones go to one partition."""
 
 KEYS_PER_PARTITION = 256
-"""The sizes of partitions then vary by about one in the square root of this."""
+"""The keys sampled per partition; partition sizes then vary by about 1/sqrt of this."""
 KEYS_MIN = 1 << 14
 """The fewest keys that all tasks together sample."""
 TASK_KEYS_MIN, TASK_KEYS_MAX = 256, 1 << 14

@@ -15,7 +15,7 @@ from peerdisco.messages import Input, JobSpec
 from peerdisco_common.range_file import ReadAt
 
 SPLITS_MAX = 1_000_000
-"""The maximum for all files of a job together."""
+"""The most splits of all files of a job together."""
 MAGIC = b"PAR1"
 TRAILER_BYTES = 8
 """A Parquet file ends with the length of its footer, and the magic."""

@@ -43,7 +43,7 @@ def partition_folders(name: str) -> list[str]:
 
 
 def name_in_table(name: str) -> str:
-    """The name of a file that was found in a folder, and so has its partition columns."""
+    """Mark the name of a file found in a folder, so that it gets its partition columns."""
     first, chain, archive = split_chain(name)
     parts = first.split("/")
     if count := len(partition_folders(name)):

@@ -30,11 +30,11 @@ EXTENSIONS = {extension: form for form, extension in FORMATS.items()} | {
 
 COMMIT = "commit"
 MANIFEST = 0
-"""The label of a manifest, and of the job's result. That of a part is a checksum of its columns."""
+"""The label of a manifest and of the job's result; a part's label is a hash of its columns."""
 SUCCESS = "_SUCCESS"
-"""Lists the parts of a folder, a name on each line."""
+"""The file that lists the parts of a folder, one name per line."""
 TEMPORARY = "_temporary"
-"""Has the parts of a folder until they are committed."""
+"""The subfolder that holds the parts until they are committed."""
 DIGITS_MIN = 5
 
 _PART = re.compile(r"part-[0-9]{5,}-[0-9a-f]{8}\.(txt|csv|jsonl|parquet)")
@@ -54,7 +54,7 @@ def is_writing(spec: JobSpec, stage: int) -> bool:
 
 
 def commit_inputs(written: Sequence[Input]) -> list[Input]:
-    """What the commit reads of the outputs before it: parts only if their columns differ."""
+    """Select the commit's inputs: the manifests, and the parts only if their columns differ."""
     kinds = {one.label for one in written} - {MANIFEST}
     return [one for one in written if one.label == MANIFEST or len(kinds) > 1]
 
@@ -73,12 +73,12 @@ def part_names(job: str, form: str, count: int) -> list[str]:
 
 
 def mark_of(job: str) -> str:
-    """What the names of a job's files have in common."""
+    """The short hash of a job's name that is in the names of all its files."""
     return blake2b(job.encode(), digest_size=4).hexdigest()
 
 
 def is_mark(name: str) -> bool:
-    """Whether a name in `TEMPORARY` is that of some job's folder. Spark has its own there."""
+    """Whether a name in `TEMPORARY` is a job's mark; Spark puts its own folders there."""
     return _MARK.fullmatch(name) is not None
 
 
@@ -103,7 +103,7 @@ def is_folder(output: str) -> bool:
 
 
 def resumed_writers(spec: JobSpec) -> tuple[str, ...]:
-    """The jobs whose parts in its folder a job may take over."""
+    """The jobs whose parts a resuming job may take over in its output folder."""
     reuse = spec.reuse
     if reuse is None or not is_folder(spec.output) or reuse.resumed_stages < len(spec.stages) - 1:
         return ()

@@ -545,7 +545,7 @@ class JobState:
         return [*concurrent, *(number for number in stages if number not in concurrent)]
 
     def is_concurrent(self, stage: int) -> bool:
-        """Whether a stage may begin while the one before it runs; a key needs all inputs."""
+        """Whether a stage may overlap the one before. Reuse forbids it: keys need all inputs."""
         assert self.spec is not None
         return stage > 0 and self.spec.stages[stage].concurrent and self.reuse is None
 

@@ -90,9 +90,9 @@ from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco.spec.written_output import is_commit
 
 LOST_ATTEMPTS_MAX = 1000
-"""Lost attempts that stay known, since their node may only be unreachable and report a success."""
+"""How many lost attempts stay known: their node may only be unreachable, and report a success."""
 COORDINATORS_MAX = 100
-"""Changes of the coordinator that are remembered."""
+"""How many changes of the coordinator are remembered."""
 VOID = {
     "is_void": True,
     "done": True,
@@ -118,7 +118,7 @@ def apply(state: JobState, event: LogEvent) -> None:
         _after_end(state, event)
         return
     state.version += 1
-    match event:  # the frequent ones first, since each comparison takes time
+    match event:  # frequent events come first, since each comparison takes time
         case Assigned():
             _assigned(state, event)
         case AttemptEnded():
@@ -241,7 +241,7 @@ def _restarted(state: JobState, event: JobRestarted) -> None:
         if state.items is None:  # results of items do not depend on each other
             state.forget_tasks()
         state.wire, state.logged_results = event.wire, ()
-        state.ready_at, state.results = 0.0, ()  # temporary ones are recomputed
+        state.ready_at, state.results = 0.0, ()  # temporary results are recomputed
         state.history.add_event(event.at, "", RESTARTED)
 
 
@@ -292,14 +292,14 @@ def _opened(state: JobState, event: StageOpened) -> None:
         groups = group(grouping, _parts(state), predecessors=predecessors)
     tasks = [found.task() for found in groups]
     if state.spec is not None and is_commit(state.spec, event.stage):
-        tasks = [JobTask(0, "", ())]  # also without any part
+        tasks = [JobTask(0, "", ())]  # the commit runs even without any part
     state.stages.append(StageState(tasks, event.at, opened_version=state.version))
     state.idle.append(Idle(range(len(tasks))))
     add_opened(state, event.stage, event.at)
 
 
 def _add_complete(state: JobState, stage: int, at: float) -> None:
-    """A stage is complete, so the tasks of the next are settled; that may complete it too."""
+    """Settle the next stage's tasks after a stage is complete; that may complete it too."""
     is_revised = False
     for number in range(stage, len(state.stages)):
         state.history.add_event(at, "", "Stage %s finished", state.stage_name(number))
@@ -363,7 +363,7 @@ def _attempt_ended(state: JobState, event: AttemptEnded) -> None:
         case Failed(error):
             _failed(state, attempt, error, event.at)
         case InputsLost():
-            if event.outcome != RETURNED:  # which costs its task nothing
+            if event.outcome != RETURNED:  # a returned attempt costs its task nothing
                 _inputs_lost(state, attempt, event.outcome, event.at)
         case _:
             assert_never(event.outcome)
@@ -381,7 +381,7 @@ def _finished(state: JobState, attempt: Attempt, outcome: Finished, at: float) -
     if state.items is not None:
         state.items.finish(state.item_range(attempt.task)[0], outcome)
         add_item_errors(state, attempt, outcome, at)
-    # If only lost outputs are back, the earlier attempt counts: others have read what it put.
+    # If a task only remade lost outputs, its old side results stay: others have read them.
     is_repeated = outcome.digest == task.digest != "" and not task.is_outdated
     side_results = task.side_results if is_repeated else outcome.side_results
     if side_results:
@@ -411,7 +411,7 @@ def _complete(
     side_results: SideResults | None,
     **changes: object,
 ) -> None:
-    """A task is done, with whatever outputs; its other attempts are not needed any more."""
+    """Mark a task as done, with or without outputs, and stop its other attempts."""
     for other in state.task((attempt.stage, attempt.task)).running:
         _retire(state, other, at, AttemptState.STOPPED, "another attempt was first")
     state.idle[attempt.stage].take(attempt.task)
@@ -436,7 +436,7 @@ def _complete(
 
 
 def _bundle(state: JobState, number: int, task: JobTask) -> None:
-    """A task has new outputs: its stage may be large by now, and its sums are outdated."""
+    """After a task's new outputs, bundle its stage if it is large, and outdate its sums."""
     stage = state.stages[number]
     is_large = len(stage.tasks) > TASKS_LISTED_MAX or any(one.count for one in task.outputs)
     if stage.is_bundled or ((is_large or state.has_auto_partitions) and state.may_bundle(number)):
@@ -492,7 +492,7 @@ def _revise(state: JobState, number: int, at: float) -> None:
 
 
 def _undo(state: JobState, key: TaskKey, at: float) -> None:
-    """Discard all that a task has done. It keeps its digest, to compare the next one with."""
+    """Discard all that a task has done, but keep its digest to compare with the next one."""
     for attempt in state.task(key).running:
         _retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
     if state.task(key).done:
@@ -503,7 +503,7 @@ def _undo(state: JobState, key: TaskKey, at: float) -> None:
 
 
 def _make_void(state: JobState, key: TaskKey, at: float) -> None:
-    """A task's inputs are no longer made, so it counts as if it had never existed."""
+    """Make a task whose inputs are no longer made count as if it had never existed."""
     _undo(state, key, at)
     _compare(state, key, NO_OUTPUTS, None)
     _bundle(state, key[0], state.change_task(key[0], key[1], **VOID))
@@ -512,7 +512,7 @@ def _make_void(state: JobState, key: TaskKey, at: float) -> None:
 
 
 def _append(state: JobState, stage: int, groups: Sequence[InputGroup]) -> None:
-    """Add tasks to a stage. For the next one, their outputs are a change from none at all."""
+    """Add tasks to a stage. Their first outputs count as a change for the next stage."""
     tasks = state.stages[stage].tasks
     state.blocks.grows(stage, len(tasks))
     for found in groups:
@@ -549,10 +549,10 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
     add_failure(state, attempt, error, at)
     assert state.spec is not None
     is_of_item = state.items is not None and may_be_of_item(error)
-    if is_of_item and state.item_range(attempt.task)[1] > 1:  # its items are cut anew
+    if is_of_item and state.item_range(attempt.task)[1] > 1:  # the batch is cut into smaller ones
         _complete(state, attempt, at, "", None)
         return
-    if error.out_of_memory:  # the leader decides, which knows the number of nodes
+    if error.out_of_memory:  # the leader decides, since only it knows the number of nodes
         places = (*task.out_of_memory, (attempt.node, error.node or attempt.node))
         state.change_task(attempt.stage, attempt.task, out_of_memory=places)
         if (is_of_item or state.may_lack(attempt)) and len(places) >= MEMORY_FAILURES:
@@ -566,7 +566,7 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
 
 
 def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> None:
-    """A task has failed permanently: the job fails, or continues without the task's input."""
+    """Handle a task's permanent failure: the job fails, or goes on without its input."""
     if state.items is not None and may_be_of_item(error):
         _crash(state, state.items, attempt, state.attributed(attempt, error), at)
         return
@@ -586,7 +586,7 @@ def _give_up(state: JobState, attempt: Attempt, error: TaskError, at: float) -> 
 
 
 def _crash(state: JobState, items: Items, attempt: Attempt, error: TaskError, at: float) -> None:
-    """A task's only item gets its error as the result."""
+    """Make the error of a task with a single item the result of that item."""
     item, _ = state.item_range(attempt.task)
     state.history.warn(at, (f"item {item} has no value: {error.message}",), attempt.node)
     _complete(state, attempt, at, "", None, records_in=1)
@@ -676,7 +676,7 @@ def _node_lost(state: JobState, event: NodeLost) -> None:
     for stage, opened in enumerate(state.stages):
         for number, task in enumerate(opened.tasks):
             if task.holder == event.node and holds_segments(task):
-                # URLs with a digest outlast a new start, if the same bytes are made again.
+                # Only URLs without a digest need this: the others survive a restart of the job.
                 if state.keeps_results and task.available and not task.digest:
                     state.left_behind[stage, number] = task
                 state.change_task(stage, number, available=False)
@@ -692,7 +692,7 @@ def _job_ended(state: JobState, event: JobEnded) -> None:
     for number in list(state.attempts):
         _retire(state, number, event.at, AttemptState.STOPPED, "the job ended")
     state.lost_attempts.clear()
-    if was_ready:  # clients have seen that, so it stays ready
+    if was_ready:  # clients have seen the job ready, so it stays ready
         state.phase, state.ended_at = JobPhase.READY, state.ready_at
         why = f": {event.error.message}" if event.error else ""
         state.history.add_event(event.at, "", "The temporary results are deleted%s", why)
@@ -717,7 +717,7 @@ def _after_end(state: JobState, event: LogEvent) -> None:
     elif state.phase is JobPhase.READY and isinstance(event, ResultsWithheld):
         state.version += 1
         if not state.is_withheld:
-            state.history.withdraw_event()  # READY
+            state.history.withdraw_event()  # the READY event
         state.is_withheld = True
         state.history.add_event(event.at, "", "WARNING: %s", event.why)
 
@@ -745,7 +745,7 @@ def _parts(state: JobState) -> list[TaskOutput]:
 
 
 def _past(state: JobState, attempt: Attempt, ended: TaskAttempt) -> tuple[TaskAttempt, ...]:
-    """The ended attempts of its task, with this one; a lost one may succeed after all."""
+    """A task's ended attempts with `ended` added; it replaces an earlier record as lost."""
     past = state.task((attempt.stage, attempt.task)).past
     others = (one for one in past if one.number != ended.number)
     return past if state.is_draft else (*others, ended)[-PAST_MAX:]

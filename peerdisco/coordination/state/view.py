@@ -104,7 +104,7 @@ def _active(status: JobStatus) -> JobStatus:
 
 
 def job_summary(status: JobStatus) -> JobSummary:
-    """One line about a job."""
+    """Summarise a job's status for a list of jobs."""
     counts = [stage.pending + stage.waiting + stage.running for stage in status.stages]
     done = sum(stage.done for stage in status.stages)
     has_items = status.items > 0
