@@ -1,8 +1,9 @@
 """`ObjectStore`: a `Store` without folders or renaming, where a file appears whole or not at all.
 
 The libraries of such stores imitate folders, at a price: they create buckets, ask about what is
-above a prefix, take errors for absence, and ignore deletions that fail. Here only what the store
-really has is used, so a key needs rights below its prefix alone, and errors are the store's own.
+above a prefix, take errors for absence, and ignore deletions that fail. This class uses only the
+store's real operations, so credentials need rights below their prefix alone, and errors are the
+store's own. Next: `s3.py`.
 
 Next: `s3.py`.
 """
@@ -44,11 +45,11 @@ class Upload(NewFile):
     def discard(self) -> None:
         with suppress(Exception):
             self._file.discard()
-        self._file.closed = True  # fsspec would complete it when it is collected
+        self._file.closed = True  # else fsspec completes the upload when it is collected
         self._end()
 
     def _end(self) -> None:
-        with suppress(Exception):  # whoever clears the folder says what stays, and why
+        with suppress(Exception):  # clearing the folder later reports what is left
             self._remove()
 
     @contextmanager
@@ -56,7 +57,7 @@ class Upload(NewFile):
         try:
             yield
         except BaseException as error:
-            # An upload that has begun is not found when somebody has aborted it.
+            # Once an upload has begun, "not found" means that it was aborted, not a missing bucket.
             has_begun = getattr(self._file, "mpu", None) or getattr(self._file, "location", None)
             self.discard()
             if isinstance(error, FileNotFoundError) and not has_begun:
@@ -117,7 +118,7 @@ class ObjectStore(Store):
 
     @contextmanager
     def _reading(self, path: str) -> Iterator[None]:
-        """AWS says "forbidden" of a missing object to a key that may not list the whole bucket."""
+        """Raise FileNotFoundError where AWS says "forbidden" because we may not list the bucket."""
         try:
             yield
         except PermissionError:
@@ -127,7 +128,7 @@ class ObjectStore(Store):
             raise
 
     async def _copy(self, source: str, target: str) -> str:
-        """Returns the version of the source, if it has one that should not be kept."""
+        """Copy an object; return the version of the source to delete permanently, or ''."""
         await self._system._cp_file(self._path(source), self._path(target))
         return ""
 
@@ -140,7 +141,7 @@ class ObjectStore(Store):
     def _at_once(
         self, call: Callable[[str], Awaitable[Any]], paths: Iterable[str]
     ) -> dict[str, Any]:
-        """The result or the error of a request about each path."""
+        """Send a request for each path concurrently; return each path's result or error."""
         import asyncio  # slow to import, and most programs need none
 
         from fsspec.asyn import sync

@@ -39,7 +39,7 @@ class S3Store(ObjectStore):
     def remove(self, paths: Sequence[str]) -> None:
         for note in paths:
             if note.endswith(NOTE):
-                with suppress(FileNotFoundError):  # the note, or its upload
+                with suppress(FileNotFoundError):  # the note or its upload may be gone
                     upload, _, path = self.read(note).decode().partition("\n")
                     self._abort(self._object(path)["Key"], upload)
         super().remove(paths)
@@ -59,7 +59,7 @@ class S3Store(ObjectStore):
                 text = f"{file.mpu['UploadId']}\n{path}"
                 self._system.pipe_file(self._path(notes[0]), text.encode())
 
-        file._initiate_upload = begin_and_note  # the hook of fsspec's files
+        file._initiate_upload = begin_and_note  # fsspec calls this when an upload begins
         return Upload(file, lambda: self.remove(notes) if notes else None)
 
     async def _copy(self, source: str, target: str) -> str:

@@ -24,7 +24,8 @@ class NewFile:
         self._file.write(data)
 
     def close(self) -> None:
-        with self._file, suppress(io.UnsupportedOperation, AttributeError):  # if it is not local
+        # A remote file has no descriptor.
+        with self._file, suppress(io.UnsupportedOperation, AttributeError):
             descriptor = self._file.fileno()
             self._file.flush()
             os.fsync(descriptor)
@@ -38,7 +39,7 @@ class NewFile:
 
 
 class Store:
-    """Files by relative paths. Methods raise what the file system does, which has no common base.
+    """Files by relative paths. Methods pass on fsspec's errors, which have no common base class.
 
     Attributes:
         root: The path of the URL.
@@ -49,36 +50,37 @@ class Store:
         self.root = root.rstrip("/")
 
     def names(self, folder: str) -> list[str]:
-        """What is directly in a folder, if that exists. Raises NotADirectoryError for a file."""
+        """List the names in a folder, if it exists. Raises NotADirectoryError for a file."""
         return sorted(one["name"].rstrip("/").rpartition("/")[2] for one in self._entries(folder))
 
     def files(self, folder: str) -> list[tuple[str, int]]:
-        """The last part of the name, and the size, of each file below a folder, if that exists."""
+        """List the base name and size of each file below a folder; none if it is missing."""
         found = {one["name"]: one for one in self._entries(folder)}
-        # Not sooner: of an empty prefix, s3fs would ask whether it is an object.
+        # Call `find` only if there are subfolders: for an empty prefix, s3fs would ask whether it
+        # is an object.
         if any(one["type"] == "directory" for one in found.values()):
             found = self._system.find(self._path(folder), detail=True, **self._strictly())
         return [(path.rpartition("/")[2], info["size"]) for path, info in found.items()]
 
     def size(self, path: str) -> int:
-        """The present size of a file that exists."""
+        """Return a file's current size, bypassing the cache."""
         self._system.invalidate_cache()
         return int(self._system.size(self._path(path)))
 
     def open(self, path: str) -> IO[bytes]:
-        """A file for reading, seekable."""
+        """Open a file for reading; it is seekable."""
         with self._reading(path):
             file: IO[bytes] = self._system.open(self._path(path), "rb")
         return file
 
     def read(self, path: str) -> bytes:
-        """The present content of a small file."""
+        """Read a small file, bypassing the cache."""
         self._system.invalidate_cache()
         with self._reading(path):
             return bytes(self._system.cat_file(self._path(path)))
 
     def missing_bucket(self) -> str:
-        """The bucket that writing would create, if this is a store of an unknown kind."""
+        """Return the URL's bucket if it does not exist, since writing might create it; else ''."""
         bucket = self.root.partition("/")[0]
         return bucket if bucket and not self._system.exists(bucket) else ""
 
@@ -88,7 +90,7 @@ class Store:
 
     @contextmanager
     def writing(self, path: str, scratch: str) -> Iterator[NewFile]:
-        """A file that appears whole, if the block succeeds.
+        """Yield a file that appears at `path` only when the block has succeeded.
 
         A crash may leave a file whose path begins with `scratch`.
         """
@@ -106,9 +108,9 @@ class Store:
         self._system.put_file(source, self.root)
 
     def move(self, paths: Mapping[str, str], *, temporary: bool = True) -> dict[str, Exception]:
-        """Move each source to its target; for those that were not moved, an error.
+        """Move each source to its target; return an error for each source that was not moved.
 
-        Of a `temporary` source, which was written only once, no version is kept.
+        A store with versions keeps none of a `temporary` source, which was written only once.
         """
         del temporary
         for number, (source, target) in enumerate(paths.items()):
@@ -131,7 +133,7 @@ class Store:
                 self._system.rmdir(self._path(folder))
 
     def abort_uploads(self, folder: str) -> None:
-        """End what is being written to a folder and takes space without being listed."""
+        """Abort the unfinished uploads in a folder, which take space without being listed."""
 
     def _path(self, path: str) -> str:
         return f"{self.root}/{path}" if path else self.root
@@ -149,7 +151,7 @@ class Store:
         return list(self._system.ls(path, detail=True))
 
     def _strictly(self) -> dict[str, object]:
-        """Where fsspec walks the folders itself, it would skip those that it cannot list."""
+        """Return options that make fsspec's own `find` raise for folders that it cannot list."""
         from fsspec import AbstractFileSystem
 
         walks = type(self._system).find is AbstractFileSystem.find and not self._system.async_impl
@@ -164,7 +166,7 @@ class Store:
         folder = self._path(path).rpartition("/")[0]
         try:
             self._system.makedirs(folder, exist_ok=True)
-        except OSError:  # somebody else may have been first
+        except OSError:  # another writer may have created it
             if not self._system.isdir(folder):
                 raise
         return self._path(path)
@@ -173,7 +175,7 @@ class Store:
         from fsspec import AbstractFileSystem
 
         paths = self._path(source), self._with_folder(target)
-        # The general `mv` copies and removes, too, but takes its paths for patterns.
+        # The base class's `mv` also copies and removes, but treats its paths as patterns.
         if has_magic(self.root) and type(self._system).mv is AbstractFileSystem.mv:
             self._system.cp_file(*paths)
             self._system.rm_file(paths[0])

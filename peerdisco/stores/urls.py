@@ -1,6 +1,6 @@
 """From a URL to its file system, for reading, or to its `Store`, for writing.
 
-Functions raise ImportError without fsspec or the library of the URL, and whatever that raises.
+The functions raise ImportError without fsspec or the URL's library, and pass on its errors.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from peerdisco_common.urls import OBJECT_STORES, S3, split_chain
 
 
 def locate(url: str) -> tuple[Any, str]:
-    """The file system of a URL, and the path there."""
-    from fsspec.core import url_to_fs  # programs and nodes may do without
+    """Return the fsspec file system of a URL, and the path within it."""
+    from fsspec.core import url_to_fs  # fsspec is optional
 
     if "::" not in url or split_chain(url)[1]:
         system, path = url_to_fs(url)
@@ -26,7 +26,7 @@ def locate(url: str) -> tuple[Any, str]:
 
 
 def open_store(url: str) -> Store:
-    """The files below a URL."""
+    """Open the files below a URL as the kind of `Store` that suits its file system."""
     from fsspec.implementations.cached import CachingFileSystem
 
     system, path = locate(url)

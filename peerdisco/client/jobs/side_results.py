@@ -8,12 +8,11 @@ from peerdisco_common.rest.jobs import JobView
 
 
 class SideResultReader:
-    """The side results in one status of a job. Those of the task that was read last are cached.
+    """Reads the side results in one status of a job, and caches the last blob read.
 
     Attributes:
-        job: The name of the job.
-        is_final: Whether they cannot change any more.
-        urls: The blob of each key.
+        is_final: Whether the job has ended, so that its side results cannot change any more.
+        urls: The URL of the blob that holds each key.
     """
 
     def __init__(self, status: JobView) -> None:
@@ -23,7 +22,6 @@ class SideResultReader:
         self._cached: tuple[str, dict[str, bytes]] = ("", {})
 
     def read(self, key: str, cluster: Cluster) -> bytes:
-        """The value of one of the keys in `urls`."""
         url, values = self._cached
         if url != self.urls[key]:
             url = self.urls[key]

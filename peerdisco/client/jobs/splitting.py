@@ -47,14 +47,15 @@ def choose_splits(
     schemes: Container[str],
     default: int | None = None,
 ) -> tuple[dict[str, Split], int | None]:
-    """The first splits by URL for the option `split_size`, and their size if one was chosen.
+    """Return the first `Split` of each file to divide, by URL, and the split size, if chosen.
 
-    The job's functions open `schemes`. Without a `size` or a `default`, it suits the cluster.
+    `size` is the option `split_size`; without it or a `default`, the size suits the cluster. URLs
+    with one of `schemes` are not split, since the job's own functions open them.
     """
     urls: dict[str, None] = {}
     with suppress(PeerdiscoError):  # the coordinator reports a tag that cannot be read
         for entry in map(readable, islice(expand(cluster, inputs, ignore_missing=True), FILES_MAX)):
-            # Replicas elsewhere than in DDFS have different validators.
+            # Replicas outside DDFS have different validators, so such inputs are not split.
             is_one = len(entry) == 1 or (entry and entry[0].startswith(BLOB))
             # A signed URL may expire before the last split is read; a whole file is copied at once.
             may_expire = is_one and not size and entry[0].startswith(WEB) and "?" in entry[0]
@@ -83,10 +84,10 @@ class _Survey:
         self._cluster = cluster
         self._small_bytes = small_bytes
         self._unreachable: set[str] = set()
-        """Servers that only the nodes may reach: each file there could cost a timeout."""
+        """Servers to skip: only the nodes may reach them, and each file could cost a timeout."""
 
     def look_at(self, url: str) -> tuple[int, tuple[str, str] | None]:
-        """The size (0 if unknown), and the checksum and validator of a file that can be split."""
+        """Return the size (0 if unknown), and for a splittable file its checksum and validator."""
         server = "/".join(url.split("/")[:3])
         if server in self._unreachable:
             return 0, None
@@ -94,7 +95,7 @@ class _Survey:
             with self._opened(url) as (size, validator, read_at):
                 if size <= self._small_bytes or not footer_size(read_at, size):
                     return size, None
-                is_blob = url.startswith(BLOB)  # which never changes
+                is_blob = url.startswith(BLOB)  # a blob never changes, so it needs no checksum
                 return size, ("" if is_blob else checksum(read_at, size, validator), validator)
         except Exception as error:  # the errors of fsspec's file systems have no common base
             has_responded = isinstance(error.__cause__ or error, FileNotFoundError | HTTPError)
@@ -113,10 +114,12 @@ class _Survey:
                 yield _File(path.stat().st_size, "", reading_at(file))
         elif is_foreign(url):
             system, name = locate(url)
-            if (size := system.size(name) or 0) <= self._small_bytes:  # from a pattern's listing
+            # Usually cached from a listing.
+            if (size := system.size(name) or 0) <= self._small_bytes:
                 yield _File(size, "", _nothing)
                 return
-            if is_encoded(info := current_info(system, name)):  # it has no ranges
+            # An encoded object cannot be read in ranges.
+            if is_encoded(info := current_info(system, name)):
                 yield _File(0, "", _nothing)
                 return
             with open_exact(system, name) as file:
@@ -134,7 +137,7 @@ def _blob(cluster: Cluster, blob: str) -> _File:
 
 
 def _document(url: str) -> _File:
-    """A web file; of size 0 without ranges or a validator, as each task would fetch all of it."""
+    """Open a web file; report size 0, so that it stays whole, without ranges or a validator."""
     from peerdisco.client.transport import web  # a job's environment may lack yarl
 
     def read_at(offset: int, size: int) -> bytes:

@@ -1,8 +1,8 @@
 """The *traits* of a job's stages: what must stay the same if tasks of two jobs are to be mixed.
 
 Whoever resumes a job accepts what its functions have computed, but cannot see how that was
-partitioned or stored. Every job notes its traits in its spec, since any may fail. Next:
-`resumed_job.py`, which compares them.
+partitioned or stored. Every job notes its traits in its spec, since any job may fail and be
+resumed. Next: `resumed_job.py`, which compares them.
 """
 
 from __future__ import annotations
@@ -21,19 +21,21 @@ from peerdisco.spec.job_options import BYTES, is_total
 from peerdisco.spec.written_output import is_tag
 
 HELPERS_MAX = 50
-"""How many functions of a map are searched for `Columns`. A reduce fails on tables beside pairs."""
+"""How many of a map's functions are searched for `Columns`, which must not be mixed with pairs."""
 HASH_BYTES = 8
 OF_COLUMNS = -1
-"""Replaces a stage's name in the traits that give a partition column's type, as `INPUT=COLUMN`.
-Jobs before 0.4.0 have none, and their clients ignore them."""
+"""The stage number of the traits, named `INPUT=COLUMN`, that give a partition column's type.
+
+Jobs before 0.4.0 have none, and their clients ignore them.
+"""
 
 
 def traits_of(
     spec: JobSpec, plan: JobPlan, types: Mapping[str, Mapping[str, str]]
 ) -> tuple[tuple[int, str, str], ...]:
-    """The value of `JobSpec.traits` for a job. Call it with `PICKLING` held.
+    """Compute `JobSpec.traits` for a job. Call it with `PICKLING` held.
 
-    `types` are those of the partition columns of each input.
+    `types` has the types of each input's partition columns.
     """
     last = len(spec.stages) - 1 - bool(spec.output)
     traits = [
@@ -108,7 +110,7 @@ def _names(streams: Any) -> str:
 
 
 def _hash(value: object) -> str:
-    """The hash of a value; empty if it has none. Then the job's unique name is used instead."""
+    """Hash a value; return '' if it has no hash, so that callers use the job's unique name."""
     from peerdisco.program.fingerprint import Fingerprint  # few jobs need it
 
     try:
@@ -119,12 +121,12 @@ def _hash(value: object) -> str:
 
 
 def _with_attributes(method: MethodType) -> dict[str, object]:
-    """A method and the attributes that it reads; the whole job has the corrected functions."""
+    """Collect a method and the attributes that it reads; the rest of its job may change."""
     from inspect import getattr_static
 
     found: dict[str, object] = {"": method.__func__}
     waiting = [*found.values()]
-    for value in waiting:  # it grows meanwhile
+    for value in waiting:  # the list grows during the loop
         if isinstance(value, FunctionType) and value.__code__.co_argcount:
             for name in attributes_read(value.__code__, value.__code__.co_varnames[0]):
                 if name not in found:
@@ -137,7 +139,7 @@ def _with_attributes(method: MethodType) -> dict[str, object]:
 def _reads_params(partition: Any) -> bool:
     """Whether a partition function may use its last argument."""
     function = getattr(partition, "__func__", partition)
-    # The jobs of earlier releases have stored this, and resuming them compares it.
+    # Keep `any_mention`: jobs of earlier releases stored this result, and resuming compares it.
     return may_use_argument(function, 2 if function is partition else 3, any_mention=True)
 
 
@@ -146,7 +148,7 @@ def _names_columns(mapper: Any) -> bool:
     mapper = mapper.func if isinstance(mapper, partial) else mapper
     mapper = mapper.__func__ if isinstance(mapper, MethodType) else mapper
     functions = [mapper] if isinstance(mapper, FunctionType) else []
-    for function in functions:  # it grows meanwhile
+    for function in functions:  # the list grows during the loop
         free = (name for code in codes(function.__code__) for name in code.co_freevars)
         for name in (*code_names(function), *free):
             if name == "Columns":

@@ -1,7 +1,7 @@
 """Remembers resolutions, in this process and in the user's cache folder, and keeps their wheels.
 
-A resolution counts while the request, the settings of uv and pip, and the local files that went
-into it are the same. Deleting the folder makes all programs resolve again.
+A resolution stays valid while the request, the settings of uv and pip, and the local files that
+went into it are the same. Deleting the folder makes all programs resolve again.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Provided(Message, frozen=True, array_like=True):
     """A top-level module of a package.
 
     Attributes:
-        project: The folder on this machine from which that is built, if any.
+        project: The local folder from which the package is built; empty if there is none.
     """
 
     module: str
@@ -57,7 +57,7 @@ class Resolution(Message, frozen=True, array_like=True):
     """An environment, and where it came from.
 
     Attributes:
-        files: For each of its wheels, the path on this machine.
+        files: The local path of each of the environment's wheels.
         stamps: The local files and folders on which it depends, each with its `stamp`.
         modules: The modules of its packages, as far as this machine knows them.
         warnings: Shown for each job that uses it.
@@ -78,7 +78,7 @@ _resolving = ModuleLock()
 def remembered(
     request: Request, platforms: Sequence[str], resolve: Callable[[], Resolution]
 ) -> Resolution:
-    """The resolution of an equal request, or a new one."""
+    """Return the cached resolution of an equal request, or resolve it and cache the result."""
     settings = [(name, os.environ[name]) for name in os.environ if name.startswith(("UV_", "PIP_"))]
     asked = (request.text, variables_in(request.text), request.file, request.wheels, os.getcwd())
     program = (PYTHON, __version__, cloudpickle.__version__, request.nodes_have_python)
@@ -100,7 +100,7 @@ def folder() -> str:
 
 
 def stamp(path: str) -> str:
-    """A text that changes with the content of a file or a project; empty if there is none."""
+    """Return a text that changes with the content of a file or project; '' if it is missing."""
     try:
         status = os.stat(path)
     except OSError:
@@ -120,7 +120,7 @@ def _of_file(path: str, size: int, *times: int) -> str:
 
 
 def _sources(project: str) -> Iterator[str]:
-    """The files of a project, without environments and what tools leave there."""
+    """Yield the files of a project, without virtual environments and what tools leave there."""
     seen = set()
     for parent, folders, files in os.walk(project, followlinks=True):
         is_top, real = parent == project, os.path.realpath(parent)
@@ -134,7 +134,7 @@ def _sources(project: str) -> Iterator[str]:
 
 
 def _is_left_at_top(project: str, name: str) -> bool:
-    """Whether a folder is hidden or made by building, and not a package that is called so."""
+    """Whether a top-level folder is hidden or build output, rather than a package of that name."""
     is_built = name in _BUILT and not any(Path(project, name).glob("*.py"))
     return is_built or name.startswith(".")
 
@@ -159,7 +159,7 @@ def _write(file: Path, resolution: Resolution) -> bool:
         part.replace(file)
     except OSError:
         return False
-    with suppress(OSError):  # another program may do the same
+    with suppress(OSError):  # another program may be pruning the cache too
         for old in sorted(file.parent.iterdir(), key=os.path.getmtime)[:-ON_DISK_MAX]:
             old.unlink()
         size = 0

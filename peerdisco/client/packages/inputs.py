@@ -1,6 +1,6 @@
-"""`Inputs`: a request as `uv pip compile` takes it, and what that command leaves to its caller.
+"""`Inputs`: a request converted for `uv pip compile`, with the checks that uv leaves out.
 
-It reads no lock files, and ignores hashes, and a script's indexes and required Python.
+That command reads no lock files, and ignores hashes, and a script's indexes and required Python.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from peerdisco.program.libraries import with_requirements
 from peerdisco.program.minimum_versions import WORKERS_NEED
 
 OURS = "peerdisco"
-"""Public indexes have another project of this name. Workers get the node's own copy."""
+"""Never installed: public indexes have another project of this name; workers use the node's."""
 
 _COMMENT = re.compile(r"(^|\s)#.*")
 _OUR_EXTRAS = re.compile(r"(?<![\w.-])peerdisco\s*\[([\w\s,-]*)\]", re.IGNORECASE)
@@ -45,15 +45,14 @@ _PYPI = re.compile(r"https://pypi\.(python\.)?org/simple/?")
 
 @dataclass(slots=True)
 class Inputs:
-    """What uv reads.
+    """The input of `uv pip compile` for one request.
 
     Attributes:
-        tries: Requirements and constraints, as lines; a later pair counts if the earlier ones fail.
+        tries: Pairs of requirement lines and constraint lines, tried in order until one resolves.
         files: Further files with requirements.
         hashes: For the packages that were asked for with hashes, the SHA-256 of their files.
         indexes: The URLs and folders that the request itself names, other than PyPI.
         sources: Files and folders that uv reads, whose content is not in the request.
-        warnings: For the user.
     """
 
     tries: list[tuple[list[str], list[str]]]
@@ -64,14 +63,14 @@ class Inputs:
     warnings: list[str] = field(default_factory=list)
 
     def without_workers(self) -> Inputs:
-        """A copy in which the workers' requirements only constrain those of the request."""
-        theirs = list(_of_workers())  # each try ends with them
+        """Return a copy in which the workers' requirements are only constraints."""
+        theirs = list(_of_workers())  # the lines of each try end with these
         tries = [(lines[: -len(theirs)], [*other, *theirs]) for lines, other in self.tries]
         return replace(self, tries=tries)
 
 
 def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
-    """What uv must read for a request. Raises BadJob and ToolError."""
+    """Convert a request to the input of uv. Raises BadJob and ToolError."""
     if request.libraries:
         return Inputs([([*one, *_of_workers()], other) for one, other in _same(request.libraries)])
     name, text, lines, files = os.path.basename(request.file), request.text, [*request.lines], []
@@ -83,7 +82,7 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
         _check_python(request.file, lock := _toml(name, locked))
         lines += _of_lock(lock, os.path.dirname(request.file))
         text = "\n".join(lines)
-    elif is_script and not name.endswith(".py"):  # uv goes by the name
+    elif is_script and not name.endswith(".py"):  # uv recognizes a script by its suffix
         files = [shutil.copy(request.file, os.fspath(scratch / "script.py"))]
     elif request.file:
         files = [request.file]
@@ -105,7 +104,7 @@ def inputs_of(request: Request, tools: Tools, scratch: Path) -> Inputs:
 
 
 def without_ours_in_builds(scratch: Path) -> tuple[str, str]:
-    """The option by which a build that requires peerdisco fails, instead of asking an index."""
+    """Return a uv option that fails builds which require peerdisco, so no index is asked."""
     (file := scratch / "build.txt").write_text(
         f"{OURS} @ {scratch.as_uri()}/{OURS}-0-py3-none-any.whl"
     )
@@ -121,7 +120,7 @@ def local_path(source: Mapping[str, Any], folder: str = "") -> str:
 
 
 def _of_workers() -> Iterator[str]:
-    """What workers need of peerdisco's own requirements."""
+    """Yield those requirements of peerdisco that workers need."""
     yield f"cloudpickle=={'.'.join(cloudpickle.__version__.split('.')[:2])}.*"
     yield from (name for name in WORKERS_NEED if name != "lz4")
     yield "lz4; python_version < '3.15'"
@@ -155,7 +154,7 @@ def _toml(file: str, text: str) -> dict[str, Any]:
 
 
 def _has_dynamic_dependencies(table: Mapping[str, Any]) -> bool:
-    """Whether any file of a project may name them."""
+    """Whether a pyproject.toml leaves the dependencies to other files of its project."""
     project = table.get("project")
     return not isinstance(project, dict) or "dependencies" in str(project.get("dynamic"))
 
@@ -189,7 +188,7 @@ def _indexes_in(table: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _lock_of(request: Request, tools: Tools) -> str:
-    """The pylock.toml of a request, if it is for a lock file or a script that has one."""
+    """Return a request's lock as a pylock.toml; '' unless it names a lock or a locked script."""
     folder, name = os.path.split(request.file)
     export = ("export", "--frozen", "--format", "pylock.toml")
     if name == "uv.lock":  # the project's own modules are sent with the job
@@ -204,10 +203,10 @@ def _lock_of(request: Request, tools: Tools) -> str:
 
 
 def _outdated(request: Request, project: Path) -> Iterator[str]:
-    """The warning for a uv.lock that does not meet its project's dependencies."""
+    """Yield a warning for each dependency of a project that its uv.lock does not meet."""
     from packaging.requirements import Requirement
 
-    with suppress(OSError, ValueError, KeyError):  # it is used as it is
+    with suppress(OSError, ValueError, KeyError):  # an unreadable lock is used without the check
         locked = tomllib.loads(request.text)["package"]
         for wanted in map(
             Requirement, tomllib.loads(project.read_text())["project"]["dependencies"]
@@ -222,7 +221,7 @@ def _outdated(request: Request, project: Path) -> Iterator[str]:
 
 
 def _of_lock(lock: Mapping[str, Any], folder: str) -> Iterator[str]:
-    """The lines of a requirements file that is equivalent to a lock file."""
+    """Convert a lock file to the lines of an equivalent requirements file."""
     groups = lock.get("default-groups", ())
 
     def selected(found: re.Match[str]) -> str:
@@ -260,7 +259,7 @@ def _requirement(package: Mapping[str, Any], folder: str) -> str:
 
 
 def _same(libraries: Sequence[Library]) -> Iterator[tuple[list[str], list[str]]]:
-    """Pins of this program's versions, ever less exact: indexes lack builds such as `+cpu`."""
+    """Yield ever looser pins of this program's versions: indexes lack builds such as `+cpu`."""
     versions = {name: one for name, one in with_requirements(libraries).items() if ":" not in one}
     versions.pop(OURS, None)
     sources = {name: line for name in versions if (line := _installed_from(name))}
@@ -276,9 +275,10 @@ def _same(libraries: Sequence[Library]) -> Iterator[tuple[list[str], list[str]]]
 
 
 def _installed_from(name: str) -> str:
-    """The requirement of what was not installed from an index (PEP 610), which may have a namesake.
+    """Return the URL requirement of a package that was not installed from an index (PEP 610).
 
-    Empty also if that path is gone; conda's packages name the folder in which they were built.
+    An index may have another package of the same name. The result is empty for a package from an
+    index, and if its path is gone, as the build folder of a conda package is.
     """
     try:
         origin = json.loads(metadata.distribution(name).read_text("direct_url.json") or "")

@@ -26,7 +26,7 @@ def modules_of(package: str, wheel: str) -> list[str]:
 
 
 def places_of(package: str, module: str) -> Iterator[str]:
-    """Where a package's module is installed, or from where, as by `pip install -e`."""
+    """Yield the paths where a package's module is installed, and its source folder, if any."""
     for found in metadata.distributions(name=package):
         yield from (str(found.locate_file(name)) for name in (module, f"{module}.py"))
         with suppress(ValueError):
@@ -36,7 +36,7 @@ def places_of(package: str, module: str) -> Iterator[str]:
 
 
 def changed_since_installed(package: str, wheel: str) -> str:
-    """A Python file of a wheel that differs from the installed one; empty if there is none."""
+    """Return a Python file of a wheel that differs from the installed one; '' if none does."""
     with suppress(metadata.PackageNotFoundError, OSError, ValueError, BadZipFile):
         found = metadata.distribution(package)
         origin = json.loads(found.read_text("direct_url.json") or "")

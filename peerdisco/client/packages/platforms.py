@@ -1,4 +1,4 @@
-"""The platforms that nodes announce, in the terms of uv and of markers."""
+"""The platforms that nodes announce, converted to uv's options and to PEP 508 markers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PLATFORM = re.compile(r"(\w+) (\w+) ?([a-z]*) ?([\d.]*)")
 
 
 class Platform(NamedTuple):
-    """A system, its processors, and its C library or its release."""
+    """An operating system, its processor architecture, and its C library or its release."""
 
     system: str
     machine: str
@@ -47,14 +47,13 @@ class Platform(NamedTuple):
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables that uv needs for this platform."""
         version = ".".join(map(str, (*self.version, 0)[:2]))
         is_known = self.system == "darwin" and self.version
         return {"MACOSX_DEPLOYMENT_TARGET": version} if is_known else {}
 
 
 def parse_platform(announced: str) -> Platform | None:
-    """The platform that a node's text stands for, if any."""
+    """Parse the platform that a node announces; return None if the text is invalid."""
     if (found := _PLATFORM.fullmatch(announced)) is None:
         return None
     version = tuple(int(part) for part in found[4].split(".") if part)
@@ -62,10 +61,10 @@ def parse_platform(announced: str) -> Platform | None:
 
 
 def platforms_to_serve(announced: Iterable[str]) -> list[Platform]:
-    """The oldest platform of each kind, whose wheels also run on newer ones. Raises BadJob."""
+    """Choose the oldest platform of each kind, as its wheels run on newer ones. Raises BadJob."""
     oldest: dict[tuple[object, ...], Platform] = {}
     for one in filter(None, map(parse_platform, announced)):
-        if one.options is not None:  # other nodes say themselves if the lock does not fit
+        if one.options is not None:  # nodes of other platforms check the lock themselves
             oldest[one[:3]] = min(one, oldest.get(one[:3], one))
     if not oldest:
         raise BadJob(

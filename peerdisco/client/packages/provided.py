@@ -17,7 +17,7 @@ from peerdisco.program.modules import installed_among
 
 
 def provided_among(modules: Sequence[Provided]) -> frozenset[str]:
-    """The modules not to send. One with the same name but other code is sent, with a warning."""
+    """Return the modules not to send. A namesake with other code is sent, with a warning."""
     installed = installed_among({one.module for one in modules})
     provided = set()
     for one in (one for one in modules if one.module not in installed):

@@ -1,4 +1,4 @@
-"""`Request`: what a value of `packages` asks for. It is made for each job, so nothing is run."""
+"""`Request`: what the option `packages` asks for. It runs no tool, since every job makes one."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ class Request(NamedTuple):
     """Requirements as lines, in a file, or as the libraries of this program.
 
     Attributes:
-        text: All that was asked for, also in included files; of a script only its header. It may
-            have credentials.
-        wheels: The value of the option; a folder has its absolute path.
-        libraries: For `same`, those that the job imports.
-        nodes_have_python: Whether some run this Python, and so have what its workers need.
+        text: The whole request, with included files; of a script only its header. It may contain
+            credentials.
+        wheels: The option `wheels`; a folder is an absolute path.
+        libraries: For `packages="same"`, the libraries that the job imports.
+        nodes_have_python: Whether some nodes run this Python, and so have what workers need.
     """
 
     text: str
@@ -40,18 +40,19 @@ class Request(NamedTuple):
     nodes_have_python: bool = False
 
     def __repr__(self) -> str:
-        return "<Request>"  # debuggers and reporters of errors print local variables
+        return "<Request>"  # hides credentials from debuggers and error reporters
 
 
 def request_for(
     wanted: str | Sequence[str], wheels: bool | str | None, libraries: Sequence[Library]
 ) -> Request:
-    """The request for checked values of the options. Raises BadJob."""
+    """Make the request for the checked options `packages` and `wheels`. Raises BadJob."""
     if not isinstance(wanted, str):
         return Request(_with_included("\n".join(wanted), os.curdir), wheels, tuple(wanted))
     if wanted == SAME:
         named = tuple(one for one in libraries if one.name)
-        # The stamps stand for the versions of what these require, which take long to look up.
+        # The folders' stamps stand in for the versions of indirect requirements, which are slow to
+        # look up.
         folders = {one: stamp_of(one) for one in sys.path if str(one).endswith("-packages")}
         text = repr((sorted({(one.name, one.version) for one in named}), folders))
         return Request(text, wheels, libraries=named)
@@ -68,7 +69,7 @@ def variables_in(text: str) -> list[str]:
 
 
 def expanded(text: str) -> str:
-    """A text with the values of environment variables in place of their names."""
+    """Replace each `${NAME}` in a text by the value of that environment variable, if set."""
     return _VARIABLE.sub(lambda found: os.environ.get(found[1], found[0]), text)
 
 
@@ -83,7 +84,7 @@ def _own_script() -> str:
 
 
 def _header(file: str, text: str) -> str:
-    """The TOML in a script's comments."""
+    """Extract the TOML from a script's PEP 723 header."""
     if (found := _HEADER.search(text)) is None:
         raise BadJob(
             f"{file} has no header with its dependencies (PEP 723): add one, as with `uv add "
@@ -113,5 +114,5 @@ def _read(file: str) -> str:
         data = Path(file).read_bytes()
     except OSError as error:
         raise BadJob(f"cannot read {file}, for the job's packages: {error.strerror}") from None
-    is_wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # `pip freeze` in PowerShell
+    is_wide = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # as from `pip freeze` in PowerShell
     return data.decode("utf-16" if is_wide else "utf-8-sig", "replace").replace("\r\n", "\n")

@@ -34,7 +34,7 @@ _Packages = list[dict[str, Any]]
 
 
 def resolved(request: Request, announced: Sequence[str]) -> Resolution:
-    """The environment for a request on nodes of these platforms. Raises BadJob."""
+    """Resolve a request for nodes of these platforms. Raises BadJob."""
     platforms = platforms_to_serve(announced)
     pins: dict[Platform, list[Pin]] = {}
     asked: set[str] = set()
@@ -84,7 +84,7 @@ def _with_workers(
     preferred: Sequence[str],
     compiled: Callable[[Inputs, Sequence[str]], _Packages],
 ) -> tuple[_Packages, _Packages]:
-    """All packages, and those of them that nodes must not replace by what they have themselves.
+    """Resolve all packages, and the subset that nodes must not replace by their own copies.
 
     What only workers need is locked if possible, for nodes of another Python or an older release.
     """
@@ -112,17 +112,17 @@ def _compiled(
     inputs: Inputs,
     preferred: Sequence[str],
 ) -> _Packages:
-    """The packages for a platform, as in a pylock.toml; with the preferred versions if possible."""
+    """Run uv for a platform, trying the preferred versions first; return pylock.toml's packages."""
     if not inputs.files and not inputs.tries[0][0]:
         return []
     (scratch / "excluded.txt").write_text(OURS)
     words = ["pip", "compile", "-", *inputs.files, "--format", "pylock.toml", "--no-header"]
     words += ["--python-version", PYTHON, *(platform.options or ())]
     words += ["--excludes", f"{scratch}/excluded.txt", *without_ours_in_builds(scratch)]
-    # Else uv keeps what a project requires until its pyproject.toml changes, wherever that is
-    # written. `--refresh` says the same, but is refused if uv is set to be offline.
+    # Without `--upgrade`, uv caches a project's requirements until its pyproject.toml changes, even
+    # if another file has them. `--refresh` would do too, but is refused if uv is set to be offline.
     words.append("--upgrade")
-    if inputs.hashes:  # they say which files are meant, whichever index has them
+    if inputs.hashes:  # hashes identify the files, so any index may supply them
         words += ["--index-strategy", "unsafe-best-match"]
     tries = [(lines, [*versions, *preferred]) for lines, versions in inputs.tries if preferred]
     for lines, versions in (*tries, *inputs.tries):
@@ -158,7 +158,7 @@ def _advice(request: Request, reason: str) -> str:
 
 
 def _lock(pins: Mapping[Platform, Sequence[Pin]]) -> str:
-    """One line for each version of a package, with a marker unless all platforms have it."""
+    """Write a line for each version of a package, with a marker unless all platforms have it."""
     hashes: dict[tuple[str, str], set[str]] = {}
     markers: dict[tuple[str, str], set[str]] = {}
     versions: dict[tuple[str, str], str] = {}

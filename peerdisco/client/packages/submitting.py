@@ -1,7 +1,7 @@
 """`Packages`: gives a job's pack its environment, stores the wheels for it, and submits it.
 
-Wheels belong to no job: one that needs them lists them in its input tag. So they outlive it until
-garbage is collected, and the next job finds them there.
+Wheels belong to no job: a job that needs them lists them in its input tag. So they outlive the job
+until garbage is collected, and the next job need not upload them.
 """
 
 from __future__ import annotations
@@ -49,14 +49,16 @@ _nodes: weakref.WeakKeyDictionary[Cluster, _Nodes] = weakref.WeakKeyDictionary()
 
 
 class Packages:
-    """The packages of one job, with these checked options. Methods raise BadJob.
+    """The packages of one job, given its checked options. Methods raise BadJob.
 
-    A job without the option gets what workers need, if no node has this program's Python. That
-    shows only when a node refuses it, so other jobs make no request for it. If a task submits it,
-    it has the environment of that task, from which its functions come.
+    A job without `packages` gets an environment with what workers need if no node has this
+    program's Python. That is found out only when a node refuses the job, so other jobs pay no extra
+    request. A job that a task submits inherits the task's environment, since its functions come
+    from there.
 
     Attributes:
-        provided: The top-level modules that come from them, though they look like the program's.
+        provided: The top-level modules that the packages provide, though they look like the
+            program's own.
     """
 
     def __init__(self, cluster: Cluster, values: Mapping[str, Any]) -> None:
@@ -88,11 +90,10 @@ class Packages:
 
     @property
     def lock(self) -> str:
-        """The lock of the environment, once it is resolved."""
         return self._resolution.environment.lock if self._resolution else ""
 
     def as_libraries(self) -> AbstractContextManager[None]:
-        """The context in which the job is packed."""
+        """Return a context for packing the job, in which `provided` modules count as libraries."""
         from peerdisco.program.modules import as_libraries  # slow to import
 
         return as_libraries(self.provided)
@@ -108,7 +109,7 @@ class Packages:
             self._of_urls = libraries_of_schemes({part.partition(":")[0] for part in parts})
 
     def check(self, spec: JobSpec) -> None:
-        """Before uploads, raise what would keep the job from its nodes; also PythonMismatch."""
+        """Before any upload, raise BadJob or PythonMismatch if the nodes could not run the job."""
         from peerdisco.jobpack import check_python
 
         nodes = self._nodes(is_fresh=True) if self._wanted is None else None
@@ -271,7 +272,7 @@ class Packages:
 
 
 def _of_this_task() -> Resolution | None:
-    """The environment of the job whose task this process runs. Its wheels are stored already."""
+    """Return the environment of the task that this process runs; its wheels are stored already."""
     from peerdisco import jobpack
     from peerdisco.client.packages.cache import Resolution
     from peerdisco.worker.process.program import is_in_environment

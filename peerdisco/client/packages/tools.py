@@ -1,4 +1,4 @@
-"""`Tools`: uv, git and downloads for one request. Only they get the credentials of its indexes."""
+"""`Tools`: runs uv, git and downloads for a request. Nothing else gets its credentials."""
 
 from __future__ import annotations
 
@@ -46,8 +46,7 @@ class Tools:
     """Runs uv and git, and downloads from indexes. Raises BadJob without uv.
 
     Attributes:
-        settings: The files in which uv or pip may have been configured, and their constraints.
-        warnings: For the user.
+        settings: The paths of the files that may configure uv or pip, and of their constraints.
     """
 
     def __init__(self, request: Request, scratch: Path) -> None:
@@ -77,9 +76,9 @@ class Tools:
         self._secrets = [one for one in secrets if len(one) >= SECRET_CHARACTERS_MIN]
 
     def uv(self, *words: str | Path, stdin: str = "", variables: Mapping[str, str] = {}) -> str:
-        """What a command of uv prints. Raises ToolError."""
+        """Run a command of uv and return its output. Raises ToolError."""
         common = ("--python", sys.executable, "--no-python-downloads", "--color", "never")
-        while True:  # each round leaves out a site
+        while True:  # each round drops one unreachable index
             try:
                 command = [self._uv, *words, *common, *self._reach.options]
                 return self._run(command, stdin, variables)
@@ -101,14 +100,14 @@ class Tools:
         source = _LOGIN.sub(r"\1\3", url)
         self._run(["git", "clone", "-q", "--no-checkout", "--", source, folder], "", variables)
         for words in (
-            ("fetch", "-q", "origin", commit),  # it may be on no branch
+            ("fetch", "-q", "origin", commit),  # the commit may be on no branch
             ("checkout", "-q", "--detach", commit),
             ("submodule", "update", "-q", "--init", "--recursive"),
         ):
             self._run(["git", "-C", folder, *words], "", variables)
 
     def download(self, url: str, target: Path) -> None:
-        """Write a file of an index. Raises ToolError."""
+        """Download a file from an index. Raises ToolError."""
         request = urllib.request.Request(_LOGIN.sub(r"\1\3", url))  # noqa: S310 - as uv has found it
         if login := self._authorization(url):
             request.add_unredirected_header("Authorization", login)
@@ -127,14 +126,14 @@ class Tools:
         raise ToolError(self.cleaned(f"cannot download {url}: {reason}"))
 
     def cleaned(self, text: str) -> str:
-        """A text without credentials."""
+        """Remove credentials from a text."""
         text = uv.without_credentials(text)
         for secret in sorted(self._secrets, key=len, reverse=True):
             text = text.replace(secret, "****")
         return text
 
     def _tls_context(self, url: str) -> ssl.SSLContext:
-        """Trusts the servers that uv trusts, and has its client certificate."""
+        """Make a TLS context that trusts the same servers as uv, with uv's client certificate."""
         context = ssl.create_default_context(cafile=self._variables.get("SSL_CERT_FILE"))
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than pip and uv
         if certificate := self._variables.get("SSL_CLIENT_CERT"):
@@ -168,7 +167,7 @@ class Tools:
         return done.stdout
 
     def _authorization(self, url: str) -> str:
-        """The header for the site of a URL, if this machine has a login for it."""
+        """Return the Authorization header for a URL; '' if this machine has no login for it."""
         own = _LOGIN.match(url)
         user, _, password = (own[2] if own else self._logins.get(_site(url), "")).partition(":")
         user, password = unquote(user), unquote(password)
@@ -185,7 +184,7 @@ class Tools:
         return f"Basic {pair}" if user or password else ""
 
     def _all_logins(self) -> Iterator[tuple[str, str]]:
-        """`user:password` by site: from URLs, and from the variables of indexes with names."""
+        """Yield (site, `user:password`) from URLs and from the variables of named indexes."""
         for text in self._texts:
             for scheme, login, host in _LOGIN.findall(text):
                 yield scheme + host.lower(), login

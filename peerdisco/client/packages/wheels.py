@@ -1,7 +1,7 @@
-"""`Wheels`: the files of resolved packages: their hashes, and the wheels that travel through DDFS.
+"""`Wheels`: finds the hashes of resolved packages, and the wheels to send through DDFS.
 
-What the configuration of this machine provides, nodes are expected to get by their own. What only
-the request provides travels: a path, a URL, a repository, or an index that it names.
+Nodes are expected to fetch for themselves whatever this machine's configured indexes provide. A
+wheel is sent if only the request names its source: a path, a URL, a repository, or an index.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from peerdisco_common.urls import BLOB
 
 FOR_ALL = "-none-any.whl"
 BUILD_TIME = "315532800"
-"""In 1980, the earliest in a zip file. With it, the usual backends build the same bytes again."""
+"""A fixed time (1980, the earliest in a zip file) that makes the usual builds reproducible."""
 
 Table = Mapping[str, Any]
 """A part of a pylock.toml."""
@@ -39,7 +39,7 @@ class Pin(NamedTuple):
     """A package on one platform.
 
     Attributes:
-        file: The path of its wheel, if that travels.
+        file: The local path of its wheel, if that is sent with the job.
     """
 
     name: str
@@ -52,7 +52,7 @@ class Wheels:
     """Fetches and builds wheels, into the cache folder. Methods raise ToolError and OSError.
 
     Attributes:
-        is_complete: Whether all packages travel.
+        is_complete: Whether the wheels of all packages are sent.
         stamps: The `stamp` of each local file that the pins depend on, taken before its use.
         projects: The local folders from which packages were built, by their names.
     """
@@ -65,7 +65,7 @@ class Wheels:
         )
         self._sends_local = self.is_complete or (is_open and bool(inputs.indexes))
         folders = [request.wheels] if isinstance(request.wheels, str) else []
-        for one in inputs.indexes:  # uv looks beside the file, and here
+        for one in inputs.indexes:  # uv looks beside the file and in the working directory
             path = local_path({"url": one}) or one
             folders += [os.path.join(base, path) for base in (os.path.dirname(request.file), "")]
         self.stamps: dict[str, str] = {}
@@ -75,7 +75,7 @@ class Wheels:
         self._built: dict[str, Path] = {}
 
     def pin(self, package: Table, platform: Platform) -> Pin:
-        """A package that uv has chosen for a platform."""
+        """Pin a package that uv has chosen for a platform; get its wheel if that must be sent."""
         name = package["name"]
         if "directory" in package or "vcs" in package:
             return self._of_built(package, platform)
@@ -110,7 +110,7 @@ class Wheels:
         return str(file.get("hashes", {}).get("sha256") or _sha256(self._fetched(file, "")))
 
     def _fetched(self, file: Table, digest: str) -> Path:
-        """The path of a file on this machine; it has that SHA-256, if one is given."""
+        """Return a local path for a file, downloading it and checking `digest` if needed."""
         if path := local_path(file):
             return Path(path)
         if digest and (kept := _place(digest, _name(file))).is_file():
@@ -145,7 +145,7 @@ class Wheels:
         return Pin(package["name"], wheel.name.split("-")[1], (_sha256(wheel),), str(wheel))
 
     def _project(self, source: Table, archive: Path | None) -> Path:
-        """The folder to build."""
+        """Clone, find or unpack a package's source, and return the folder to build."""
         inner, folder = source.get("subdirectory", ""), Path(tempfile.mkdtemp(dir=self._scratch))
         if "commit-id" in source:
             self._tools.clone(source["url"], source["commit-id"], folder)
@@ -165,7 +165,8 @@ class Wheels:
         words = ("build", project, "--out-dir", made, *without_ours_in_builds(self._scratch))
         variables = {"SOURCE_DATE_EPOCH": BUILD_TIME}
         if not project.is_relative_to(self._scratch):
-            # By way of an sdist, since setuptools keeps deleted files in the project's `build/`.
+            # Build through an sdist, since setuptools keeps deleted files in the project's
+            # `build/`.
             with suppress(ToolError):
                 self._tools.uv(*words, variables=variables)
         if not any(made.glob("*.whl")):
@@ -177,7 +178,7 @@ class Wheels:
 
 
 def described(file: str) -> Wheel:
-    """A wheel with the URL that its blob has in any cluster."""
+    """Describe a wheel file by its name, its size and the URL that its blob will have."""
     from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker  # its package is slow to import
 
     chunker = Chunker()
@@ -189,7 +190,7 @@ def described(file: str) -> Wheel:
 
 
 def _keep(file: Path) -> Path:
-    """Move a file into the cache folder, where other programs see all of it or nothing."""
+    """Move a file into the cache folder atomically, and return its new path."""
     kept = _place(_sha256(file), file.name)
     try:
         kept.parent.parent.mkdir(0o700, parents=True, exist_ok=True)

@@ -55,7 +55,7 @@ TEXT_READERS: dict[str, dict[str, Any]] = {
     "tsv": {"rows": True, "dialect": Dialect("\t", quoting=False)},
     "lines": {"rows": False},
 }
-"""Names for kinds of text, with what they say about its `Chunking`."""
+"""The `Chunking` options for each named kind of text."""
 
 _TABLE = re.compile(r"\.(csv|tsv)(\.[a-z0-9]{1,4})?$", re.IGNORECASE)
 COUNT_BYTES = 1 << 20
@@ -63,21 +63,21 @@ COUNT_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Chunking:
-    """How to chunk.
+    """The options for splitting inputs into chunks.
 
     Attributes:
         reader: Yields records; None for text.
-        chunk_bytes: A chunk ends with the first record that reaches this many bytes; of Disco's
-            format, that many bytes compressed, as in Disco.
+        chunk_bytes: A chunk ends with the first record that reaches this size; in Disco's format,
+            the compressed size counts.
         record_bytes_max: A longer record is an error.
         encoding: The encoding of the text. Default: UTF-8, or as a byte order mark says.
-        rows: Whether the text is a table, whose rows may have several lines; None for what the
-            names of files say.
+        rows: Whether the text is a table, whose rows may have several lines; None decides by the
+            file's name.
         dialect: The CSV dialect of a table, as far as it is known.
         for_job: Whether the chunks are the input of one job, which reads lines, not rows, and
             reports invalid UTF-8 itself.
-        former: Whether to make the chunks that the first release made, to recognise them.
-        is_raw: Whether the lines stay the bytes that they are, whatever mark they begin with.
+        former: Whether to make the same chunks as the first release, to recognise stored ones.
+        is_raw: Whether lines are kept as raw bytes, even after a byte order mark.
         is_growing: Whether the first chunks of an input are smaller; see `chunks.sizes`.
     """
 
@@ -94,7 +94,6 @@ class Chunking:
     is_growing: bool = False
 
     def __post_init__(self) -> None:
-        """Raises BadInput for what does not go together."""
         if self.reader is not None and self.format is Format.PLAIN:
             raise BadInput("a reader yields records, not lines: use the format zstd or disco")
         if self.chunk_bytes < 1 or not 1 <= self.record_bytes_max <= RECORD_BYTES_MAX:
@@ -112,7 +111,6 @@ class Chunking:
 
     @property
     def block_bytes(self) -> int:
-        """Bytes of text per read."""
         return min(FRAME_BYTES, self.chunk_bytes)
 
     def has_rows(self, source: UploadSource) -> bool:
@@ -125,7 +123,7 @@ class Chunking:
 def chunking_of(
     form: str, reader: Reader | str | None, size: int, record_max: int, encoding: str | None
 ) -> Chunking:
-    """The Chunking for the arguments of the public API. Raises BadInput for invalid ones."""
+    """Make a Chunking from the arguments of `DDFS.chunk`. Raises BadInput for invalid ones."""
     if not isinstance(reader, str):
         return Chunking(Format.of(form), reader, size, record_max, encoding)
     if reader not in TEXT_READERS:
@@ -139,7 +137,7 @@ def chunking_of(
 def contents(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
-    """The items of an input; `file` is its text, or the file for its reader."""
+    """Split an input into items; `file` is its text, or the file for its reader."""
     if chunking.reader is not None:
         file, size = _for_reader(source, file, chunking, warnings)
         records = _records(chunking.reader, file, size, source, chunking.record_bytes_max)
@@ -156,7 +154,7 @@ def contents(
 def lines(
     source: UploadSource, text: BinaryIO, chunking: Chunking, warnings: TextWarnings, start: int = 0
 ) -> Contents:
-    """The lines of a text in UTF-8, which begins at a place in the input."""
+    """Split a UTF-8 text into blocks of lines; `start` is its offset in the input."""
     limit, size = chunking.record_bytes_max, chunking.block_bytes
     blocks = line_blocks(text, source.name, limit, start, size)
     if not (chunking.former or chunking.is_raw):
@@ -173,7 +171,7 @@ def lines(
 def line_blocks(
     file: BinaryIO, name: str, limit: int, start: int = 0, size: int = FRAME_BYTES
 ) -> Iterator[bytes]:
-    """`blocks_of_lines`, raising BadInput for a line over `limit` bytes.
+    """Like `blocks_of_lines`, but raise BadInput for a line over `limit` bytes.
 
     `start` is the offset of the text within the input, for the error message.
     """
@@ -186,7 +184,7 @@ def line_blocks(
 def _rows(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> Contents:
-    """The rows of a table; its later chunks know how it began."""
+    """Split a table into blocks of rows; later chunks also store the table's header."""
     text = utf8(file, chunking.encoding, name=source.name, warn=warnings.add)
     sample, text = streams.peek(text, START_BYTES_MAX)
     inherited = streams.beginning_of(file)
@@ -253,7 +251,7 @@ def _disco(chunking: Chunking) -> MakeWriter:
 def _for_reader(
     source: UploadSource, file: BinaryIO, chunking: Chunking, warnings: TextWarnings
 ) -> tuple[BinaryIO, int]:
-    """The file that a reader gets, a text in UTF-8, and its size; 0 if it can be read only once."""
+    """Return a reader's file, converted if an encoding is given, and its size or 0."""
     form, file = identify(file)
     converted: Callable[[BinaryIO], BinaryIO] = lambda text: text  # noqa: E731 - replaced below
     if chunking.encoding is not None and form is PLAIN:
@@ -269,7 +267,7 @@ def _for_reader(
 def _records(
     reader: Reader, file: BinaryIO, size: int, source: UploadSource, limit: int
 ) -> Iterator[tuple[Any, int]]:
-    """The records that a reader yields, and their sizes."""
+    """Yield a reader's records with their sizes."""
     number = 0
     try:
         for record in call_reader(reader, file, size, source.name, None):
@@ -312,7 +310,6 @@ class TextWarnings:
         self._first: dict[str, tuple[int, int, Path | None]] = {}
 
     def add(self, message: str) -> None:
-        """Add a warning; duplicates are dropped."""
         self._messages[message] = None
 
     def check_split(self, source: UploadSource, chunking: Chunking) -> None:
@@ -347,7 +344,7 @@ class TextWarnings:
     ) -> Iterator[bytes]:
         """Pass blocks through; warns about the first line that is not valid UTF-8.
 
-        Lines are counted from where the blocks start, and before that in the file.
+        `start` is the blocks' offset in the file at `path`, whose earlier lines count too.
         """
         ends = 0
         for block in blocks:

@@ -33,7 +33,6 @@ class Format(enum.StrEnum):
 
     @classmethod
     def of(cls, name: str) -> Format:
-        """The format of a name. Raises BadInput."""
         try:
             return cls(name)
         except ValueError:
@@ -45,7 +44,7 @@ class Writer(Protocol):
 
     @property
     def size(self) -> int:
-        """Bytes so far, by the measure that limits a chunk's size."""
+        """The bytes written so far, as they count against the chunk's size limit."""
 
     def write(self, item: Any, /) -> int:
         """Append an indivisible item; returns the number of its lines or records."""
@@ -55,7 +54,7 @@ class Writer(Protocol):
 
 
 class TextChunk:
-    """Blocks of text, each of whole lines, compressed or plain. With `is_only` it is never full."""
+    """Writes blocks of whole lines, compressed or plain. With `is_only` it is never full."""
 
     def __init__(
         self, file: BinaryIO, form: Format, beginning: bytes = b"", *, is_only: bool = False
@@ -79,7 +78,7 @@ class TextChunk:
 
 
 class DiscoChunk:
-    """Groups of records in Disco's format; its size is that after compression, as in Disco."""
+    """Writes records in Disco's format; its size is that after compression, as in Disco."""
 
     def __init__(self, file: BinaryIO, chunk_bytes: int) -> None:
         self._writer = DiscoWriter(file, min(HUNK_BYTES, chunk_bytes))
@@ -99,7 +98,7 @@ class DiscoChunk:
 
 
 class RecordsChunk:
-    """Any records, each with its size; pairs and other records are in separate batches."""
+    """Writes any records, given with their sizes; pairs and others go in separate batches."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._writer = RecordWriter(file)

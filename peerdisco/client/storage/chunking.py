@@ -43,7 +43,7 @@ from peerdisco_common.rest.messages import BlobView
 
 UPLOADS_MAX = 4
 CHUNKS_ON_DISK_MAX = 8
-"""Finished chunks that wait to be sent, over all inputs."""
+"""The maximum number of finished chunks that wait to be sent, over all inputs."""
 STOP_CHECK_S = 0.5
 _END = object()
 
@@ -70,12 +70,12 @@ def store(
     tag: str = "",
     known: Container[str] = (),
 ) -> list[list[Chunk]]:
-    """Store inputs as chunks; those of each input in their order.
+    """Store inputs as chunks, and return the chunks of each input in order.
 
-    `durability`, `owner` and `tag` are those of `Cluster.put_blob`; chunks with URLs that are
-    `known` are not sent. The first failure is raised; what was stored stays unnamed. Raises
-    BadInput for a record over the limit, a damaged input, a kind of file that is not read and a
-    reader that fails, and OSError. Problems in the texts are reported as warnings.
+    `durability`, `owner` and `tag` are as in `Cluster.put_blob`; chunks whose URLs are `known` are
+    not sent. The first failure is raised, and no tag refers to what was stored. Raises OSError, and
+    BadInput for a record over the limit, a damaged or unsupported input, or a reader that fails.
+    Problems in the texts are reported as warnings.
     """
     put = partial(cluster.put_blob, replicas=replicas, durability=durability, owner=owner, tag=tag)
 
@@ -87,14 +87,14 @@ def store(
 
 
 def former_urls(cluster: Cluster, source: UploadSource, chunking: Chunking) -> list[str]:
-    """The URLs that the chunks of a file had when the first release stored it; nothing is sent."""
+    """Compute the URLs that the first release gave to a file's chunks; nothing is sent."""
     former = replace(chunking, encoding=None, rows=False, for_job=True, former=True)
     [chunks] = _make(cluster, [source], former, _identified)
     return [chunk.blob.url for chunk in chunks]
 
 
 def _identified(body: Callable[[], BinaryIO]) -> BlobView:
-    """The response that a node would give to a put."""
+    """Compute a blob's id and size locally, as a node would when storing it."""
     from peerdisco_dht.blobs.identity import Chunker  # loads all of DDFS
 
     hashes = Chunker()
@@ -138,7 +138,7 @@ def _make(
 
 
 def _numbered(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Chunk]:
-    """The chunks of one input, of which the sizes in lines or records are known."""
+    """Give the chunks of one input their ranges of lines or records, from their counts."""
     if len(stored) == 1:
         return [Chunk(stored[0][0], Part(unit))]
     ends = accumulate(size for _, size in stored)
@@ -149,7 +149,7 @@ def _numbered(stored: Sequence[tuple[BlobView, int]], unit: str) -> list[Chunk]:
 
 
 _Puts = list[tuple["Future[BlobView]", int]]
-"""Chunks on their way, each with the number of its lines or records."""
+"""The uploads of chunks, each with the number of its lines or records."""
 
 
 class _ChunkMaker:
@@ -181,11 +181,12 @@ class _ChunkMaker:
             self._stopped.set()
 
     def parts(self, source: UploadSource) -> Iterator[Callable[[], _Puts]]:
-        """The work for one input, in parts that can run concurrently.
+        """Yield the work for one input, as functions that can run concurrently.
 
         Raises BadInput for an unsupported format before any input is read.
         """
-        file = None if source.path is None else whole(source.path)  # before its format is read
+        # Note the file's version before reading its format.
+        file = None if source.path is None else whole(source.path)
         start = _start_of_text(source, self._chunking)
         if file is None or start is None:
             if source.path is not None and format_of(source.path) is not PLAIN:
@@ -208,7 +209,7 @@ class _ChunkMaker:
             raise
 
     def _piece(self, source: UploadSource, piece: Piece) -> _Puts:
-        """A part of a text file is one chunk, whatever its size."""
+        """Send a piece of a text file as one chunk, whatever its size."""
         with piece.open() as file:
             return self._send(
                 *lines(source, file, self._chunking, self.warnings, piece.start), None
@@ -234,7 +235,7 @@ class _ChunkMaker:
                 return self._send_contents(source, file)
 
     def _continued(self, source: UploadSource, text: BinaryIO) -> BinaryIO:
-        """The text of a chunk, and then that of the chunks which follow it."""
+        """Return the text of a stored chunk, followed by that of its `following` chunks."""
 
         def blocks() -> Iterator[bytes]:
             while block := text.read(COPY_BYTES):
@@ -258,7 +259,7 @@ class _ChunkMaker:
 
     @contextmanager
     def _opened(self, source: UploadSource, raw: BinaryIO) -> Iterator[BinaryIO]:
-        """The text of an input, or the file for its reader, which may be a whole archive."""
+        """Open the text of an input, or the file for its reader, which may be a whole archive."""
         is_read = self._chunking.reader is not None
         form, whole = identify(raw)
         if form is TEXT_CHUNK:
@@ -310,7 +311,7 @@ class _ChunkMaker:
 
 
 def _start_of_text(source: UploadSource, chunking: Chunking) -> int | None:
-    """The offset of the text in a file that can be split in place; None for any other."""
+    """Return the offset of the text in a file that can be split in place; else None."""
     if (
         source.path is None
         or chunking.reader is not None

@@ -38,7 +38,7 @@ class Piece:
     """The bytes of one version of a file, from `start` to before `stop`.
 
     Attributes:
-        read: What was read of the file so far, by this piece and those cut from the same one.
+        read: Checksums of what was read of the file so far, shared by all pieces cut from it.
     """
 
     path: Path
@@ -48,7 +48,7 @@ class Piece:
     read: list[Checksums] = field(default_factory=list, compare=False)
 
     def open(self, stopped: Event | None = None) -> BinaryIO:
-        """The piece as a file of its own; reading raises Stopped once that event is set.
+        """Open the piece as a file of its own; reading raises Stopped once `stopped` is set.
 
         A failure to open or read it raises BadInput, since an OSError would be mistaken for a
         network error. So does a change of the file, before the last bytes are returned.
@@ -78,10 +78,10 @@ def whole(path: Path) -> Piece:
 def cut(
     text: Piece, size: int = CHUNK_BYTES, limit: int | None = None, *, is_growing: bool = False
 ) -> Iterator[Piece]:
-    """Pieces of at least `size` bytes that end with a line; only the last one may be smaller.
+    """Cut a text at line ends into pieces of at least `size` bytes; the last may be smaller.
 
-    An empty text has none; see `sizes` for `is_growing`. Raises BadInput for a changed file and
-    when it meets a line over `limit`, as a rule LINE_BYTES_MAX, and OSError.
+    An empty text has no pieces; see `sizes` for `is_growing`. Raises OSError, and BadInput for a
+    changed file or a line over `limit` (default: LINE_BYTES_MAX) at a cut.
     """
     limit = LINE_BYTES_MAX if limit is None else limit
     path, start, end = text.path, text.start, text.stop
@@ -102,9 +102,9 @@ def cut(
 
 
 def sizes(size: int, *, is_growing: bool) -> Iterator[int]:
-    """The sizes of a file's chunks. Growing ones begin small, and double at every second chunk.
+    """Yield the sizes of a file's chunks. Growing ones begin small and double every second chunk.
 
-    So a small file has several tasks, although no chunk depends on how long the file is.
+    Growth gives a small file several tasks, although no chunk depends on the file's length.
     """
     step = CHUNK_BYTES_MIN if is_growing else size
     while step < size:
@@ -114,7 +114,7 @@ def sizes(size: int, *, is_growing: bool) -> Iterator[int]:
 
 
 def too_long(name: str, what: str, limit: int) -> BadInput:
-    """The error for a record over the limit: which input, where, and what to do."""
+    """Make the error for a record over the size limit."""
     return BadInput(
         f"{name}: {what} exceeds {limit} bytes. If that is intended, raise the limit (`-Z "
         "MIB` of `peerdisco ddfs chunk`, max_record_size= in Python); to store a file "
@@ -129,7 +129,7 @@ def size_for(total: int, slots: int) -> int:
 
 @contextmanager
 def _errors_naming(path: Path) -> Iterator[None]:
-    """Turn an OSError into one about this file."""
+    """Convert an OSError or FileChanged into a BadInput that names the file."""
     try:
         yield
     except FileChanged as error:
@@ -139,7 +139,7 @@ def _errors_naming(path: Path) -> Iterator[None]:
 
 
 class _Window(RangeFile):
-    """A part of a file that looks like a whole one. It reads without a copy of the bytes."""
+    """A part of a file that looks like a whole file. It reads into the caller's buffer."""
 
     def __init__(self, piece: Piece, file: io.FileIO, stopped: Event | None) -> None:
         self._path = piece.path

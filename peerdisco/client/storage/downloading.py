@@ -1,7 +1,7 @@
 """Writes the files of a tag into a local folder.
 
-Whoever may write to a tag chooses its names, so they are made harmless, and all paths are checked
-before the first byte. A file gets its name only when it is complete.
+Whoever may write to a tag chooses its file names, so these are sanitized, and all paths are checked
+before anything is written. A file gets its name only when it is complete.
 """
 
 from __future__ import annotations
@@ -72,14 +72,14 @@ def download(
 
 
 def _joinable(file: StoredFile) -> list[StoredFile]:
-    """The file; or each of its chunks, if they hold a reader's records, which need not be text."""
+    """Keep a file whole, or split it into its chunks if they hold records instead of lines."""
     if file.name is None or file.name.part is None or file.name.part.unit == "lines":
         return [file]
     return [one for entry in file.entries for one in stored_files([entry])]
 
 
 def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
-    """A different relative path for each file."""
+    """Choose a safe and unique relative path for each file, and warn of changed names."""
     digits = len(str(len(files)))
     wanted = [file.content_name or f"{tag}-{n:0{digits}}" for n, file in enumerate(files, 1)]
     safe = list(map(_safe, wanted))
@@ -95,7 +95,8 @@ def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
         taken.add(_key(chosen))
         reserved.add(_key(chosen))
         names.append(chosen)
-        if "/".join(chosen) != name.removeprefix("./"):  # as the files of a table begin
+        # The names of a table's files begin with ./.
+        if "/".join(chosen) != name.removeprefix("./"):
             notes.append(f"{printable_name(name):.200} is written as {'/'.join(chosen)}")
         if file.name is not None and file.name.part is not None and file.name.part.first:
             notes.append(f"{'/'.join(chosen)} is only a part of the file that was stored")
@@ -107,13 +108,13 @@ def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
 
 
 def _safe(name: str) -> tuple[str, ...]:
-    """The parts of a path that stays within its folder."""
+    """Split a name into path components that cannot lead out of the target folder."""
     parts = [one for one in _UNSAFE.sub("_", name).split("/") if one not in ("", ".", "..")]
     return tuple(map(_fitted, parts[-DEPTH_MAX:])) or ("_",)
 
 
 def _fitted(name: str, mark: str = "") -> str:
-    """A name with a mark before its extensions, cut to what file systems allow."""
+    """Insert a mark before a name's extensions, and cut the name to what file systems allow."""
     try:
         data = os.fsencode(name)
     except UnicodeEncodeError:
@@ -133,7 +134,6 @@ def _key(parts: Sequence[str]) -> str:
 
 
 def _check(path: Path, folder: Path, *, overwrite: bool) -> None:
-    """Raises BadInput unless a file may be written there."""
     for above in path.relative_to(folder).parents[:-1]:
         inner = folder / above
         if inner.is_symlink() or (inner.exists() and not inner.is_dir()):
@@ -145,7 +145,7 @@ def _check(path: Path, folder: Path, *, overwrite: bool) -> None:
 
 
 def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile, Path]) -> bool:
-    """Write one file; False if it is records that were left as they are stored."""
+    """Write one file; return False if it holds records, which are written as they are stored."""
     file, path = item
     path.parent.mkdir(parents=True, exist_ok=True)
     unfinished = path.with_name(f".peerdisco-{secrets.token_hex(8)}.part")
@@ -174,7 +174,7 @@ def _write(cluster: Cluster, pool: Pool, overwrite: bool, item: tuple[StoredFile
 def _copy(
     cluster: Cluster, pool: Pool, entry: Sequence[str], target: IO[bytes], *, as_text: bool
 ) -> None:
-    # Other replicas of an entry may name files of this machine.
+    # Read only the first URL: other replicas of an entry may name files of this machine.
     with open_any(cluster, entry[:1]) as blob:
         content = cast("BinaryIO", blob)
         if as_text:

@@ -42,7 +42,7 @@ class ChunkEntry(list[str]):
 
 
 def as_listed(entry: list[str]) -> list[str]:
-    """An entry of a tag as `DDFS.blobs` returns it."""
+    """Convert an entry of a tag to the form that `DDFS.blobs` returns."""
     file = file_name(entry) if len(entry) == 2 else None
     return entry if file is None or file.part is None else ChunkEntry(*entry)
 
@@ -53,7 +53,7 @@ def as_stored(entry: Iterable[str]) -> list[str]:
 
 
 def without_second_urls(inputs: Iterable[T]) -> Iterator[T]:
-    """Inputs, of which a blob's URL and the one with its name after it count as one.
+    """Yield inputs, but skip a blob's named URL if it directly follows the blob's plain URL.
 
     Programs flatten the entries of tags, and would read such blobs twice.
     """

@@ -25,11 +25,11 @@ from peerdisco.spec.table_folders import (
 INTEGERS, TEXT = "integers", "text"
 """The types of partition columns."""
 LOGS = {"_delta_log": "Delta Lake", ".hoodie": "Hudi", "_spark_metadata": "Spark's streaming"}
-"""Folders with a log of which files count: others beside them hold outdated rows."""
+"""Folders that log which files of a table are current; other files may hold outdated rows."""
 
 
 def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]:
-    """What a push stores: for each folder its files, named with their partition columns.
+    """Yield the files to push; a table's folder becomes its files, named with their partitions.
 
     Warns of a file that is passed by itself and would lose such columns.
     """
@@ -49,11 +49,12 @@ def with_tables(files: Iterable[File | NamedFile]) -> Iterator[File | NamedFile]
 
 
 def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[str, str]]:
-    """A job's reader, set to read as text the partition columns with mixed values.
+    """Set a `parquet_reader` to read partition columns with mixed values as text.
 
-    Each task sees the name of one file only. Any other reader is returned as it is. With it come
-    the types of the partition columns that it reads; "" stands for those that only the nodes will
-    find. Raises BadInput if `text_partitions` names an unknown column.
+    Tasks cannot decide that, since each sees the name of one file only. Returns the reader (any
+    other kind unchanged) and the types of the partition columns that it reads; the key "" stands
+    for columns that only the nodes will find. Raises BadInput if `text_partitions` names an unknown
+    column.
     """
     if reader is None:
         return None, {}
@@ -82,13 +83,14 @@ def with_partition_types(reader: Any, names: Iterable[str]) -> tuple[Any, dict[s
 def is_table(name: str) -> bool:
     """Whether a name is that of a folder on this machine that holds a table."""
     try:
-        return os.path.isdir(name) and bool(local_table(Path(name)))  # Path raises over a long URL
+        # Path.is_dir raises for long URLs.
+        return os.path.isdir(name) and bool(local_table(Path(name)))
     except BadInput:
         return False
 
 
 def local_table(folder: Path) -> list[str]:
-    """The files of a table on this machine, relative to its folder. Like `table_files`."""
+    """List the files of a local table, relative to its folder; see `table_files`."""
 
     def fail(error: OSError) -> None:
         raise error
@@ -97,7 +99,7 @@ def local_table(folder: Path) -> list[str]:
     for place, folders, files in os.walk(folder, onerror=fail, followlinks=True):
         inside = Path(place).relative_to(folder)
         names += [(inside / name).as_posix() for name in files]
-        # Of other folders the name is enough to know that they are no part of a table.
+        # Folders that are not partitions are listed but not entered: their names are enough.
         names += [f"{(inside / name).as_posix()}/" for name in folders if not is_partition(name)]
         folders[:] = filter(is_partition, folders)
     return table_files(str(folder), names)

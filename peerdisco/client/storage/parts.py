@@ -59,7 +59,7 @@ class Part:
         return is_text and self.read(self.size - 1, self.size) != b"\n"
 
     def beginning(self) -> IO[bytes]:
-        """The first bytes, enough for the header of a table."""
+        """Return the first bytes as a file, enough for the header of a table."""
         return io.BytesIO(self.read(0, min(self.size, HEADER_BYTES_MAX)))
 
     def read(self, start: int, stop: int) -> bytes:
@@ -71,7 +71,7 @@ class Part:
 
 
 def skip_repeated_header(entry: Sequence[str], opened: Callable[[], IO[bytes]]) -> int:
-    """Read what a part of a job's output repeats of the one before; its size.
+    """Read past the CSV header of a later part of a job's output, and return its size.
 
     Raises BadInput for Parquet: a reader of the joined parts would silently see only one.
     """
@@ -129,7 +129,7 @@ class PartCache:
         return tag_file
 
     def _separated(self, entries: Sequence[Sequence[str]]) -> Iterator[Part | Rest | Newline]:
-        """The parts, with line ends where the last line of one would run into the next."""
+        """Yield the parts, with a newline where the last line of one would run into the next."""
         parts = [self._part(entry) for entry in entries]
         for number, (entry, part) in enumerate(zip(entries, parts, strict=True), 1):
             skipped = skip_repeated_header(entry, part.beginning) if number > 1 else 0

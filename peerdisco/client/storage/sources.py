@@ -56,7 +56,7 @@ class UploadSource:
     """One input of an upload.
 
     Attributes:
-        file: As given; a `file://` URL is its path.
+        file: The file as it was given; a `file://` URL is converted to its path.
         path: Set for a regular local file; None for what can be read only once: URLs, open files
             and pipes.
         name: Display name, for messages.
@@ -109,7 +109,7 @@ class UploadSource:
 
 
 def sources_of(files: Iterable[File | NamedFile]) -> list[UploadSource]:
-    """Inputs in the order given. Raises like `source_of`."""
+    """Convert files to upload sources, in order. Raises like `source_of`."""
     return [source_of(file) for file in files]
 
 
@@ -134,7 +134,7 @@ def _continues(one: UploadSource, other: UploadSource) -> bool:
 
 
 def source_of(file: File | NamedFile) -> UploadSource:
-    """One input. Raises OSError for a path that cannot be opened, BadInput for other types."""
+    """Convert a file to a source. Raises OSError for a bad path, and BadInput for a bad type."""
     return _source(*file) if isinstance(file, tuple) else _source(file)
 
 
@@ -182,7 +182,7 @@ def _source(file: File, blob_name: str | None = None) -> UploadSource:
         # The query of a URL may hold a signature, and names of blobs are public.
         place = urlsplit(name).path if name.startswith(WEB) else name
         blob_name = "" if nameless else place.rpartition("/")[2]
-        if name.startswith((BLOB, DISCO)):  # it may contain the file name
+        if name.startswith((BLOB, DISCO)):  # such a URL may contain the file name
             blob_name = known.name if known is not None else ""
     if name.startswith(BLOB):
         name = blob_name or name

@@ -40,7 +40,7 @@ class Update:
         return self._known.blobs if self._known is not None else ()
 
     def missing(self, sources: Iterable[UploadSource]) -> Iterator[UploadSource]:
-        """The sources that the tag does not have. Raises BadInput for an ambiguous name."""
+        """Yield the sources that the tag lacks. Raises BadInput for an ambiguous name."""
         for source in sources:
             if self._has(source.blob_name):
                 self.left_out.append(printable_name(source.blob_name))
@@ -50,7 +50,7 @@ class Update:
     def unchunked(
         self, sources: Iterable[UploadSource], former_urls: Callable[[UploadSource], Sequence[str]]
     ) -> list[UploadSource]:
-        """The sources that are not stored as chunks of an earlier release, without file names.
+        """Drop the sources that an earlier release has stored as chunks without file names.
 
         Those releases chunked tables, files with a byte order mark and unterminated last lines
         differently.
@@ -123,7 +123,7 @@ class Update:
                 )
 
     def _read(self) -> _TagContents | None:
-        """The contents of the tag; None if the token allows only writing."""
+        """Read the tag's contents; return None if the token allows only writing."""
         try:
             return _TagContents(self._get())
         except NotFound:
@@ -184,7 +184,7 @@ class _TagContents:
                 self.former.setdefault(file.name, set()).add(entry[0])
 
     def divide(self, entries: Iterable[list[str]]) -> tuple[list[list[str]], list[list[str]]]:
-        """The entries that the tag lacks, and those that it has, now that hashes are known."""
+        """Split entries into those that the tag lacks and those that it has."""
         new: list[list[str]] = []
         had: list[list[str]] = []
         places: defaultdict[tuple[str, str], set[Part]] = defaultdict(set)
@@ -201,7 +201,7 @@ class _TagContents:
         return new, had
 
     def twins(self, entries: Iterable[Sequence[str]]) -> dict[str, str]:
-        """For each file with a chunk that the tag has only from other files, one of these."""
+        """Map each file whose chunk the tag has only from other files to one of those files."""
         found = ((_name(entry), self._origins.get(entry[0])) for entry in entries)
         return {name: min(origins) for name, origins in found if origins and name not in origins}
 

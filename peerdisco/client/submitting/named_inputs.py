@@ -1,4 +1,4 @@
-"""A job with named inputs, as the jobs that would each read one of them alone.
+"""Treats a job with named inputs as several jobs, each of which reads one of the inputs.
 
 So each input is checked, split and read by the rules of any job. Next: `jobs/planning.py`, which
 joins their plans, and `worker/inputs/named_inputs.py`.
@@ -21,7 +21,7 @@ BY_NAME = ("map", "map_reader", "reduce_reader")
 
 
 def arguments_by_input(arguments: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """The arguments for each named input; empty for a job without. Raises BadJob and BadOption."""
+    """Return each named input's arguments; {} without `inputs`. Raises BadJob and BadOption."""
     if arguments.get("inputs") is None:
         _check_unnamed(arguments)
         return {}
@@ -67,7 +67,7 @@ def _is_by_name(value: object) -> bool:
 
 
 def _for_each(option: str, value: Any, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The value of an option for each input. Raises BadJob."""
+    """Return the value of an option for each input. Raises BadJob."""
     if not _is_by_name(value):
         return dict.fromkeys(inputs, value)
     for name in value:
@@ -82,7 +82,7 @@ def _for_each(option: str, value: Any, inputs: Mapping[str, Any]) -> Mapping[str
 
 
 def _pipelines(pipeline: Any, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
-    """For each input the pipeline whose first stage has its `input_chain`."""
+    """Copy the pipeline for each input, with that input's `input_chain` in the first stage."""
     entries = list(pipeline) if isinstance(pipeline, Iterable) else []
     first = entries[0] if entries and isinstance(entries[0], Sequence) else ()
     if len(first) < 2 or not isinstance(first[1], Stage):  # `described_stages` says what is wrong

@@ -31,7 +31,7 @@ RESOURCES: dict[str, Check] = {
     "gpus": amounts.gpus,
     "labels": amounts.labels,
 }
-"""Unlike the checks of a job's options, these keep a 0, which replaces the job's value."""
+"""The checks of a stage's resources; unlike a job's, they keep 0, which overrides the job's."""
 
 
 @dataclass(eq=False, init=False)
@@ -66,7 +66,7 @@ class Stage:
     output_chain: Sequence[Callable[..., Any]] = ()
     combine: bool = False
     sort: bool = False
-    # The resources are no attributes, since subclasses may use their names for other things.
+    # The resources are not separate attributes: subclasses may use those names otherwise.
     _resources: Mapping[str, Any] | None = field(default=None, repr=False, kw_only=True)
 
     def __init__(
@@ -85,7 +85,7 @@ class Stage:
         memory: int | str | None = None,
         gpus: float | None = None,
         labels: str | Collection[str] | None = None,
-        _resources: Mapping[str, Any] | None = None,  # as `dataclasses.replace` passes them on
+        _resources: Mapping[str, Any] | None = None,  # for `dataclasses.replace`
     ) -> None:
         self.name = name
         self.init, self.process, self.done, self.input_hook = init, process, done, input_hook
@@ -98,8 +98,10 @@ class Stage:
 
 
 Pipeline = Sequence[tuple[str, Stage] | tuple[str, Stage, bool]]
-"""For each stage how the outputs of the one before are grouped into its tasks, the stage, and
-whether it is concurrent: its tasks start while the previous stage still runs."""
+"""A list of (grouping, stage) or (grouping, stage, concurrent).
+
+The grouping turns the previous stage's outputs into tasks; concurrent tasks start early.
+"""
 
 StageFunctions = dict[str, dict[str, Any]]
 """The functions and settings of each stage by name."""
@@ -108,7 +110,7 @@ StageFunctions = dict[str, dict[str, Any]]
 def described_stages(
     pipeline: Pipeline,
 ) -> tuple[tuple[messages.StageSpec, ...], dict[str, dict[str, Any]]]:
-    """The stages as the coordinator knows them, and their functions by name.
+    """Return the stages' specs for the coordinator, and their functions by stage name.
 
     Raises BadJob and BadOption.
     """
@@ -157,7 +159,6 @@ def _grouping(stage: str, name: Any) -> Grouping:
 
 
 def _resources(name: str, stage: Stage) -> dict[str, Any]:
-    """What a stage asks for, by the fields of `messages.StageSpec`. Raises BadOption."""
     asked = stage._resources or {}  # noqa: SLF001 - of this module's class
     for key in ("cpus", "gpus"):
         if key not in asked and isinstance(getattr_static(stage, key, None), int | float):
@@ -166,7 +167,7 @@ def _resources(name: str, stage: Stage) -> dict[str, Any]:
 
 
 def checked_resources(asked: Mapping[str, Any], whose: str = "") -> dict[str, Any]:
-    """The checked options for resources, as fields of `Resources`. Raises BadOption."""
+    """Check options for resources, and return them as fields of `Resources`. Raises BadOption."""
     return {
         OPTIONS[key].field or key: RESOURCES[key](key + whose, value)
         for key, value in asked.items()

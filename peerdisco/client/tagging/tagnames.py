@@ -33,7 +33,7 @@ class TagRef:
 
 
 def parse_tag(tag: TagLike) -> TagRef:
-    """The name and the token in a caller's argument. Raises InvalidTag."""
+    """Parse the name and the token in a caller's argument. Raises InvalidTag."""
     candidates = [tag] if isinstance(tag, str) else list(tag)
     for candidate in candidates:
         found = _parse(candidate)
@@ -60,7 +60,8 @@ def canonizetag(tag: TagLike) -> str:
 def relativizetag(tag: TagLike, parent: TagLike) -> str:
     """`tag://name` of a tag that `parent` refers to. Raises InvalidTag.
 
-    Disco looked it up at the parent's host. Here every node can find every tag, so there is none.
+    Disco looked the tag up at the parent's host. Here every node finds every tag, so the result has
+    no host.
     """
     parse_tag(parent)
     return canonizetag(tag)

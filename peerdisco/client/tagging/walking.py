@@ -26,7 +26,7 @@ def expand(
     ignore_missing: bool = False,
     ancestors: frozenset[str] = frozenset(),
 ) -> Iterator[list[str]]:
-    """Replica lists with every tag replaced by its entries; a reference to an ancestor is skipped.
+    """Yield replica lists, with tags replaced by their entries; cycles are skipped.
 
     A tag that is referred to several times is expanded each time.
     """
@@ -62,7 +62,7 @@ def walk(
     ignore_missing: bool = True,
     ancestors: tuple[str, ...] = (),
 ) -> Iterator[Visit]:
-    """Depth first; a tag is visited once for each path to it. A missing tag counts as empty."""
+    """Visit tags depth first, once for each path to them. A missing tag counts as empty."""
     path = (*ancestors, tag_url(tag))
     tags, blobs = _open(cluster, tag, token, ignore_missing=ignore_missing)
     yield path, tags, blobs
@@ -84,7 +84,7 @@ def find_tags(
     token: str | None = None,
     ignore_missing: bool = True,
 ) -> Iterator[tuple[str, list[str], list[list[str]]]]:
-    """Breadth first; every tag is visited once: (tag, the tags that it refers to, its blobs)."""
+    """Yield (tag, the tags that it refers to, its blobs) breadth first, once for each tag."""
     waiting = dict.fromkeys(map(tag_url, tags))
     seen = dict(waiting)
     while waiting:
@@ -101,7 +101,7 @@ def find_tags(
 def _open(
     cluster: Cluster, tag: str, token: str | None, *, ignore_missing: bool
 ) -> tuple[list[str], list[list[str]]]:
-    """The tags that a tag refers to, and its other entries."""
+    """Read a tag; return the tags that it refers to, and its other entries."""
     try:
         urls = cluster.tag(tag, token=token).urls
     except NotFound:

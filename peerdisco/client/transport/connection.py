@@ -58,7 +58,8 @@ class NodeRequest:
         streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
             truncated body counts as a failure of the node.
         fresh: Whether it needs a new connection, since a pooled one may be dead.
-        total_timeout_s: For all attempts together; can only shorten the session's retries.
+        total_timeout_s: The limit for all attempts together; it can only shorten the session's
+            retries.
     """
 
     method: str
@@ -134,7 +135,7 @@ class Connection(http.client.HTTPConnection):
             self.sock.watch(CONNECT_TIMEOUT_S)
 
     def _with_token(self, headers: Mapping[str, str]) -> Mapping[str, str]:
-        """Headers with the token that this user has for a node on this machine.
+        """Add this user's token for a local node to the headers, unless they have a token.
 
         Without TLS no token is sent to another machine, whatever address the cluster reported.
         """
@@ -178,7 +179,7 @@ class HealthCheck:
     """Probes a node repeatedly, in a thread that ends with the `with` block.
 
     Args:
-        connection: To the node, not yet open.
+        connection: A connection to the node that is not yet open.
         on_dead: Called when the node is considered dead; returns whether another node is known.
     """
 
@@ -208,7 +209,7 @@ class HealthCheck:
                 self._connection.connect()
                 if isinstance(self._connection.sock, ssl.SSLSocket):
                     # The kernel accepts any connection, but a TLS handshake proves that the node is
-                    # alive. If it is busy, its response needs a full timeout again.
+                    # alive, so a busy node gets a full timeout again for its response.
                     self._silent_since = time.monotonic()
                 self._connection.exchange("GET", "/healthz", b"", {}, DEAD_AFTER_S).read()
             except NETWORK_ERRORS:

@@ -16,7 +16,7 @@ from typing import Protocol
 
 
 class Renewable(Protocol):
-    """An object with such state."""
+    """An object with state that a forked child must reset."""
 
     def renew(self) -> None:
         """Reset to the initial state; no other thread uses the object yet."""
@@ -38,7 +38,7 @@ class ModuleLock:
         renew_in_children(self)
 
     def renew(self) -> None:
-        """Release the lock, whichever thread held it."""
+        """Replace the lock by a free one, whichever thread held it."""
         self._lock = threading.Lock()
 
     def __enter__(self) -> None:
@@ -49,15 +49,15 @@ class ModuleLock:
 
 
 def at_exit(close: Callable[[], object]) -> None:
-    """Call `close` when this process ends, while its threads can still run; the last one first.
+    """Call `close` at exit, while threads can still run. The hook registered last runs first.
 
-    `atexit` is too late: thread pools, as of an embedded node, refuse work by then. The hook that
-    they use themselves is private, so `atexit` is the fallback.
+    `atexit` is too late: thread pools, such as an embedded node's, refuse work by then. The hook
+    that those pools use is private, so `atexit` is the fallback.
     """
     process = os.getpid()
 
     def close_own() -> None:
-        if os.getpid() == process:  # a forked child ends too
+        if os.getpid() == process:  # not when a forked child exits
             close()
 
     register = getattr(threading, "_register_atexit", atexit.register)

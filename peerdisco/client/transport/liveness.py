@@ -33,7 +33,7 @@ class NodeUnresponsive(TimeoutError):
 
 
 Check = Callable[[Address], AbstractContextManager[Callable[[], bool]]]
-"""Starts a `HealthCheck` of the node at an address; its function says when to fail over."""
+"""Starts a `HealthCheck` of a node; its context gives a function that says when to fail over."""
 
 
 class WatchedSocket(socket.socket):
@@ -50,7 +50,7 @@ class WatchedSocket(socket.socket):
         self.settimeout(timeout_s if check is None else min(timeout_s, CHECK_AFTER_S))
 
     def recv_into(self, buffer: WriteableBuffer, nbytes: int | None = 0, flags: int = 0) -> int:
-        """`http.client` does all its reading through this method."""
+        """Receive with health checks; `http.client` does all its reading through this method."""
         count = self._wait(partial(super().recv_into, buffer, nbytes or 0, flags))
         self.at_eof = not count
         return count
@@ -66,7 +66,7 @@ class WatchedSocket(socket.socket):
                 sent += self.send(view[sent:], flags)
 
     def _wait(self, transfer: Callable[[], int]) -> int:
-        """The number of bytes transferred. Raises TimeoutError."""
+        """Run a transfer, checking the node's health while it blocks. Raises TimeoutError."""
         try:
             return transfer()
         except TimeoutError:
@@ -74,7 +74,8 @@ class WatchedSocket(socket.socket):
                 raise
         deadline = time.monotonic() + self._timeout_s - CHECK_AFTER_S
         numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
-        host, port = socket.getnameinfo(self.getpeername(), numeric)  # a name may resolve to many
+        # A name may have many addresses.
+        host, port = socket.getnameinfo(self.getpeername(), numeric)
         with self._check((host, int(port))) as should_fail_over:
             while True:
                 try:

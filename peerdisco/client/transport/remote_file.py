@@ -42,7 +42,7 @@ class RemoteFile(io.BufferedReader):
         relocate: Looks up the path again after a failure, for bytes that may have moved.
 
     Attributes:
-        url: The URL that tags contain.
+        url: The blob's URL, as it appears in tags.
         name: The name of the file that was stored; the URL if it had none.
     """
 
@@ -100,7 +100,6 @@ class _Stream(io.RawIOBase):
         return True
 
     def size(self) -> int:
-        """Size of the blob. Raises like `Session.call`."""
         self._open()
         assert self._size is not None
         return self._size
@@ -126,7 +125,7 @@ class _Stream(io.RawIOBase):
         super().close()
 
     def _open(self) -> HTTPResponse:
-        """The current response; after a failure, a new one from the same position."""
+        """Return the current response, or after a failure request the remaining bytes."""
         while self._response is None:
             last = "" if self._stop is None else self._stop - 1
             whole = not self._position and self._stop is None
@@ -167,7 +166,7 @@ def open_kept(session: Session, url: str) -> RemoteFile:
 
 
 def _find(session: Session, url: str) -> str:
-    """The path of an output's bytes, once it can be read."""
+    """Wait until a job's output can be read, and return its path in the REST API."""
     query, deadline = {"url": url, "pending": 1}, time.monotonic() + RECOMPUTE_TIMEOUT_S
     while time.monotonic() < deadline:
         found = session.call(

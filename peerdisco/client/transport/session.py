@@ -132,7 +132,7 @@ class Session:
         total_timeout_s: float = math.inf,
         resumable: bool = False,
     ) -> T:
-        """One request whose response is a Struct; `value` is sent as JSON, `body` as it is.
+        """Send a request and decode its JSON response; `value` is sent as JSON, `body` as it is.
 
         `total_timeout_s` can shorten the session's retries. A `resumable` request uploads a blob,
         see `uploads.py`.
@@ -168,14 +168,14 @@ class Session:
         value: object = None,
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """One request whose response has no body; `value` is sent as JSON. Raises like `call`."""
+        """Send a request and ignore its response; `value` is sent as JSON. Raises like `call`."""
         self.call(method, path, NoneType, query=query, value=value, headers=headers)
 
     @contextmanager
     def stream(
         self, method: str, path: str, *, headers: Mapping[str, str] | None = None
     ) -> Iterator[HTTPResponse]:
-        """The successful response to a request without a body, to be read inside the block."""
+        """Send a request without a body, and yield its response, to be read inside the block."""
         all_headers = self._headers(headers)
         request = NodeRequest(method, path, b"", all_headers, RESPONSE_TIMEOUT_S, streamed=True)
         with self._response(request) as response:
@@ -197,7 +197,7 @@ class Session:
 
     @contextmanager
     def _response(self, request: NodeRequest) -> Iterator[HTTPResponse]:
-        """The successful response; its connection returns to the pool if it was read to the end."""
+        """Yield the successful response; its connection is pooled again if it was fully read."""
         connection, response = self._send(request)
         complete = False
         try:
@@ -289,7 +289,7 @@ class Session:
         return f"{format_address(address)}: {reason}"
 
     def _attempt(self, address: Address, request: NodeRequest) -> tuple[Connection, HTTPResponse]:
-        """One attempt at one node. A pooled connection that was closed is replaced."""
+        """Send a request to one node, on a new connection if the pooled one turns out closed."""
         if request.resumable:
             once = replace(request, resumable=False)
             return uploads.send(functools.partial(self._attempt, address), once)
@@ -308,7 +308,7 @@ class Session:
         return connection, self._exchange(connection, request)
 
     def _exchange(self, connection: Connection, request: NodeRequest) -> HTTPResponse:
-        """A response from our cluster, or its head; closes the connection on any failure."""
+        """Send a request and check that our cluster responded; close the connection on failure."""
         try:
             response = connection.exchange(
                 request.method,
@@ -327,7 +327,7 @@ class Session:
         return response
 
     def _check(self, known_as: Address, address: Address) -> HealthCheck:
-        """A health check for a node that keeps a call waiting."""
+        """Make a health check for a node that keeps a call waiting."""
         connection = Connection(address, self._context_for(known_as))
         return HealthCheck(connection, functools.partial(self._demote, known_as))
 

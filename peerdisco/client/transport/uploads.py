@@ -45,7 +45,7 @@ def send(attempt: Attempt, request: NodeRequest) -> tuple[Connection, HTTPRespon
         start, total = content.tell(), length_of(content)
 
         def body_from(offset: int) -> Callable[[], AbstractContextManager[BinaryIO]]:
-            """The body from an offset; it stays open for the next attempt."""
+            """Return a function that gives the body from an offset on, and leaves it open."""
 
             def opened() -> AbstractContextManager[BinaryIO]:
                 content.seek(start + offset)

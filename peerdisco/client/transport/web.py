@@ -20,14 +20,14 @@ BUFFER_BYTES = 256 * 1024
 
 
 def download(url: str, timeout_s: float) -> tuple[IO[bytes], int]:
-    """The document at a URL as a binary file, and its size (0 if unknown)."""
+    """Open the document at a URL as a binary file; also return its size, or 0 if unknown."""
     response = get(url, timeout_s)
     size = int(response.headers.get("Content-Length") or 0)
     return io.BufferedReader(_Download(response, url), BUFFER_BYTES), size
 
 
 def get(url: str, timeout_s: float, headers: Mapping[str, str] = {}) -> HTTPResponse:
-    """The response from an `http(s)://` URL. Raises ValueError, and OSError naming the proxy."""
+    """Send a GET to an `http(s)://` URL. Raises ValueError, and OSError naming the proxy."""
     target = parsed(url)
     proxy = proxy_for(target)
     request = Request(str(target), headers=dict(headers))  # noqa: S310 - http or https
