@@ -131,7 +131,6 @@ class JobGroups:
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
     def active(self) -> list[str]:
-        """The unfinished jobs that this node coordinates."""
         return [job for job, one in self._hosted.items() if one.coordinator and not one.has_ended]
 
     # Joining and leaving groups.

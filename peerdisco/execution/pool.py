@@ -148,7 +148,6 @@ class WorkerPool:
         return any(worker.pack == pack for worker in self._idle)
 
     def has_persistent(self, job: str) -> bool:
-        """Whether a persistent process waits for tasks of a job."""
         return any(worker.hold.job == job for worker in self._idle_persistent())
 
     def end_stages(self, job: str, stages: Collection[int]) -> None:

@@ -382,7 +382,6 @@ class Runner:
             self.ended = (succeeded, transient + (not is_permanent), permanent + is_permanent)
 
     def running(self) -> list[Running]:
-        """The attempts that run now, oldest first."""
         return list(self._running.values())
 
     def taken(self) -> Reserved:
@@ -426,7 +425,6 @@ class Runner:
         return any(self._kept.get(job, {}).values())
 
     def has_persistent(self, job: str) -> bool:
-        """Whether persistent processes wait for tasks of a job."""
         return self._pool.has_persistent(job)
 
     def end_stages(self, job: str, stages: Sequence[int]) -> None:

@@ -48,7 +48,6 @@ class QuietNodes:
             self._spawn = None
 
     def reports(self) -> dict[str, JobSummaries]:
-        """The reports of the nodes that need no call."""
         self._asked_at = asyncio.get_running_loop().time()
         return dict.fromkeys(self._quiet, QUIET)
 

@@ -218,7 +218,6 @@ class CoordinatorCore:
 
     @property
     def priority(self) -> int:
-        """The job's priority; 0 until it was received."""
         return self._draft.spec.options.priority if self._draft.spec is not None else 0
 
     @property
@@ -233,7 +232,6 @@ class CoordinatorCore:
 
     @property
     def logged_pack(self) -> bytes:
-        """The job pack, unless it is a blob or was not received."""
         return self._draft.logged_pack
 
     @property

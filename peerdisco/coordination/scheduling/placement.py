@@ -45,7 +45,6 @@ class Placement:
         self.stages: Sequence[StageFit] = ()
 
     def nodes(self, stage: int, able: Collection[str]) -> Collection[str]:
-        """The nodes that may run the job and fit a stage."""
         return self.stages[stage].nodes if self.stages else able
 
     def admits(self, stage: int, node: str, need: Resources | None = None) -> bool:

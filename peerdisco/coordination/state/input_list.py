@@ -32,7 +32,6 @@ class InputList(Sequence[Input]):
             self.add(*piece)
 
     def add(self, data: bytes, count: int) -> None:
-        """Append an encoded piece that holds `count` inputs."""
         self.pieces.append((data, count))
         self._starts.append(self._count)
         self._count += count

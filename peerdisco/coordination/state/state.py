@@ -509,7 +509,6 @@ class JobState:
         return self._grouped[stage]
 
     def totals(self, stage: int) -> Totals:
-        """What the done tasks of a stage have processed."""
         if stage not in self._totals:
             totals = self._totals[stage] = Totals()
             for task in self.stages[stage].tasks:
@@ -561,7 +560,6 @@ class JobState:
         return STAGE_NAMES[stage] if self.is_sampling else self.spec.stages[stage].name
 
     def task_name(self, stage: int, task: int) -> str:
-        """The display name of a task, such as `map:3`."""
         return f"{self.stage_name(stage)}:{task}"
 
     def attributed(self, attempt: Attempt, error: TaskError) -> TaskError:
