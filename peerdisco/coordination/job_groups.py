@@ -131,6 +131,7 @@ class JobGroups:
         return None if hosted is None else (hosted.group.leader or "", hosted.group.voters)
 
     def active(self) -> list[str]:
+        """The unfinished jobs that this node coordinates."""
         return [job for job, one in self._hosted.items() if one.coordinator and not one.has_ended]
 
     # Joining and leaving groups.

@@ -302,6 +302,7 @@ class Jobs:
             raise self._leader_client.unreachable(name, route) from None
 
     async def results(self, name: str) -> tuple[tuple[str, ...], ...]:
+        """A job's results, as lists of replica URLs; empty until it is ready."""
         return (await self.status(name)).results
 
     async def resumable_stages(self, name: str) -> Sequence[str]:

@@ -382,6 +382,7 @@ class Runner:
             self.ended = (succeeded, transient + (not is_permanent), permanent + is_permanent)
 
     def running(self) -> list[Running]:
+        """The attempts that run now, oldest first."""
         return list(self._running.values())
 
     def taken(self) -> Reserved:

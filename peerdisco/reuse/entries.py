@@ -63,8 +63,7 @@ IDLE_S = 86400.0
 TOKEN_REGISTER = "reuse/token"  # noqa: S105 - a name
 TOKEN_BYTES = 16
 
-STAGE = "stage"
-"""The attribute with the name of the stage."""
+STAGE = "stage"  # the attribute of a tag that has the name of its stage
 JOB = "job:"
 """The prefix of a tag's attribute for each job that uses it, which says how long entries stay."""
 
@@ -97,11 +96,7 @@ class Heading:
 
 @dataclass(frozen=True, slots=True)
 class TagContents:
-    """One version of a tag.
-
-    Attributes:
-        live: The entries that have not expired, newest first.
-    """
+    """One version of a tag; `live` has its unexpired entries, newest first."""
 
     tag: Tag
     table: Table

@@ -65,7 +65,7 @@ class EncodedEntry:
         return f"{STORED}:{self.at!r}:{self.size}:{self.key.hex()}:{self.data}", *self.blobs
 
     def stored(self) -> StoredTask | None:
-        """The decoded entry; None if it is damaged."""
+        """Decode the entry; None if it is damaged."""
         with suppress(ValueError, zlib.error):
             stream = zlib.decompressobj()
             data = stream.decompress(b64decode(self.data), DECODED_BYTES_MAX)

@@ -55,11 +55,7 @@ class Open(Message, frozen=True, array_like=True, tag=True):
 
 
 class Opened(Message, frozen=True, array_like=True):
-    """The size of an opened source.
-
-    Attributes:
-        lost: The number and error of an item whose worker was lost, in place of a source.
-    """
+    """The size of an opened source; or in `lost` the number and error of a crashed item."""
 
     size: int
     lost: tuple[int, str] | None = None
