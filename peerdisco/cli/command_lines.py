@@ -68,8 +68,7 @@ def command_lines(
 
     Args:
         words: The command, then its sources of arguments.
-        files: Files of arguments, which precede the sources in `words`. Without any source,
-            standard input is read.
+        files: Files of arguments, which come first. Without any source, standard input is read.
         null: Whether the arguments in files end with NUL.
         quote: Whether to quote the words of the command, too.
     """

@@ -27,7 +27,6 @@ class ConfiguredGroup(LazyGroup):
             option.envvar = f"PEERDISCO_{name.replace('-', '_').upper()}"
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take the options' defaults from the configuration files, then parse the arguments."""
         options = options_of(self)
         try:
             entries = _entries(options)

@@ -555,7 +555,7 @@ def _by_plain_name(cluster: Cluster, name: str, *, only_reads: bool) -> str:
 
 
 def _listed_inputs() -> list[Any]:
-    """The inputs that standard input lists, unless it is a terminal."""
+    """Read the inputs that standard input lists, unless it is a terminal."""
     lines = [] if sys.stdin.isatty() else [line.rstrip("\r\n") for line in sys.stdin]
     # Spaces separate replicas, unless the line is the name of a file.
     listed = [[line] if os.path.isfile(line) else line.split() for line in lines]

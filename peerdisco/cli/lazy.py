@@ -154,7 +154,6 @@ class LazyGroup(Group):
 
 
 def _describe(error: OSError) -> str:
-    """Return the system's message, with the file name if there is one."""
     reason = error.strerror or str(error) or type(error).__name__
     if reason.startswith("No usable temporary directory"):
         reason += "; set TMPDIR to one"

@@ -101,7 +101,7 @@ def warnings_printed() -> Iterator[None]:
 def progress_line() -> Iterator[Callable[[str], None]]:
     """Yield a function that shows a progress line if stderr is a terminal; '' clears the line."""
     shown, shown_at, is_terminal = "", 0.0, sys.stderr.isatty()
-    # Guard_terminal would escape \r.
+    # Bypass `guard_terminal`, which would escape \r.
     terminal = getattr(sys.stderr, "rich_proxied_file", sys.stderr)
 
     def show(text: str) -> None:

@@ -56,25 +56,22 @@ class Store:
     def files(self, folder: str) -> list[tuple[str, int]]:
         """List the base name and size of each file below a folder; none if it is missing."""
         found = {one["name"]: one for one in self._entries(folder)}
-        # Call `find` only if there are subfolders: for an empty prefix, s3fs would ask whether it
-        # is an object.
+        # Use `find` only for subfolders: s3fs would ask whether an empty prefix is an object.
         if any(one["type"] == "directory" for one in found.values()):
             found = self._system.find(self._path(folder), detail=True, **self._strictly())
         return [(path.rpartition("/")[2], info["size"]) for path, info in found.items()]
 
     def size(self, path: str) -> int:
-        """Return a file's current size, bypassing the cache."""
         self._system.invalidate_cache()
         return int(self._system.size(self._path(path)))
 
     def open(self, path: str) -> IO[bytes]:
-        """Open a file for reading; it is seekable."""
+        """Open a seekable file for reading."""
         with self._reading(path):
             file: IO[bytes] = self._system.open(self._path(path), "rb")
         return file
 
     def read(self, path: str) -> bytes:
-        """Read a small file, bypassing the cache."""
         self._system.invalidate_cache()
         with self._reading(path):
             return bytes(self._system.cat_file(self._path(path)))
@@ -127,7 +124,6 @@ class Store:
                 self._system.rm_file(self._path(path))
 
     def remove_empty(self, folder: str) -> None:
-        """Delete a folder, unless something is in it."""
         with suppress(Exception):  # somebody may write there, or remove it too
             if not self._entries(folder):
                 self._system.rmdir(self._path(folder))

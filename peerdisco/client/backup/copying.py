@@ -166,7 +166,7 @@ class Copier:
         try:
             return self.files.cluster.tag(name, token=token)
         except NotFound as error:
-            # A blob of its entry list is missing, not the tag.
+            # The tag exists, but a blob that holds part of its long entry list is missing.
             if error.message.startswith("blob "):
                 raise PeerdiscoError(f"cannot read tag {name}: {error}") from error
             return None

@@ -457,8 +457,7 @@ class _Running:
 
     def add(self, dispatcher: Dispatcher, *, ends_with_us: bool) -> None:
         with self._lock:
-            # Register again after an embedded node has started, since the last exit hook runs
-            # first.
+            # Register again once an embedded node has started: the last exit hook runs first.
             if ends_with_us not in self._hooks:
                 try:
                     at_exit(self._finish)

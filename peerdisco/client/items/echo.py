@@ -101,8 +101,7 @@ class Echo:
             return
         _shown[warning] = None
         message = warning.message if category else f"{warning.category}: {warning.message}"
-        # A filter could turn `warnings.warn` into an exception. The empty line prevents a file
-        # lookup.
+        # A filter could make `warnings.warn` raise. The empty source line avoids a file lookup.
         shown, file = Warning(escape_text(message)), escape_line(warning.file)
         warnings.showwarning(shown, category or UserWarning, file, warning.line, None, "")
 

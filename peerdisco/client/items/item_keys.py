@@ -99,8 +99,7 @@ class ItemKeys:
     def _of_call(self, item: _Parcel, holders: list[Any]) -> Callable[[Any], Any]:
         """Return the loader of persistent ids for one call; it skips the map's function.
 
-        If the call refers to a part of a parcel, the whole parcel counts, and is added to
-        `holders`.
+        If the call refers to a part of a parcel, the whole parcel counts and goes into `holders`.
         """
         reached: set[Reference] = set()
         is_function = True

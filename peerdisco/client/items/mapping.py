@@ -266,8 +266,7 @@ class Map(Generic[T]):
     def _read(self, batches: Iterator[DoneBatch | int]) -> Generator[tuple[int, list[Any]]]:
         """Yield the first index and the results of each batch.
 
-        While the next batch is not done, `batches` yields the number of done batches that it has
-        seen.
+        While the next batch is not done, `batches` yields how many done batches it has seen.
         """
         ahead: deque[tuple[DoneBatch, Future[bytes | None]]] = deque()
         while True:

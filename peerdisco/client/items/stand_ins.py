@@ -116,7 +116,7 @@ class StandIns:
             case internals.MAKE_TYPE_VARIABLE, (*others, _):
                 arguments = tuple(others)
             case internals.MAKE_FUNCTION, (_, dict(module), *_):
-                # Globals that it uses are in its state.
+                # Globals that the function really uses are also in its state.
                 _drop(module, "__file__", "__path__", LABEL)
             case internals.FILL_FUNCTION, (_, (_, dict(slots))):
                 _drop(slots, internals.SUBMODULES)

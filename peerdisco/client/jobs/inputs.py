@@ -335,7 +335,7 @@ def _tag_exists(cluster: Cluster, name: str) -> bool:
     except TokenNeeded:
         return True
     except Refused as refusal:
-        # 400: an invalid tag name.
+        # A bad request means that no tag can have this name.
         if isinstance(refusal, NotFound) or refusal.status == BAD_REQUEST:
             return False
         raise

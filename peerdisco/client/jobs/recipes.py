@@ -83,8 +83,7 @@ def with_recipes(spec: JobSpec, plan: JobPlan) -> JobSpec:
     while True:
         with own_modules_by_value(modules):
             recipes = tuple(_Recipes(spec, plan))
-        # Hashing loads what the functions import, and that is sent too: repeat until no module is
-        # new.
+        # Hashing loads what the functions import, which is sent too: repeat until nothing is new.
         before, modules = modules, find_own_modules()
         if modules == before:
             break

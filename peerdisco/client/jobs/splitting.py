@@ -114,7 +114,7 @@ class _Survey:
                 yield _File(path.stat().st_size, "", reading_at(file))
         elif is_foreign(url):
             system, name = locate(url)
-            # Usually cached from a listing.
+            # The size may be cached from a pattern's listing.
             if (size := system.size(name) or 0) <= self._small_bytes:
                 yield _File(size, "", _nothing)
                 return

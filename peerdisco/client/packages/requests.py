@@ -51,8 +51,7 @@ def request_for(
         return Request(_with_included("\n".join(wanted), os.curdir), wheels, tuple(wanted))
     if wanted == SAME:
         named = tuple(one for one in libraries if one.name)
-        # The folders' stamps stand in for the versions of indirect requirements, which are slow to
-        # look up.
+        # The folders' stamps replace the versions of indirect requirements, which are slow to find.
         folders = {one: stamp_of(one) for one in sys.path if str(one).endswith("-packages")}
         text = repr((sorted({(one.name, one.version) for one in named}), folders))
         return Request(text, wheels, libraries=named)

@@ -165,8 +165,7 @@ class Wheels:
         words = ("build", project, "--out-dir", made, *without_ours_in_builds(self._scratch))
         variables = {"SOURCE_DATE_EPOCH": BUILD_TIME}
         if not project.is_relative_to(self._scratch):
-            # Build through an sdist, since setuptools keeps deleted files in the project's
-            # `build/`.
+            # Build through an sdist: setuptools keeps deleted files in the project's `build/`.
             with suppress(ToolError):
                 self._tools.uv(*words, variables=variables)
         if not any(made.glob("*.whl")):

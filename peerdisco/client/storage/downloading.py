@@ -95,7 +95,7 @@ def _names(tag: str, files: Sequence[StoredFile]) -> list[tuple[str, ...]]:
         taken.add(_key(chosen))
         reserved.add(_key(chosen))
         names.append(chosen)
-        # The names of a table's files begin with ./.
+        # The files of a table have a leading "./", whose removal needs no warning.
         if "/".join(chosen) != name.removeprefix("./"):
             notes.append(f"{printable_name(name):.200} is written as {'/'.join(chosen)}")
         if file.name is not None and file.name.part is not None and file.name.part.first:

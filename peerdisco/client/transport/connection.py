@@ -58,8 +58,7 @@ class NodeRequest:
         streamed: Whether the caller reads the response's body. Otherwise it is read at once, and a
             truncated body counts as a failure of the node.
         fresh: Whether it needs a new connection, since a pooled one may be dead.
-        total_timeout_s: The limit for all attempts together; it can only shorten the session's
-            retries.
+        total_timeout_s: Limits all attempts together; it can only shorten the session's retries.
     """
 
     method: str
