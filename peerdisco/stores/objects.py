@@ -3,7 +3,7 @@
 The libraries of such stores imitate folders, at a price: they create buckets, ask about what is
 above a prefix, take errors for absence, and ignore deletions that fail. This class uses only the
 store's real operations, so credentials need rights below their prefix alone, and errors are the
-store's own. Next: `s3.py`.
+store's own.
 
 Next: `s3.py`.
 """
