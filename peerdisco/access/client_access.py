@@ -79,13 +79,12 @@ class ClientAccess:
 
     @property
     def wall_time(self) -> Callable[[], float]:
-        """Seconds since the epoch."""
         return self._machine.wall_time
 
     def issue(
         self, kind: TokenKind, life_s: float, *, read_only: bool = False, strict: bool = False
     ) -> tuple[str, TokenEntry]:
-        """A new grant that is valid for `life_s` seconds, and its entry for the list."""
+        """Sign a grant that is valid for `life_s` seconds; return it with its token list entry."""
         purpose = JOIN_PURPOSE if kind is TokenKind.JOIN else READ_PURPOSE if read_only else PURPOSE
         mark = STRICT_MARK if strict else b""
         nonce = mark + self._machine.entropy(8 - len(mark))
@@ -95,7 +94,7 @@ class ClientAccess:
         return grant, entry
 
     def identify(self, token: str) -> TokenEntry | None:
-        """What a token of any kind says about itself; None if it is not of this cluster."""
+        """Decode a client or join token into a list entry; None if this cluster did not sign it."""
         for purpose in (*ACCESS, JOIN_PURPOSE):
             if grant := read_grant(self._secret, purpose, grant_in(token)):
                 return TokenEntry(
@@ -110,9 +109,9 @@ class ClientAccess:
     def client_string(
         self, address: Address, grant: str = "", others: Sequence[Member] = ()
     ) -> str:
-        """A value for PEERDISCO; by default with a fresh grant, if one is needed.
+        """Build a value for PEERDISCO; without `grant`, a fresh one is issued if one is needed.
 
-        A node may refuse a strict grant for a while, so its string names some `others` too.
+        A node cut off from the majority refuses strict grants, so their strings name `others` too.
         """
         if self.is_open and not grant:
             return format_address(address)
@@ -125,10 +124,10 @@ class ClientAccess:
         return str(Token(CLIENT_PREFIX, authority, grant, (address, *spares)))
 
     async def confirmed(self, token: str) -> str:
-        """The grant in a valid token, after a look at the list; else empty.
+        """Check a token against the revocation list; return its grant, or "" if it is invalid.
 
-        Raises Unauthorized if it was revoked, or is strict and has expired: then it must not pass
-        for no token, with which a trusted user has full access. Raises Unconfirmed.
+        Raises Unauthorized if it was revoked, or is strict and has expired: it must not count as no
+        token, which gives a trusted local user full access. Raises Unconfirmed.
         """
         grant, _ = self._read(token)
         if grant is None:
@@ -164,7 +163,7 @@ class ClientAccess:
 
 
 def _open_ports(members: Sequence[Member]) -> list[Address]:
-    """The client ports beyond loopback of those members that know the list of tokens."""
+    """The non-loopback client ports of the members that support revoking tokens."""
     facts = [facts_of(one.metadata.get(FACTS_KEY)) for one in members]
     found = []
     for one in facts:
@@ -176,8 +175,8 @@ def _open_ports(members: Sequence[Member]) -> list[Address]:
 async def local_users(disk: Disk, setting: bool | None) -> LocalUsers:
     """The users of this machine that need no token: from the setting, else the data directory.
 
-    Releases before this file admitted every user. Their data directories keep that until it is
-    configured. Call this before anything else is written to the directory.
+    Releases that wrote no `local-users` file admitted every user. Their data directories keep that
+    until it is configured. Call this before anything else is written to the directory.
     """
     if await disk.size(LOCAL_USERS_PATH) is None:
         was_used = await disk.size(KEY_PATH) is not None
@@ -200,7 +199,7 @@ def is_left_open(config: NodeConfig) -> bool:
 
 
 def left_open(living: Sequence[Member]) -> tuple[str, ...]:
-    """A warning that names such nodes and says what to do; empty when there are none."""
+    """A warning that names the nodes that still admit all local users; empty if there are none."""
     names = [name_of(one) for one in living if facts_of(one.metadata.get(FACTS_KEY)).left_open]
     if not names:
         return ()

@@ -31,13 +31,12 @@ class Host(NamedTuple):
     port: int = 0
 
     def __str__(self) -> str:
-        """The host as it is typed: `[USER@]HOST[:PORT]`."""
         name = f"[{self.name}]" if ":" in self.name else self.name
         return (f"{self.user}@" if self.user else "") + name + (f":{self.port}" * bool(self.port))
 
 
 def parse_host(text: str) -> Host:
-    """Raises BadHost unless the text is `[USER@]HOST[:PORT]`."""
+    """Parse `[USER@]HOST[:PORT]`. Raises BadHost."""
     host = _parse(_HOST, text)
     if host is None or "/" in host.name:
         raise BadHost(
@@ -47,7 +46,7 @@ def parse_host(text: str) -> Host:
 
 
 def parse_patterns(text: str) -> tuple[Host, ...]:
-    """Patterns between commas: hosts with `*` and `?`, or networks. Raises BadHost."""
+    """Parse comma-separated patterns: hosts with `*` and `?`, or networks. Raises BadHost."""
     patterns = []
     for part in text.split(","):
         pattern = _parse(_PATTERN, part.strip())

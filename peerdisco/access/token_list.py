@@ -21,9 +21,9 @@ KEY = "tokens"
 REVOKED_PATH = "revoked-tokens"
 
 REFRESH_AFTER_S = 2.0
-"""When the copy is older than this, a request renews it in the background."""
+"""When this node's copy of the list is older than this, a request renews it in the background."""
 WAIT_AFTER_S = 4.0
-"""When the copy is older than this, a request waits for a new one: revoking takes 5 s."""
+"""A request waits for a new copy of the list beyond this age, so revoking takes at most 5 s."""
 TRUSTED_S = 60.0
 """While the register cannot be read, a copy of up to this age still admits strict tokens."""
 WAIT_S = 2.0
@@ -35,7 +35,7 @@ ENTRIES_MAX = 2000
 """The maximum of strict and revoked tokens together; beyond it no strict one is created."""
 REVOCATIONS_MAX = 2 * ENTRIES_MAX
 PLAIN_MAX = 100
-"""How many other tokens of each kind stay listed; scripts may create one for each request."""
+"""How many non-strict tokens of each kind stay listed; scripts may create one for each request."""
 CLOCKS_DIFFER_S = 86400.0
 """A revocation outlives its token by this time, for nodes whose clocks are behind."""
 
@@ -64,15 +64,15 @@ class _Stored(Message, frozen=True, array_like=True):
 
 
 class Unconfirmed(OSError):
-    """The list is out of reach; another node, or a later try, may succeed."""
+    """The token list is out of reach; another node, or a later try, may succeed."""
 
 
 class ListFull(Exception):
-    """The list is full; nothing was changed."""
+    """The token list is full; nothing was changed."""
 
 
 class TokenList:
-    """The list, as one node sees it."""
+    """One node's cached view of the cluster's token list."""
 
     def __init__(self, registers: Registers, disk: Disk, wall_time: Callable[[], float]) -> None:
         self._registers = registers
@@ -107,7 +107,7 @@ class TokenList:
             )
 
     def admits(self, grant: Grant) -> bool:
-        """Whether the copy, as it is, admits a grant."""
+        """Whether the cached list admits a grant, without refreshing the list."""
         is_trusted = self._now() - self._confirmed_at <= TRUSTED_S
         return grant.id not in self._revoked and (is_trusted or not grant.is_strict)
 
@@ -121,7 +121,7 @@ class TokenList:
         return [one for one in entries if one.expires_at >= self._wall_time()]
 
     async def add(self, entry: TokenEntry) -> None:
-        """List a token. Only a strict one must be listed: then raises Unconfirmed or ListFull."""
+        """List a token. Only for a strict one does a failure raise: Unconfirmed or ListFull."""
         if entry.strict:
             await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
         elif not self._is_failing:
@@ -136,7 +136,7 @@ class TokenList:
         await self._change(lambda entries: _with(entries, entry), CHANGE_TIMEOUT_S)
 
     async def run(self) -> None:
-        """Renew the copy on demand. After a failure keep trying, since no request waits then."""
+        """Refresh the cached list on demand. After a failure, retry: requests do not wait then."""
         while True:
             await self._wanted.wait()
             try:
@@ -198,7 +198,7 @@ class TokenList:
         return self._wall_time() <= entry.expires_at + (CLOCKS_DIFFER_S if entry.revoked else 0)
 
     async def _load(self) -> None:
-        """Recall revocations, for the tokens that a node admits without a majority."""
+        """Load the saved revocations, which must hold even while no majority is reachable."""
         if not self._is_loaded and await self._disk.size(REVOKED_PATH) is not None:
             with contextlib.suppress(BadMessage):
                 saved = decode(await self._disk.read(REVOKED_PATH), _Stored)
@@ -216,7 +216,7 @@ class TokenList:
 
 
 def _with(entries: list[TokenEntry], entry: TokenEntry) -> list[TokenEntry]:
-    """The list with an entry, which replaces one of its id. Raises ListFull."""
+    """Return the list with `entry` added, replacing any with the same id. Raises ListFull."""
     others = [one for one in entries if one.id != entry.id]
     plain = [one for one in others if not (one.strict or one.revoked)]
     if not (entry.strict or entry.revoked):

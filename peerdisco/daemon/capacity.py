@@ -38,7 +38,7 @@ def with_capacity(
     gpus: str | None = None,
     labels: str | None = None,
 ) -> NodeConfig:
-    """The configuration with what these options say or leave open. Raises ConfigurationError."""
+    """Set slots, memory, GPUs and labels, as given or detected. Raises ConfigurationError."""
     cores, found = allowed_cores(), allowed_memory()
     offered = _memory(memory) if memory else found
     usable = min(offered, found)
@@ -94,7 +94,7 @@ def _gpus(given: str | None) -> tuple[str, ...]:
         )
     if int(given) <= len(found):
         return found[: int(given)]
-    if GPU_VARIABLE in os.environ:  # the others may be somebody else's
+    if GPU_VARIABLE in os.environ:  # the hidden GPUs may be somebody else's
         raise ConfigurationError(
             f"{_option('gpus')} is {given}, but {GPU_VARIABLE}={os.environ[GPU_VARIABLE]!r:.100} "
             f"allows {len(found)}: change or unset one of them"

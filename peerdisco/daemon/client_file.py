@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 @contextmanager
 def client_file(root: Path) -> Iterator[Callable[[Node], None]]:
-    """Yields what to call when the node is ready: it writes the file, or raises OSError."""
+    """Yield a callback for the ready node that writes and renews the file, or raises OSError."""
     with ExitStack() as stack:
 
         def start(node: Node) -> None:

@@ -74,7 +74,6 @@ from peerdisco_dht import NodeState
 
 logger = logging.getLogger(__name__)
 
-"""Stores the client string if there is no terminal to print it on."""
 
 LOCAL_TOKEN_BYTES = 32
 STOP_TIMEOUT_S = 5.0
@@ -91,7 +90,7 @@ class Options:
 
     Attributes:
         join: A join token, or `-` to read it from standard input.
-        join_file: A file that holds one.
+        join_file: A file that holds a join token.
         secret_file: A file that holds the cluster secret.
         seeds: `HOST[:PORT],...` of nodes of the cluster.
         listen: `HOST[:PORT]` of the peer port.
@@ -101,17 +100,15 @@ class Options:
         memory: A size; see `capacity.py`, also for `gpus` and `labels`.
         policy: Which job gets free slots.
         stores: Whether the node offers its disk to DDFS.
-        ephemeral: Whether it only runs tasks; the next two imply that.
-        exit_when_idle: Seconds without work after which it ends.
-        exit_after: Seconds after which it ends.
+        ephemeral: Whether the node only runs tasks; implied by `exit_when_idle` and `exit_after`.
+        exit_when_idle: Seconds without work after which the node exits.
+        exit_after: Seconds after its start at which the node exits.
         zone: The node's failure domain.
         settings: `NAME=VALUE` each; see `peerdisco.daemon.settings`.
-        udp: Which library serves the UDP port.
         trust_local_users: Whether all users of this machine have the access of the node's own.
         worker_user: Runs workers in other languages; empty for the node's own user.
         has_environments: Whether the node builds the environments that jobs bring.
         deploy_key: The file of the ssh key for the hosts that match `deploy_hosts`.
-        log_level: The level of the log on standard error.
         log_format: `text` or `json`.
         describe: Lists these options with their origins.
     """
@@ -242,9 +239,9 @@ def _this_task() -> asyncio.Task[object]:
 
 
 async def _network(machine: Machine, options: Options, invitation: Invitation) -> list[Address]:
-    """Wait for the network if this node needs it to find its address; returns those of other nodes.
+    """If the node must find its own address, wait for a route, and return other nodes' addresses.
 
-    A node that started earlier would announce a loopback address to members on other machines.
+    A node that started before the network would announce a loopback address to other machines.
     """
     if not _finds_address(options):
         return []
@@ -301,7 +298,7 @@ def _configure(
 
 
 def _check_worker_user(options: Options, users: LocalUsers) -> None:
-    """Raises ConfigurationError if the user could read the node's data over REST."""
+    """Raise ConfigurationError if `--worker-user` could read the node's data over REST anyway."""
     if not options.worker_user:
         return
     if users is not LocalUsers.OWN:
@@ -341,7 +338,7 @@ def _address(option: str | None, flag: str, default_port: int) -> Address | None
 def _welcome(node: Node, root: Path) -> str:
     """Instructions for using the node.
 
-    Output that is not a terminal may be a log that others read: it gets no token, but a command.
+    Output that is not a terminal may be a log that others read, so commands replace the tokens.
     """
     join, client = node.join_command(), format_address(node.http_address)
     is_private = is_loopback(node.config.http_host)  # then the client string has no token
@@ -391,7 +388,7 @@ class _StopSignals:
             return
         self.asked = True
         logger.info("stopping signal=%s", number.name)
-        # A hanging shutdown must not delay that of the machine.
+        # A node that hangs while stopping must not delay the machine's shutdown.
         timer = threading.Timer(STOP_TIMEOUT_S, _cut_short)
         timer.daemon = True
         timer.start()

@@ -13,7 +13,7 @@ from pathlib import Path
 from types import MappingProxyType
 
 FORMAT = 2
-"""What this release writes."""
+"""The format of the data directories that this release writes."""
 OLDEST = 2
 """The format of the first release."""
 

@@ -1,7 +1,7 @@
 """How the options bring a node into its cluster: by a join token, or by a secret and seeds.
 
-They stay in the command line of a service, so a member must start with them whatever has become of
-the token since. What happens on the network is in `joining/`.
+These options stay in a service's command line, so a member must start with them even if the token
+has expired or was revoked. What happens on the network is in `joining/`.
 """
 
 from __future__ import annotations
@@ -48,14 +48,13 @@ class Invitation:
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """Where the cluster is to be looked for."""
         return (*self.seeds, *(self.token.addresses if self.token else ()))
 
 
 async def read_invitation(
     disk: Disk, join: str | None, join_file: str | None, secret_file: str | None, seeds: str | None
 ) -> Invitation:
-    """Check the options. Raises ConfigurationError, and changes nothing."""
+    """Read and check the options for joining. Raises ConfigurationError, and changes nothing."""
     if secret_file and (join is not None or join_file is not None):
         raise ConfigurationError("use either a join token or --secret-file, not both")
     if secret_file and not seeds:

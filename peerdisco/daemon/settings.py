@@ -96,7 +96,7 @@ def parse_settings(texts: Sequence[str]) -> Mapping[str, Number]:
 
 
 def parse_setting(text: str, known: Mapping[str, Number]) -> list[tuple[str, Number]]:
-    """The one setting in a text, or none if it is retired; raises ConfigurationError.
+    """Parse NAME=VALUE into a list of one pair, empty if retired; raises ConfigurationError.
 
     Conflicts with other settings are not checked.
     """
@@ -127,7 +127,7 @@ def _configure(setting: SettingLookup) -> None:
 
 
 def number(name: str, text: str, kind: type) -> Number:
-    """A number with its unit; raises ConfigurationError, which calls it `name`."""
+    """Parse a number with an optional unit; raises a ConfigurationError that mentions `name`."""
     # Only for sizes: a duration of `5m` must not be read as five million seconds.
     if "bytes" in name and (size := parse_size(text)) is not None:
         return size if kind is int else float(size)

@@ -30,7 +30,7 @@ NEW = ".new"
 """The suffix of a temporary file that will replace another."""
 
 NAMES_BYTES_MAX = 400
-"""The names and a few numbers have to fit into one metadata value of gossip."""
+"""The limit on a node's names together: they must fit into one metadata value of gossip."""
 
 PORT_TRIES = 50
 PORT_STEP = 10
@@ -67,7 +67,7 @@ def _make_directory(root: Path) -> None:
     new = list(itertools.takewhile(lambda one: not one.exists(), (root, *root.parents)))
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     for directory in new:
-        with contextlib.suppress(PermissionError):  # it may be traversable but not readable
+        with contextlib.suppress(PermissionError):  # a parent may be traversable but unreadable
             sync_directory(directory.parent)
 
 
@@ -137,7 +137,7 @@ def node_name(root: Path, given: str | None) -> str:
 
 
 def expected_name(root: Path, given: str | None) -> str:
-    """What `node_name` will say, before the data directory is checked; for the log."""
+    """Predict `node_name` for the log, before the data directory has been checked."""
     with contextlib.suppress(OSError):
         return _readable(given) if given else node_name(root, None)
     return _readable(socket.gethostname())
@@ -166,7 +166,7 @@ def check_names(*names: str | None) -> None:
 
 
 def choose_ports(root: Path, listen: Address | None, http: Address | None) -> tuple[int, int]:
-    """The peer port and the client port.
+    """Choose the peer port and the client port, and save them for the next start.
 
     Explicit ports are used as given, and those of the last start are reused. At the first start the
     next free pair is chosen if the default one is busy. Raises ConfigurationError, naming port and

@@ -24,7 +24,7 @@ async def watch(
     own_host: Callable[[str], str],
     moved: Callable[[], Awaitable[None]],
 ) -> None:
-    """Announce a new address of the machine."""
+    """Poll the machine's address until cancelled, and announce it when it changes."""
     while True:
         await asyncio.sleep(INTERVAL_S)
         before, port = membership.address_of(me) or ("", 0)

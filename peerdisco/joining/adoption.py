@@ -78,7 +78,7 @@ async def finish_adoption(machine: Machine) -> None:
 
 
 async def has_joined_by(disk: Disk, token: Token) -> bool:
-    """Whether the token is from this node's cluster, be it under an earlier secret."""
+    """Whether this node joined by a token of the same cluster, even if the secret has changed."""
     if await disk.size(JOINED_PATH) is None or await load_secret(disk) is None:
         return False
     return await disk.read(JOINED_PATH) == token.fingerprint.encode()

@@ -23,7 +23,7 @@ from peerdisco_gossip import Member, Membership
 METHOD = "clock"
 INTERVAL_S = 30.0
 PEERS_MAX = 4
-"""Nodes to compare with. With this node's that makes five clocks, of which two may be wrong."""
+"""How many nodes' clocks are compared with this one's: of five clocks, two may be wrong."""
 TIMEOUT_S = 2.0
 STEP_S = 10
 """A difference is announced again when it has changed by this much."""
@@ -86,7 +86,7 @@ class ClockCheck:
 
 
 def median_difference(differences: Iterable[float | None]) -> float:
-    """The median difference from all clocks, including itself.
+    """The median of this clock's differences from all clocks, its own included.
 
     With two clocks it is unknown which one is right, so both count as out of sync.
     """

@@ -25,7 +25,7 @@ RECENT_MAX = 4096
 
 
 class SavedNames(Message, frozen=True, array_like=True):
-    """Names by id."""
+    """The saved display names, by node id."""
 
     names: dict[str, str]
 
@@ -44,11 +44,10 @@ class Names:
         membership.subscribe(self._on_member)
 
     def of(self, node: str) -> str:
-        """The name of a node; the beginning of its id if that is unknown."""
+        """The name of a node, or the beginning of its id if the name is unknown."""
         return self._known(node) or node[:8]
 
     async def load(self) -> None:
-        """Read the names from before the restart."""
         if await self._disk.size(PATH) is None:
             return
         try:

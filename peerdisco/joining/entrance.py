@@ -34,8 +34,8 @@ RETRY_S = 0.5
 RETRY_ALONE_S = 2.0
 """How often an isolated node retries the addresses through which it joined."""
 MISSING_INTERVAL_S = 300.0
-"""How often other nodes retry seeds at which no living member is known: a partition may have lasted
-longer than its sides remember each other. Names are retried sooner after the start: when all nodes
+"""How often a connected node retries seeds with no living member: a partition may have outlasted
+its sides' memory of each other. DNS names are retried sooner after the start: when all nodes
 restart at new addresses, DNS learns of them one by one."""
 
 AWAY_S = 600.0
@@ -172,7 +172,7 @@ async def known_addresses(disk: Disk) -> list[Address]:
     """Addresses of the cluster from before the restart; empty for a new node."""
     known = [*await _read_seeds(disk)]
     if await disk.size(ROSTER_PATH) is not None:
-        with contextlib.suppress(BadMessage):  # `Entrance` logs it
+        with contextlib.suppress(BadMessage):  # `Entrance` logs the damaged roster
             known += addresses_in(await disk.read(ROSTER_PATH))
     return known
 
@@ -200,7 +200,7 @@ class ClusterMembers:
         return self._membership.alive()
 
     def permanent(self) -> list[str]:
-        """Sorted ids of the live nodes that are not known to be ephemeral: only they know jobs."""
+        """Sorted ids of the living nodes not known to be ephemeral, the only ones to know jobs."""
         return self._membership.permanent()
 
     def known(self) -> list[str]:
@@ -226,14 +226,14 @@ class ClusterMembers:
         return [*left, *gone, *layout.lost]
 
     def zones(self) -> dict[str, str]:
-        """The zone of each node that stores data; a node without a zone is one of its own."""
+        """The zone of each node that stores data; a node without one counts as its own zone."""
         nodes = self._layout().nodes
         return {node.id: node.zone or node.id for node in nodes if node.state is NodeState.UP}
 
     def unfit(self, python: str) -> list[str]:
         """Ids of living nodes with another Python version; empty if that is all of them.
 
-        Then some node has to report why the job cannot run. Nodes of unknown version are fit.
+        If all differ, one must get the job to report why it cannot run. Unknown versions fit.
         """
         alive = self._membership.alive()
         versions = {node: _python_of(self._membership.member(node)) for node in alive}
@@ -276,7 +276,7 @@ class ClusterMembers:
 
 
 class PermanentMembers:
-    """The members as the storage sees them: it must not count the caches of ephemeral ones."""
+    """The members without ephemeral nodes, whose cached blobs the storage must not count."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
@@ -286,7 +286,6 @@ class PermanentMembers:
         return self._membership.permanent()
 
     def address_of(self, node: str) -> Address | None:
-        """The address of a member, or None if it is unknown."""
         return self._membership.address_of(node)
 
 

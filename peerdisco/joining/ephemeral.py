@@ -60,7 +60,7 @@ class Lifetime:
 
     Args:
         needed_by: The jobs that need this node now.
-        attempts: How many attempts have ended here; short ones run between two checks.
+        attempts: How many attempts have ended here; it reveals short ones between two checks.
     """
 
     def __init__(
@@ -112,6 +112,6 @@ class Lifetime:
             elif jobs := self._needed_by():
                 needed_at = now
                 if now - worked_at >= idle_s:
-                    worked_at = float("inf")  # once, until it works again
+                    worked_at = float("inf")  # log only once until the next attempt
                     logger.info("not_idle needed_by=%s jobs=%d", jobs[0], len(jobs))
         logger.info("stopping reason=idle idle_s=%.0f", idle_s)

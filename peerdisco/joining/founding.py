@@ -80,7 +80,7 @@ class Founding:
         return False
 
     def _has_layout(self) -> bool:
-        """Members may find this node first, and pass it their layout."""
+        """Whether this node has a layout, which members that found it first may have passed on."""
         return self._layout().epoch > 0
 
     def _obstacle(self, first: list[_Response], responses: list[_Response]) -> str:
@@ -111,7 +111,7 @@ class Founding:
     async def _ask(self, address: Address) -> _Response:
         call = self._peers.call_address
         try:
-            # Nodes of every release respond to the first call.
+            # Every release serves "layout/get"; only newer ones serve `WHO`.
             layout = decode(await call(address, "layout/get", b"", timeout=CALL_TIMEOUT_S), Layout)
             if layout.epoch > 0:
                 return _Response(address, has_cluster=True)

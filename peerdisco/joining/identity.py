@@ -22,7 +22,7 @@ KEY_BYTES = 32
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """One start of one node.
+    """The identity of a node during one of its starts.
 
     Attributes:
         node_id: 160 bits in base32; the same at every start.
@@ -37,7 +37,7 @@ class Identity:
 
 
 async def load_identity(disk: Disk, entropy: Callable[[int], bytes]) -> Identity:
-    """The identity in the data directory, made on the first start; counts this start.
+    """Load the identity from the data directory, or create it, and count this start.
 
     Raises ConfigurationError, and changes nothing, if the stored identity is corrupt.
     """

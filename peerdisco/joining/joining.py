@@ -118,7 +118,7 @@ def join_token(
 
 
 def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, ...]) -> str:
-    """The join token for a grant."""
+    """Build the join token that carries a grant and the nodes' addresses."""
     certificate = _authority_of(secret)
     return str(Token(JOIN_PREFIX, fingerprint(certificate), grant, addresses))
 
@@ -126,7 +126,7 @@ def with_addresses(secret: ClusterSecret, grant: str, addresses: tuple[Address, 
 async def redeem_token(
     token: Token, wall_time: Callable[[], float], own: ClusterSecret | None = None
 ) -> ClusterSecret:
-    """The secret of the cluster that issued the token; a slow seed gets ever more time.
+    """Exchange a join token for its cluster's secret; a slow seed gets more time at each try.
 
     Returns `own` if this node's cluster is at the token's address, under a newer secret.
 
@@ -153,7 +153,7 @@ class _Impostor(Exception):
 
 
 class _WrongPort(Exception):
-    """Something else than the peer port of a node is at the address."""
+    """The address is not the peer port of a node."""
 
 
 class _Redemption:
@@ -254,7 +254,7 @@ def _authority_of(secret: ClusterSecret) -> bytes:
 
 
 def _not_joined(failures: dict[str, Exception]) -> JoinFailed:
-    """The error for what happened at each address."""
+    """Build the error that lists what went wrong at each address."""
     tried = "; ".join(f"{where}: {_described(error)}" for where, error in failures.items())
     tried = f"could not join: {tried}. "
     if any(isinstance(error, _Impostor) for error in failures.values()):
@@ -322,7 +322,7 @@ def _clocks(theirs: float, ours: float) -> str:
 
 
 async def _whole(content: aiohttp.StreamReader) -> bytes:
-    """Read a whole short body. Raises ValueError for a long one."""
+    """Read a whole body. Raises ValueError if it exceeds `BODY_BYTES_MAX`."""
     try:
         await content.readexactly(BODY_BYTES_MAX + 1)
     except asyncio.IncompleteReadError as end:

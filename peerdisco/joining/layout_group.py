@@ -116,7 +116,7 @@ class LayoutGroup:
         self._heard = asyncio.Event()
         self._leaderless_since: float | None = None
         self._unfit: dict[str, float] = {}
-        """Living nodes that cannot keep the log, and until when they are not asked again."""
+        """Living nodes that cannot keep the log, with the time when each may be asked again."""
         peers.serve("layout/form", self._on_form)
         peers.serve("layout/is-out", self._on_is_out)
         peers.serve("layout/get", self._on_get)
@@ -125,7 +125,7 @@ class LayoutGroup:
         storage.subscribe(self._on_adopted)
 
     async def found(self) -> None:
-        """Found the cluster's layout: this node is its first."""
+        """Create the layout's Raft group, with this node as the cluster's first."""
         group = await self._groups.create(LAYOUT_GROUP, [self._me.id], self._machine, campaign=True)
         if self._stores:
             await self._propose(group, AddNodes((self._me,)))
@@ -165,7 +165,7 @@ class LayoutGroup:
         return member is not None and has_left(member, self._storage.layout)
 
     async def change(self, command: LayoutCommand) -> str:
-        """Have the leader commit a command; why it was refused, or empty.
+        """Have the leader commit a command; return why it was refused, or "" if it was not.
 
         Raises OSError when no leader can be reached, or when the outcome is unknown.
         """
@@ -246,7 +246,7 @@ class LayoutGroup:
             logger.info("layout_fetch_failed peer=%s error=%s", peer, error)
 
     def _on_adopted(self, layout: Layout) -> None:
-        """A newer layout came, from the group, from a peer, or with a call of the storage."""
+        """React to a newer layout, whether it came from the group, a peer or a storage call."""
         group = self._groups.get(LAYOUT_GROUP)
         if group is not None and group.is_leader:
             self._announce(layout)
@@ -302,7 +302,7 @@ class LayoutGroup:
         return b""
 
     async def _on_is_out(self, peer: str, _: bytes) -> bytes:
-        """Whether the peer is no voter. Only the leader knows, and not during a change."""
+        """Confirm that the caller is not a voter. Only a leader does, and not during a change."""
         group = self._groups.get(LAYOUT_GROUP)
         if group is None or not group.is_leader or group.is_changing:
             return b""
@@ -312,7 +312,7 @@ class LayoutGroup:
 
     async def _lead(self) -> None:
         loop = asyncio.get_running_loop()
-        grace_until = loop.time() + LEADERLESS_S  # it has learnt of a newer layout by then
+        grace_until = loop.time() + LEADERLESS_S  # time for this node to hear of a newer layout
         while True:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             try:
@@ -343,8 +343,8 @@ class LayoutGroup:
     async def _leave_when_out(self) -> None:
         """Leave a group that removed this node while it was partitioned.
 
-        Otherwise it would campaign forever. That the layout does not name it as a voter is not
-        enough: it may be one again, and needed, before the layout says so.
+        Otherwise the node would campaign forever. The leader must confirm the removal: the node may
+        be a voter again, and be needed, before the layout says so.
         """
         group, now = self._groups.get(LAYOUT_GROUP), asyncio.get_running_loop().time()
         voters = self._storage.layout.voters
@@ -357,13 +357,13 @@ class LayoutGroup:
         is_out = await self._is_out(voters)
         if is_out and self._leaderless_since == since and self._is_orphaned(group):
             logger.info("layout_left voters=%s", ",".join(voters))
-            # First, since this node may be invited to a new log while the old one is deleted.
+            # Replace the machine first: an invitation may arrive while the old log is deleted.
             self._machine = LayoutMachine(self._storage.adopt)
             await self._groups.dissolve(LAYOUT_GROUP)
         self._leaderless_since = None
 
     def _is_orphaned(self, group: Group) -> bool:
-        """Whether the group has no leader, or the layout has moved on without it."""
+        """Whether the layout omits this voter, and its group is leaderless or lags behind."""
         if self._me.id in self._storage.layout.voters:
             return False
         return group.leader is None or 0 < self._machine.layout.epoch < self._storage.layout.epoch
@@ -371,9 +371,9 @@ class LayoutGroup:
     async def recreate_log(self, confirmed: bool) -> Recovery:
         """Start a new log on this node from the layout that it has; without `confirmed`, only plan.
 
-        For when no log is left: the voters are lost permanently, or their logs are corrupt. Every
-        recovery generation began with other voters, which is a change of the layout: so the epoch
-        is higher than all of them.
+        Use it when no log is left: the voters are lost permanently, or their logs are corrupt. The
+        epoch exceeds all earlier recovery generations, since each of them changed the voters, and
+        so the layout.
         """
         if self._is_ephemeral:
             raise Dropped("an ephemeral node cannot keep the layout: keep a permanent node instead")
@@ -401,7 +401,7 @@ class LayoutGroup:
             await self._propose(group, Resume(self._storage.layout))
 
     async def _is_out(self, voters: Sequence[str]) -> bool:
-        """Whether one of the voters leads without this node."""
+        """Ask the voters whether one of them leads a group that excludes this node."""
         for voter in voters:
             try:
                 if await self._peers.call(voter, "layout/is-out", b"", timeout=CALL_TIMEOUT_S):
@@ -423,7 +423,7 @@ class LayoutGroup:
         if command is not None:
             await self._propose(group, command)
         able = self._electable(members, now)
-        # It survives as many losses as the data.
+        # The group must survive as many lost nodes as the data does.
         size = max(self._upkeep.voters, 2 * layout.failures_tolerated + 1)
         voters = choose_voters(group.voters, able, now, replace(self._upkeep, voters=size))
         if set(voters) != set(group.voters):
@@ -432,7 +432,7 @@ class LayoutGroup:
             await self._propose(group, SetVoters(tuple(sorted(group.voters))))
 
     async def _within_reach(self, nodes: Sequence[StorageNode], now: float) -> AddNodes | None:
-        """Add the nodes that accept calls; for the others, the waiting time starts again.
+        """Build the command that adds the reachable nodes; the others' waiting time restarts.
 
         A live node may not accept calls: a firewall still admits responses to its own datagrams.
         """
@@ -468,7 +468,7 @@ class LayoutGroup:
             if voter not in group.voters:
                 try:
                     await self._invite(group, voter)
-                except OSError:  # another node may be able to
+                except OSError:  # choose another voter next time
                     again = asyncio.get_running_loop().time() + self._upkeep.join_after_s
                     self._unfit[voter] = max(again, self._unfit.get(voter, again))
                     raise
@@ -476,10 +476,10 @@ class LayoutGroup:
         logger.info("layout_voters voters=%s", ",".join(voters))
 
     async def _complete(self, group: Group, members: Sequence[MemberView]) -> None:
-        """Invite living voters again that lack committed entries.
+        """Repeat the invitation of living voters that lack committed entries.
 
-        One may have left, since it had been replaced before, just when it became a voter again. The
-        log of another may be corrupt, which its response says.
+        A replaced voter may have left just when it became a voter again. Or its log may be corrupt,
+        which its response reveals.
         """
         core = group.status().core
         living = [member.node.id for member in members if member.alive]
@@ -491,7 +491,7 @@ class LayoutGroup:
                     logger.info("layout_not_invited voter=%s error=%s", voter, error)
 
     async def _invite(self, group: Group, node: str) -> None:
-        """Let a node keep the log too; does nothing on a node that has it."""
+        """Ask a node to start a replica of the log, unless it has one."""
         join = encode(Join(group.recoveries, group.known_commit))
         if await self._peers.call(node, "layout/form", join, timeout=CALL_TIMEOUT_S) == DAMAGED:
             self._unfit[node] = math.inf

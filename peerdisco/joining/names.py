@@ -11,7 +11,7 @@ from peerdisco_common.addresses import Address
 
 ADDRESSES_PER_NAME_MAX = 16
 RESOLVE_TIMEOUT_S = 6.0
-"""Longer than a resolver waits for its first server."""
+"""Long enough for a resolver to give up on its first name server and try the next."""
 
 
 def is_name(host: str) -> bool:

@@ -18,7 +18,7 @@ INTERVAL_S = 0.25
 
 
 class Reachability:
-    """Sends such checks and responds to those of other nodes."""
+    """Pings other nodes over UDP, and responds to their pings."""
 
     def __init__(self, datagrams: Datagrams) -> None:
         self._datagrams = datagrams

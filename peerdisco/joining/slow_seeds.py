@@ -1,7 +1,7 @@
 """Distinguishes a slow seed from an unreachable one, and waits for the slow one.
 
 The kernel accepts connections for a busy process, whereas a firewall lets none through. And a node
-has its port for UDP too, unlike another program that is silent there.
+also listens for UDP on its port, unlike another program that stays silent there.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitable[T]]) -> T:
-    """Repeat a step of joining while it fails and a seed is slow; it gets the try's number."""
+    """Call `attempt` with the try's number, and repeat while it fails and a seed is slow."""
     loop = asyncio.get_running_loop()
     started_at, numbers = loop.time(), itertools.count(1)
     while True:
@@ -39,7 +39,7 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
                 spawn(_watch(seed, slow))
             try:
                 return await attempt(next(numbers))
-            except Exception as error:  # else it would be wrapped in an ExceptionGroup
+            except Exception as error:  # raised here, it would become an ExceptionGroup
                 failure = error
         if not slow or type(failure) is not JoinFailed:
             raise failure
@@ -54,7 +54,7 @@ async def while_slow(seeds: Sequence[Address], attempt: Callable[[int], Awaitabl
 
 
 async def _watch(seed: Address, slow: list[Address]) -> None:
-    """Note a seed once it is slow. A step that ends promptly causes no connection."""
+    """Add a seed to `slow` once it proves slow. Probing begins only after `PROMPT_S`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # nothing is sent
     while seed not in slow:

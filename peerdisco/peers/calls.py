@@ -1,4 +1,4 @@
-"""Calls: over one long-lived stream to each peer that is called, or of a node to itself.
+"""Calls to peers, over one long-lived stream to each, and a node's calls to itself.
 
 An HTTP request for each small call would cost ten times as much as the call itself. So calls are
 frames on a WebSocket that the caller opens, and their responses return on it in any order. The
@@ -83,7 +83,7 @@ class _Stream:
         self.task: asyncio.Task[None] | None = None
 
     def deliver(self, frame: bytes) -> None:
-        """Deliver a response to its caller, if that is still waiting."""
+        """Deliver a response to its caller, if the caller is still waiting."""
         self.received_at = self._loop.time()
         if len(frame) < _RESPONSE.size:
             return
@@ -99,7 +99,7 @@ class _Stream:
             future.set_exception(ConnectionResetError("the peer failed to handle the call"))
 
     def fail(self, error: Exception) -> None:
-        """The stream is gone: callers whose call was sent learn that its outcome is unknown."""
+        """Fail the pending calls of a lost stream: their outcome is unknown."""
         if not self.opened.done():
             self.opened.set_exception(error)
             self.opened.exception()  # its caller may be gone
@@ -132,7 +132,7 @@ class Calls:
                     stream.task.cancel()
 
     async def call(self, peer: str, method: str, body: bytes, timeout: float) -> bytes:
-        """The response of a peer, within `timeout` seconds; raises like `Peers.call`."""
+        """Call a peer, and return its response within `timeout` s; raises like `Peers.call`."""
         stream = self._streams.get(peer) or self._open(peer)
         if len(stream.pending) >= PENDING_MAX:
             raise ConnectionError(f"too many pending calls to {peer} (limit {PENDING_MAX})")
@@ -142,7 +142,7 @@ class Calls:
         try:
             async with asyncio.timeout(timeout):
                 if not stream.opened.done():
-                    # `asyncio.shield` would report a failure as a bug when we are gone (3.14).
+                    # On Python 3.14, `asyncio.shield` would log a failure after a cancelled wait.
                     await asyncio.wait([stream.opened])
                 socket = stream.opened.result()
                 response: asyncio.Future[bytes] = loop.create_future()
@@ -166,7 +166,7 @@ class Calls:
         return stream
 
     def _give_up(self, peer: str, stream: _Stream) -> None:
-        """Let the next call open a new stream."""
+        """Abandon a stream, so that the next call opens a new one."""
         if self._streams.get(peer) is stream:
             del self._streams[peer]
         if stream.task is not None:
@@ -178,7 +178,7 @@ class Calls:
         stream.fail(ConnectionError("this node closed the connection"))
 
     async def _keep(self, peer: str, stream: _Stream) -> None:
-        """Hold one stream from its opening to its end."""
+        """Open a stream, and deliver its responses until it ends."""
         try:
             async with self._connect(peer) as socket:
                 if not stream.opened.done():
@@ -229,7 +229,7 @@ class OwnCalls:
                     task.cancel()
 
     async def call(self, method: str, body: bytes, timeout: float) -> bytes:
-        """The response, within `timeout` seconds; raises like `Peers.call`."""
+        """Run this node's own handler, waiting up to `timeout` s; raises like `Peers.call`."""
         handler = self._handlers.calls.get(method)
         if handler is None:
             raise ConnectionError(f"this node does not support {method}")
@@ -255,9 +255,9 @@ class OwnCalls:
         raise ConnectionResetError(f"{method}: {response}") from response
 
     async def _handle(self, method: str, handler: CallHandler, body: bytes) -> bytes | Exception:
-        """What the handler returns or raises: an error belongs to the caller, not the task group.
+        """Run a handler, and return its response or its error, which must not end the task group.
 
-        It is logged here, since the caller may be gone.
+        The error is logged here, since the caller may be gone.
         """
         try:
             return await handler(self._me, body)

@@ -27,7 +27,7 @@ ARGUMENT_BYTES_MAX = 4 * 1024 * 1024
 PIECE_BYTES = 1 << 20
 LINK_HEARTBEAT_S = 10.0
 CALLS_HEARTBEAT_S = 90.0
-"""When idle streams are pinged. Callers close theirs sooner, so only orphans get a ping."""
+"""Idle streams are pinged after this. Callers close theirs sooner, so only orphans get a ping."""
 H = TypeVar("H")
 SENDER = web.RequestKey("sender", str)
 
@@ -162,7 +162,6 @@ class _Server:
             return await self._listen(request, receive, socket)
 
     async def _outcome(self, method: str, sender: str, body: bytes) -> tuple[CallOutcome, bytes]:
-        """The outcome of a call, and the body of its response."""
         handler = self._handlers.calls.get(method)
         if handler is None:
             return CallOutcome.NOT_SERVED, b""
@@ -203,7 +202,7 @@ class _Server:
         return socket
 
     async def close_streams(self, _: web.Application) -> None:
-        """Streams last as long as both nodes, so a node that stops must not wait for their end."""
+        """Close all streams at shutdown: they would never end by themselves."""
         self._is_stopping = True
         for request in self._streams:
             _hang_up(request)

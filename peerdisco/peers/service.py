@@ -32,7 +32,7 @@ from peerdisco_webui.http.wire import slices
 logger = logging.getLogger(__name__)
 
 FETCHES_PER_PEER_MAX = 64
-"""Further fetches wait. Calls, links and pushes do not: they have their own connections."""
+"""Fetches from one peer beyond this number wait. Calls, links and pushes have other connections."""
 KEEP_ALIVE_S = 60.0
 STREAMED_BODY_BYTES_MAX = 256 << 10
 """Longer bodies do not share the stream of calls, since they would delay those behind them."""
@@ -42,7 +42,7 @@ READ_AHEAD_BYTES = 512 << 10
 """The read buffer of a stream; the library's 64 KiB would pause the socket all the time."""
 SHUTDOWN_TIMEOUT_S = 1.0
 UNUSED_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
-"""What the library adds to each request and no peer reads."""
+"""Headers that aiohttp would add to each request, and that no peer reads."""
 
 
 class Peers:
@@ -248,7 +248,7 @@ class Peers:
 
 
 def _new_session(connections_per_peer_max: int = 0) -> aiohttp.ClientSession:
-    """Connections to peers; 0 is no limit."""
+    """Create a pool of connections to peers; a limit of 0 means none."""
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(
             limit=0, limit_per_host=connections_per_peer_max, keepalive_timeout=KEEP_ALIVE_S

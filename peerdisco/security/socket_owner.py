@@ -23,12 +23,12 @@ _BY_FAMILY, _REQUEST, _ALL_STATES = 20, 1, 0xFFFFFFFF
 _HEADER = struct.Struct("=IHHII")
 """Length, type, flags, number and sender of a netlink message."""
 _WANTED = struct.Struct("=BBxxI")
-"""Family, protocol and states."""
+"""The start of a sock_diag request: family, protocol and states."""
 _ENDS = struct.Struct("!HH16s16s12s")
-"""Ports and addresses, the socket's own first; an interface, and a cookie."""
+"""A socket's id for sock_diag: ports and addresses, its own first; an interface; a cookie."""
 _ANY = bytes(4) + b"\xff" * 8
 _FOUND = struct.Struct("=BBxx48x12xII")
-"""Family, state, user and inode."""
+"""A sock_diag response: family, state, user and inode."""
 _ESTABLISHED = 1
 _EVERYBODY = ["0", "0", "4294967295"]
 """The user map of a process outside user namespaces."""

@@ -44,7 +44,6 @@ class Token:
     """A parsed token.
 
     Attributes:
-        prefix: JOIN_PREFIX or CLIENT_PREFIX.
         fingerprint: The fingerprint of the cluster's certificate authority.
         grant: The signed permission, opaque to its holder.
         addresses: Where to present it.
@@ -56,17 +55,16 @@ class Token:
     addresses: tuple[Address, ...]
 
     def __str__(self) -> str:
-        """The string that a user pastes."""
         hosts = ",".join(format_address(address) for address in self.addresses)
         return f"{self.prefix}.{self.fingerprint}.{self.grant}@{hosts}"
 
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """What a genuine grant says.
+    """The contents of a grant whose signature is valid.
 
     Attributes:
-        id: Names it in public.
+        id: Identifies the grant without revealing it.
         expires_at: A wall time.
         is_strict: Whether only a node that knows of all revocations may accept it.
     """
@@ -77,7 +75,7 @@ class Grant:
 
 
 def grant_in(text: str) -> str:
-    """The grant in anything that `peerdisco token` prints; other text as it is."""
+    """Extract the grant from any output of `peerdisco token`; other text is returned unchanged."""
     found = _GRANT_IN_TOKEN.search(text)
     return found[1] if found else text
 
@@ -109,14 +107,14 @@ def parse_token(text: str, prefix: str) -> Token:
 
 
 def make_grant(secret: ClusterSecret, purpose: str, expires_at: float, nonce: bytes) -> str:
-    """A permission for `purpose` until a wall time in seconds; `nonce` makes it unique."""
+    """Sign a permission for `purpose` until a wall time in seconds; `nonce` makes it unique."""
     assert len(nonce) == _NONCE_BYTES
     body = int(expires_at).to_bytes(6, "big") + nonce
     return base64.urlsafe_b64encode(body + _sign(secret, purpose, body)).decode().rstrip("=")
 
 
 def read_grant(secret: ClusterSecret, purpose: str, grant: str) -> Grant | None:
-    """What a grant says, even an expired one; None unless this cluster signed it for `purpose`."""
+    """Decode a grant, even an expired one; None unless this cluster signed it for `purpose`."""
     try:
         raw = base64.urlsafe_b64decode(grant + "=" * (-len(grant) % 4))
     except ValueError:

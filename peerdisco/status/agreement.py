@@ -15,13 +15,13 @@ from peerdisco_common.rest.activity import Agreement, Disagreement
 WITNESSES = 3
 DISAGREEMENT_S = 15.0
 PAUSE_S_MAX = 70.0
-"""After a longer time without a comparison, a difference may be a new one."""
+"""After a longer gap between comparisons, all differences count as new."""
 _LAYOUT = ""
-"""The key for a differing layout, among the ids of the nodes about which two views differ."""
+"""The key that stands for the layout in a map of differences, whose other keys are node ids."""
 
 
 class Comparison:
-    """Remembers since when the views differ."""
+    """Compares this node's view of the cluster with others', and tracks how long they differ."""
 
     def __init__(self, me: str, name_of: Callable[[str], str]) -> None:
         self._me = me
@@ -30,7 +30,7 @@ class Comparison:
         self._compared_at = -math.inf
 
     def witnesses(self, own: Outlook) -> list[str]:
-        """The nodes to ask: those after this one, so that they stay the same."""
+        """The nodes to compare with: the next ones by id, so that the choice is stable."""
         others = sorted(set(own.living) - {self._me}, key=lambda node: (node < self._me, node))
         return others[:WITNESSES]
 

@@ -15,19 +15,17 @@ LOAD_KEY = "load"
 LAYOUT_KEY = "layout"
 CLOCK_KEY = "clock"
 BUILD_KEY = "build"
-"""A key of its own, since the longest names and labels leave no space in `NodeFacts`."""
+"""The build has its own key, since the longest names and labels leave no space in `NodeFacts`."""
 LAYOUT_GROUP = "layout"
 """The name of the Raft group that orders the storage layout."""
 
 FACTS_MAX = 4096
-"""The size of the cache of decoded facts."""
 
 
 class NodeFacts(Message, frozen=True, array_like=True):
-    """What hardly ever changes while a node runs.
+    """The properties that a node announces, and that hardly ever change while it runs.
 
     Attributes:
-        name: The display name.
         python: The `major.minor` that its workers run.
         http: Where clients reach it, `host:port`.
         slots: Tasks that it runs at the same time.
@@ -40,7 +38,7 @@ class NodeFacts(Message, frozen=True, array_like=True):
         trusts_network: Whether it serves Disco's clients on other machines.
         memory_bytes: The memory that tasks may reserve; with `gpus` and `labels`, its `Capacity`.
         platform: Decides which wheels run there; empty if unknown.
-        revokes: Whether it knows the list of tokens.
+        revokes: Whether it checks tokens against the list of revocations.
         is_ephemeral: Whether it only runs tasks, and may vanish at any time.
         has_tls: Whether clients need TLS; an earlier release does not say so.
     """
@@ -72,11 +70,11 @@ class NodeFacts(Message, frozen=True, array_like=True):
 
 
 class NodeLoad(Message, frozen=True, array_like=True):
-    """What changes: how busy and how full the node is, and its pending work; see `load.py`.
+    """How busy and how full a node is, and its pending work; see `load.py`.
 
     Attributes:
         free_bytes: Free space under its data.
-        space: What the storage does about that: `ok`, `low` or `read-only`.
+        space: The storage's state, given that free space: `ok`, `low` or `read-only`.
         rebuild_bytes: What it has to send to other nodes, so that all blobs have their copies.
         rebuild_s: How long that takes at the present speed; -1 while it is unknown.
         since: The epoch of the placement for which it has scanned all its files; -1 from a version
@@ -85,12 +83,12 @@ class NodeLoad(Message, frozen=True, array_like=True):
             does.
         spare: How many more voters the weakest of its Raft groups can lose; -1 if they have lost
             their majority.
-        groups: Some of those groups, if they can lose fewer nodes than the files can.
-        safe_s: How long all that pending work takes; -1 while it is unknown.
+        groups: Names of some weakest groups, if they can lose fewer nodes than the files can.
+        safe_s: How long its handover, scan and urgent repairs will take; -1 while unknown.
         ended: How many attempts have succeeded, failed transiently and failed permanently there
             since its start; only in a `NodeUse`, like the following fields.
         memory_taken_bytes: What its running attempts have reserved.
-        gpus_taken: The thousandths of each device that they have.
+        gpus_taken: The thousandths of each device that its running attempts have reserved.
         is_drained: Whether all its data has moved to others; None unless it is to be drained.
     """
 

@@ -31,7 +31,7 @@ class _News(NamedTuple):
 
 
 class _Seen(NamedTuple):
-    """What the feed compares of a member."""
+    """The properties of a member whose changes become events."""
 
     state: MemberState
     generation: int
@@ -88,12 +88,11 @@ class Feed:
         return self._since.get(node, 0.0)
 
     def on_member(self, change: MemberChanged) -> None:
-        """Note what has changed about a member."""
         member = change.member
         is_news = change.previous is not None or member.state is MemberState.ALIVE
         if self._layout is not None and member.state is not change.previous and is_news:
             self._since.put(member.id, self._wall_time())
-        if FACTS_KEY not in member.metadata:  # the event needs its name, which follows in a moment
+        if FACTS_KEY not in member.metadata:  # wait until the member's name has arrived
             return
         before = self._seen.get(member.id)
         now = _seen(member, before)
@@ -115,7 +114,6 @@ class Feed:
             self._add(_News(kind, text, Level.GOOD), member.id)
 
     def on_layout(self, layout: Layout) -> None:
-        """Note what a new layout changes."""
         before = self._layout
         if before is None:
             return

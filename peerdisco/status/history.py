@@ -1,4 +1,4 @@
-"""The last hour of each node, and its sum over nodes.
+"""Each node's usage over the last hour, and its sum over nodes.
 
 A node samples itself and sends nothing. Whoever draws a chart fetches the samples that it does not
 have yet, and adds them to its `Sum`. Steps are numbered by the wall clock of the node that asks.
@@ -113,7 +113,7 @@ class Sum:
         return self._reached.get(node, until - STEPS_MAX)
 
     def add(self, node: str, samples: Iterable[UsageSample]) -> None:
-        """Count the samples that follow those which the node has given already."""
+        """Add a node's samples to the totals, skipping those that were added before."""
         for sample in samples:
             if sample.step > self._reached.get(node, -1) and len(sample.values) >= len(VALUES):
                 nodes, totals = self._totals.get(sample.step) or (0, (0.0,) * len(VALUES))
@@ -124,7 +124,7 @@ class Sum:
                 self._reached[node] = sample.step
 
     def keep(self, until: int) -> None:
-        """Forget what is older than the hour before that step."""
+        """Forget samples more than an hour older than the step `until`."""
         if any(step > until for step in self._totals):  # the clock was set back
             self._totals, self._reached = {}, {}
         oldest = until - STEPS_MAX

@@ -49,11 +49,11 @@ class TaskCounts(Protocol):
         """How many attempts have ended so far, as in `NodeUse`."""
 
     def taken(self) -> Reserved:
-        """What the running attempts have of the node."""
+        """The resources that the running attempts have reserved."""
 
 
 class PolledLoad(NamedTuple):
-    """A node's response, and what it had announced by then; it may announce newer figures."""
+    """A node's response to a poll, with its gossiped load then, to detect newer gossip."""
 
     use: NodeUse
     announced: bytes | None
@@ -86,7 +86,7 @@ class Loads:
         datagrams.subscribe(CHANNEL, self._receive)
 
     async def run(self) -> None:
-        """Report this node until cancelled."""
+        """Measure and announce this node's load until cancelled."""
         reported, announced = None, b""
         health = self._storage.health
         while True:
@@ -101,7 +101,7 @@ class Loads:
                 self._weakest(),
             )
             if since != self._storage.layout.since:
-                continue  # its parts would refer to different placements
+                continue  # the layout changed while measuring
             load = replace(load, is_drained=is_drained)
             if gossiped_part(load) != reported:
                 reported, announced = gossiped_part(load), encode(load)
@@ -184,7 +184,7 @@ def load_now(
     handover_s: float,
     weakest: Weakest,
 ) -> NodeLoad:
-    """The load of a node whose parts are in this condition."""
+    """Build a node's load from the state of its storage and groups, with rounded figures."""
     repair = storage.repair
     rebuild_s = -1.0 if repair.left_s is None else repair.left_s
     waits = [handover_s, 0.0 if repair.since == layout.since else repair.walk_s]

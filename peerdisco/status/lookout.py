@@ -1,7 +1,7 @@
-"""Asks other nodes for their `reports.py`, only while somebody looks.
+"""Fetches other nodes' reports (`reports.py`), only while somebody views a page.
 
-Calls run in the background, shared by all who look. Each caller says how long it waits; a response
-that comes later serves the next one.
+Calls run in the background, shared by all viewers. Each caller says how long it waits; a response
+that comes later serves the next caller.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ OUTDATED_S = 6.0
 """A response that has been stale for this long is no longer shown in place of a new one."""
 AGREEMENT_FRESH_S = 4.0
 SAMPLE_DELAY = 0.2
-"""The part of a step by which all nodes have taken their sample."""
+"""The fraction of a step to wait until all nodes have taken their sample."""
 NODES_PER_STEP = 70
 STEPS_PER_ROUND_MAX = 3
-"""A large cluster is asked less often, but this often at least: idle connections close."""
+"""The most steps between two rounds in a large cluster: with more, idle connections would close."""
 
 SILENT = "it has not responded yet"
 OLDER = "it runs an earlier release, which does not report this"
@@ -84,7 +84,7 @@ class Lookout:
         self._spawn: Spawn | None = None
 
     async def run(self) -> None:
-        """Hold the calls until cancelled."""
+        """Own the background calls until cancelled."""
         try:
             async with background() as self._spawn:
                 await asyncio.Event().wait()
@@ -98,7 +98,7 @@ class Lookout:
         return await self._report(node, reports.LOG, NodeLog, wait_s)
 
     async def history(self, node: str, wait_s: float) -> History:
-        """The last hour of a node, or of all without one."""
+        """The last hour's usage of a node; that of all nodes together if `node` is empty."""
         question = self._question(reports.SAMPLES, node)
         collect = partial(self._collect, node, question.total)
         return await self._latest(question, collect, wait_s) or History(step_s=history.STEP_S)
@@ -117,7 +117,7 @@ class Lookout:
     async def _latest(
         self, question: _Question, ask: Callable[[], Awaitable[tuple[T, float]]], wait_s: float
     ) -> T | None:
-        """The latest response; `ask` returns a new one, and how long it stays fresh."""
+        """Return the cached response, renewed if due; `ask` returns a new one and its lifetime."""
         now = asyncio.get_running_loop().time
 
         async def renew(done: asyncio.Event) -> None:

@@ -21,7 +21,7 @@ class MemberLog:
         self._me = me
         self._log = log
         self._unnamed: BoundedDict[str, bool] = BoundedDict(UNNAMED_MAX)
-        """Living members whose line waits for their name."""
+        """Living members that are not logged yet, because their names have not arrived."""
 
     def on_change(self, change: MemberChanged) -> None:
         """Log a member's change; subscribe this to the membership."""

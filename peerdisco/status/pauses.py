@@ -38,9 +38,9 @@ REASON_BYTES_MAX = 300
 FAULTY_JOBS = 5
 """A node pauses itself after faults in this many consecutive jobs."""
 FAULTS_SPAN_S = 60.0
-"""The faults must span at least this time, since a disk may be full for a moment."""
+"""A node pauses itself only if its faults span this long, since a disk may be full for a moment."""
 FAULTS_S = 600.0
-"""The faults must span at most this time."""
+"""Faults older than this are forgotten."""
 FAULTY_SHARE = 3
 """At most one in this many living nodes may pause itself."""
 PAUSES_CACHED_MAX = 4096
@@ -50,7 +50,6 @@ class Pause(Message, frozen=True, array_like=True):
     """Why and since when a node gets no new tasks.
 
     Attributes:
-        reason: Shown to operators.
         at: Wall time.
         is_own: Whether the node paused itself.
         is_final: Whether the node is about to end, so that it cannot be resumed.
@@ -63,7 +62,7 @@ class Pause(Message, frozen=True, array_like=True):
 
 
 class PauseOrder(Message, frozen=True, array_like=True):
-    """Asks a node to pause; without a reason, to resume."""
+    """Asks a node to pause, or to resume if the reason is empty."""
 
     reason: str
 
@@ -127,16 +126,16 @@ class Pauses:
                     logger.warning("pause_not_removed path=%s error=%s", PATH, error)
 
     def close(self, reason: str) -> None:
-        """Take no new tasks for the rest of this start."""
+        """Take no new tasks until the node restarts."""
         logger.info("closing reason=%r", reason)
         self._become(Pause(reason, self._wall_time(), is_final=True))
 
     def did_well(self) -> None:
-        """A task has succeeded on this node."""
+        """Forget earlier faults, since a task has succeeded on this node."""
         self._faults.clear()
 
     async def order(self, node: str, reason: str) -> None:
-        """Pause a node, or resume it without a reason; returns when gossip has confirmed it.
+        """Pause a node, or resume it if `reason` is empty, and wait for gossip to confirm it.
 
         Raises OSError: the node did not respond, or cannot save it.
         """
@@ -199,7 +198,7 @@ class Pauses:
             callback()
 
     def _may_stay(self, mine: Pause) -> bool:
-        """Whether this node is among the earliest ones, which may keep their own pause."""
+        """Whether this node may pause itself: only the earliest third of the nodes may."""
         living = [
             member
             for member in self._membership.members()
@@ -250,5 +249,4 @@ def paused(living: Sequence[Member]) -> tuple[str, ...]:
 
 
 def _cut(reason: str) -> str:
-    """As much of a reason as gossip carries."""
     return reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")

@@ -42,7 +42,6 @@ class Outlook(Message, frozen=True, array_like=True):
 
     Attributes:
         living: The ids of the living members that are not ephemeral.
-        epoch: The epoch of its layout.
     """
 
     living: tuple[str, ...] = ()
@@ -50,7 +49,7 @@ class Outlook(Message, frozen=True, array_like=True):
 
 
 class Reports:
-    """Serves the calls of this module."""
+    """Serves other nodes' requests for this node's activity, log, samples and view."""
 
     def __init__(
         self,

@@ -65,7 +65,7 @@ def _draining(layout: Layout, living: Sequence[Member], *, is_done: bool) -> lis
 
 
 def stuck(living: Sequence[Member]) -> tuple[str, ...]:
-    """Groups that have lost their majority, as reported by a living node."""
+    """The Raft groups that have lost their majority, as reported by a living node."""
     loads = [load for load in _loads(living).values() if load.spare < 0]
     return _groups(loads)
 
@@ -84,7 +84,6 @@ def fewest_copies(living: Sequence[Member]) -> int:
 
 
 def _loads(living: Sequence[Member]) -> Mapping[str, NodeLoad]:
-    """The report of each node, by its name."""
     return {
         name_of(each): load_of(each.metadata[LOAD_KEY]) for each in living if _has_reported(each)
     }

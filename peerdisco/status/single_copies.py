@@ -1,6 +1,6 @@
 """Tags that asked for one copy, which the verdict on a cluster excludes from its guarantee.
 
-Each node announces a few of those whose registers it has a replica of.
+Each node announces a few such tags, from among those whose registers it stores.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ async def announce_single_copies(storage: Storage, membership: Membership) -> No
 
 
 def single_copies(living: Iterable[Member]) -> tuple[str, ...]:
-    """The first of the tags that these members announce."""
+    """The first few names of the single-copy tags that these members announce."""
     names = {name for member in living for name in _names_in(member.metadata.get(KEY))}
     return tuple(sorted(names)[:NAMES_MAX])
 

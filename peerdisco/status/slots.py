@@ -61,7 +61,7 @@ class Slots:
         peers.serve(METHOD, self._on_order)
 
     async def load(self) -> None:
-        """Continue with the number from before the restart."""
+        """Restore the saved number of slots, unless the node was started with another one."""
         if await self._disk.size(PATH) is None:
             return
         try:

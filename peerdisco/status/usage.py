@@ -30,9 +30,9 @@ class Usage(Message, frozen=True, array_like=True):
         jobs_ready: Counter of jobs that ended under its coordinator, like `jobs_dead` and
             `jobs_killed`.
         elections_won: Counter, without the first election of each Raft group.
-        repair_blobs: Copies that it has yet to send; `repair_bytes` are theirs.
+        repair_blobs: Copies that the node has yet to send; `repair_bytes` is their size.
         repaired_bytes: Counter of the copies that it has sent.
-        corrupt_blobs: Copies that it has set aside, and has no good one for.
+        corrupt_blobs: Corrupt copies that the node has set aside and not replaced yet.
         node_cpu_s: The daemon's CPU time. `MachineUsage` defines the fields up to `loop_lag_s`.
         slots_busy_s: Counter of the seconds for which each slot was taken.
     """
