@@ -29,8 +29,7 @@ from peerdisco_sim.scenarios import SCENARIOS
 from peerdisco_sim.workloads import WORKLOADS
 
 UNUSED_SEEDS_MIN, UNREACHED_SEEDS_MIN = 60, 200
-"""The numbers of seeds from which an unused fault or setting, and an unreached rare branch, cannot
-be due to chance."""
+"""From these numbers of seeds on, an unused fault or an unreached branch is not chance."""
 
 _PACKED = Path(__file__).parents[1] / "corpus"
 CORPUS = _PACKED if _PACKED.is_dir() else Path(__file__).parents[2] / "corpus"
@@ -42,7 +41,7 @@ class Campaign:
     """The result of a campaign.
 
     Attributes:
-        results: In order of completion.
+        results: The results of the runs, in order of completion.
         repeated: The number of runs that were repeated in another interpreter.
         problems: Failures of the campaign as a whole, one line each.
         is_drawn: Whether the schedules were drawn by the swarm, and so must reach full coverage.
@@ -71,7 +70,7 @@ class Campaign:
 
 
 def swarm_run(seed: int, *, duration_s: float = DURATION_S, nodes: int | None = None) -> Run:
-    """The run of a seed."""
+    """Draw a seed's schedule with the swarm, and return it as a `Run`."""
     schedule = generate(seed, WORKLOADS, duration_s=duration_s, nodes=nodes)
     replay = f"peerdisco simulate run --swarm --seed {seed}"
     if duration_s != DURATION_S:
@@ -92,7 +91,7 @@ def scenario_runs(name: str, first: int, number: int, nodes: int | None = None) 
 
 
 def file_run(path: Path) -> Run:
-    """The run of a file. Raises BadSchedule or OSError."""
+    """Read and check a schedule file, and return it as a `Run`. Raises BadSchedule or OSError."""
     try:
         schedule = read_schedule(path)
         check(schedule)

@@ -57,7 +57,7 @@ class Settling(Protocol):
     """A checker that also waits for the core to settle."""
 
     def waiting_for(self) -> str:
-        """What is still in progress; empty when nothing is."""
+        """Say what the checker still waits for; empty when the cluster has settled."""
 
 
 @dataclass(slots=True)
@@ -68,10 +68,10 @@ class RunOutcome:
         fired: The number of injected faults, by kind.
         missed: The number of faults that had no target, had no effect, or were due too late.
         fired_faults: The injected faults, with actual times and node names in place of selectors.
-        steps: Handles and events dispatched.
-        digest: Covers network traffic, times and dispatch order; equal for equal seeds.
+        steps: The number of callbacks and events that were dispatched.
+        digest: A hash of network traffic, times and dispatch order; equal for equal seeds.
         operations: Client operations that were checked.
-        histories: Requests and responses of one tag or job, judged as a whole.
+        histories: How many histories (the requests and responses of one tag or job) were judged.
         undecided: Histories that could not be judged within their budget.
         recovery_s: The duration of the recovery phase.
         facts: Measurements of workloads, by name.
@@ -160,8 +160,6 @@ def check(schedule: Schedule, workloads: Mapping[str, Factory] = WORKLOADS) -> N
 
 
 class _Execution:
-    """One run in progress."""
-
     def __init__(self, world: World, schedule: Schedule, workloads: Mapping[str, Factory]) -> None:
         self.world = world
         self.schedule = schedule
@@ -266,7 +264,7 @@ class _Execution:
         return f"no layout of all nodes on {', '.join(short)}" if short else ""
 
     def _unfinished(self) -> str:
-        """What the core still has to do."""
+        """Say what the healed nodes still have to do; empty when they have finished."""
         if self._running:
             names = ", ".join(each.name for each in self.workloads if not _is_done(each))
             return f"workloads still run: {names}"
@@ -280,7 +278,7 @@ class _Execution:
         return next(itertools.chain(filter(None, waiting), [""]))
 
     def _not_seen_alive(self) -> str:
-        """A node of the core that does not see another one alive; empty if there is none."""
+        """Name a healed node that does not see another one alive; empty if there is none."""
         nodes = {name: self.arena.node(name) for name in self.arena.core}
         ids = {n: node.identity.node_id for n, node in nodes.items() if node is not None}
         for name, node in nodes.items():
@@ -294,7 +292,6 @@ class _Execution:
         self._running -= 1
 
     def outcome(self) -> RunOutcome:
-        """The outcome of the run, which must have ended."""
         world = self.world
         self.arena.recorder.closed = True
         for client in self.arena.clients:

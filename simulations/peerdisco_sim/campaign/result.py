@@ -83,7 +83,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def result_of(outcome: RunOutcome, label: str, replay: str, wall_s: float) -> Result:
-    """The part of an outcome that is sent to the parent process."""
+    """Reduce an outcome to the `Result` that is sent to the parent process."""
     schedule = outcome.schedule
     return Result(
         label=label,
@@ -146,7 +146,7 @@ def unreached(results: Iterable[Result]) -> list[str]:
 
 
 def untrusting(results: Sequence[Result]) -> list[str]:
-    """A message if too few runs tested the cluster's own status report."""
+    """Return a message if too few runs destroyed a machine on the strength of the verdict."""
     taken = sum(bool(result.marks.get(LOST)) for result in results)
     if taken >= LOST_SHARE * len(results):
         return []

@@ -53,8 +53,6 @@ class Run:
 
 @dataclass(slots=True)
 class _Child:
-    """A forked process that executes a run."""
-
     run: Run
     pid: int
     began: float
@@ -74,7 +72,7 @@ def run_all(
     """
     waiting = iter(runs)
     running: dict[int, _Child] = {}
-    # Nothing is frozen here: a world scans all objects for random generators to reseed.
+    # No `gc.freeze()` here: a world scans all objects for random generators to reseed.
     gc.collect()
     with selectors.DefaultSelector() as selector:
         try:
@@ -168,7 +166,7 @@ def _finish(child: _Child, wall_s_max: float) -> Result:
 
 
 def digest_elsewhere(schedule: Schedule) -> str:
-    """The digest of a run by a fresh interpreter under another hash seed."""
+    """Repeat a run in a fresh interpreter under another hash seed, and return its digest."""
     command = [sys.executable, "-m", "peerdisco_sim", "replay", "-", "--digest"]
     environment = {
         **os.environ,

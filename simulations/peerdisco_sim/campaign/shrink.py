@@ -26,7 +26,7 @@ AFTER_S = 5.0
 """The time that the shortened fault phase continues after its last fault."""
 
 Judge = Callable[[Sequence[Schedule]], int | None]
-"""Runs candidates; the index of the first that fails in the same way, or None."""
+"""Runs candidate schedules, and returns the index of the first that fails alike, or None."""
 
 
 @dataclass(slots=True)
@@ -92,7 +92,7 @@ class Shrinker:
         return shorter
 
     def _first_failing(self, candidates: Sequence[Schedule]) -> int | None:
-        """The `Judge`; it gives up when the budget of runs is spent."""
+        """Return the index of the first candidate that breaks the same rule, budget permitting."""
         step = self._processes
         for start in range(0, len(candidates), step):
             if self._runs >= self._runs_max:

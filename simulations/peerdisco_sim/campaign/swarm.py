@@ -28,30 +28,29 @@ QUIET_START_S = 1.0
 ACCEPTABLE_LOSS = 0.02
 UNIFORM_SHARE = 0.6
 TRUSTING_SHARE = 0.65
-"""The share of seeds that use `run/trust.py`; in the others a machine stays as broken as the fault
-phase left it."""
+"""The share of seeds that destroy machines when the verdict allows it; see `run/trust.py`."""
 FOREIGN_SHARE = 0.5
 """The share of pipelines whose workers are in another language."""
 SCATTER_SHARE = 0.4
 """The share of seeds whose `PLAIN_JOBS` are replaced by nondeterministic jobs."""
 WRITTEN_SHARE = 0.3
-"""The share of seeds with such jobs in which they write a tag."""
+"""The share of seeds whose nondeterministic jobs write their output to a tag."""
 FILLED_EVERY_S = 15.0
-"""In those, the disk of a node that runs tasks fills up this often, beside the drawn faults."""
+"""The mean interval of the extra `disk_full` faults in seeds whose jobs write a tag."""
 PLAIN_JOBS = ("wordcount", "sort", "join")
 TOTAL_ORDER_SHARE = 0.4
-"""The share of the other seeds whose `PLAIN_JOBS` are replaced by sorts with a total order."""
+"""The share of seeds whose remaining `PLAIN_JOBS` are replaced by sorts with a total order."""
 RESOURCES_SHARE = 0.05
 """The share of seeds whose work is replaced by jobs that ask for resources."""
 ITEMS_SHARE = 0.12
-"""The share of the other seeds whose first workload is replaced by one of `ITEM_JOBS`."""
+"""The share of seeds whose first workload is replaced by one of `ITEM_JOBS`."""
 ITEM_JOBS = ("map", "executor")
 COLLECTED_SHARE = 0.3
-"""The share of these that run alone, with leases so short that garbage is collected."""
+"""The share of substituted first workloads that run alone, with leases short enough to expire."""
 REUSE_SHARE = 0.12
-"""The share of the remaining seeds in which jobs that reuse outputs are that replacement."""
+"""The share of seeds without item jobs whose first workload becomes `reuse`."""
 LIBRARIES_SHARE = 0.05
-"""The share of the seeds that are left, for jobs with libraries and environments."""
+"""The share of seeds without item or reuse jobs whose first workload becomes `libraries`."""
 SUBSTITUTES = ("foreign", "libraries", "total_order", "written", "resources", "reuse", *ITEM_JOBS)
 """Workloads that are never drawn, and only replace others."""
 EPHEMERAL_SHARE = 0.15
@@ -200,7 +199,7 @@ def _permanent(
     names = [name for name in workloads if name not in SUBSTITUTES]
     work = _work(stream(seed, "swarm", "work"), names)
     if any(spec.kind == "turnover" for spec in work):
-        # It runs alone: other workloads expect that unnamed blobs are kept for a day.
+        # `turnover` runs alone: other workloads expect that untagged blobs are kept for a day.
         knobs, work = {**knobs, **SHORT_LEASES}, (WorkloadSpec("turnover"),)
     if any(spec.kind == "upgrade" for spec in work):
         knobs["coordination.wire"] = 1
@@ -209,7 +208,7 @@ def _permanent(
             work = tuple(WorkloadSpec(kind) if spec.kind in PLAIN_JOBS else spec for spec in work)
             work = tuple({spec.kind: spec for spec in work}.values())
     if any(spec.kind in ("pipeline", "scatter", "total_order") for spec in work):
-        # They need the newest version.
+        # These workloads need the newest wire version.
         knobs.pop("coordination.wire", None)
         work = tuple(spec for spec in work if spec.kind != "upgrade")
         if stream(seed, "swarm", "foreign").random() < FOREIGN_SHARE:
@@ -258,7 +257,7 @@ def _with_full_disks(schedule: Schedule) -> Schedule:
 
 
 def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
-    """The schedule with one of these workloads as its first; they need the newest version."""
+    """Replace a schedule's first workload by one of `kinds`, on the newest wire version."""
     draws = stream(schedule.seed, "swarm", "items")
     work = [WorkloadSpec(draws.choice(kinds))]
     knobs = {name: value for name, value in schedule.knobs.items() if name != "coordination.wire"}
@@ -270,7 +269,7 @@ def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:
 
 
 def with_resources(schedule: Schedule) -> Schedule:
-    """The schedule on machines that differ, with jobs that ask for what these have."""
+    """Give a schedule's machines different resources, and jobs that ask for them."""
     fixed = ("coordination.wire", "execution.slots", *SHORT_LEASES)
     return replace(
         schedule,
@@ -295,7 +294,7 @@ def _network(draws: Stream) -> dict[str, float]:
 
 
 def _places(draws: Stream, count: int) -> tuple[Place, ...]:
-    """Mostly uniform nodes; otherwise shared zones, larger capacities, or a node without data."""
+    """Draw the nodes' zones, capacities and roles; most seeds get uniform nodes."""
     if draws.random() < UNIFORM_SHARE:
         return ()
     zones = draws.choice((("",), ("a", "b"), ("a", "b", "c")))
@@ -306,7 +305,6 @@ def _places(draws: Stream, count: int) -> tuple[Place, ...]:
 
 
 def _work(draws: Stream, names: list[str]) -> tuple[WorkloadSpec, ...]:
-    """One or two workloads."""
     number = draws.choice((1, 1, 1, 2))
     chosen = draws.sample(names, min(number, len(names)))
     return tuple(WorkloadSpec(name) for name in names if name in chosen)

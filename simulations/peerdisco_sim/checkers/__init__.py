@@ -63,4 +63,3 @@ CHECKERS: Mapping[str, Callable[[], Checker]] = {
     "hygiene": HygieneChecker,
     "progress": ProgressChecker,
 }
-"""All checkers by name."""

@@ -51,7 +51,7 @@ class BlobChecker:
         self.rules = BlobRules(arena.fail, lambda: arena.world.now, lease_s)
         self.marks: Counter[str] = Counter()
         self._corrupt: dict[tuple[str, str], float] = {}
-        """Corrupt copies by machine and blob, and when they were deleted; inf until then."""
+        """When each corrupt copy, by machine and blob, was deleted; inf while it exists."""
         self._lost_disks = LostDisks(arena)
         self._seen: dict[tuple[str, str], None] = {}
         self._due = False
@@ -59,14 +59,14 @@ class BlobChecker:
         arena.recorder.subscribe(self._happened)
 
     def waiting_for(self) -> str:
-        """B1: until repair has copied every blob to its replicas in the core."""
+        """Name a blob that repair has yet to copy to its replicas in the core (B1), if any."""
         nodes = {name: node for name in self._arena.core if (node := self._arena.node(name))}
         if not nodes:
             return ""
         layouts = max(nodes.values(), key=lambda node: node.storage.layout.epoch).storage._layouts
         if layouts.layout.previous:
             return "B1: a handover"
-        # By id: a machine whose disk was lost is a new node now, and its old id a dead replica.
+        # Go by node id: a machine that lost its disk is a new node, and its old id a dead replica.
         names = {node.identity.node_id: name for name, node in nodes.items()}
         for blob in self.rules.acknowledged:
             if not self.rules.must_live(blob):
@@ -111,7 +111,7 @@ class BlobChecker:
         return self._corrupt.get((name, blob), 0.0) > since
 
     def _copy_gone(self, name: str, blob: str) -> None:
-        """The copy that replaces a deleted one must be intact."""
+        """Forget a deleted copy, so that its replacement is checked afresh."""
         self._seen.pop((name, blob), None)
         if self._had_corrupt(name, blob, self._arena.world.now):
             self._corrupt[name, blob] = self._arena.world.now
@@ -146,7 +146,7 @@ class BlobChecker:
                 there = [*holders, *(n for n in names if self._had_corrupt(n, blob, began))]
                 ids = [i for i, m in self._arena.ready.names.items() if m in there]
                 ids += self._lost_disks.ids
-                # One zone suffices if no node in another zone could store it.
+                # One zone suffices if no node in another zone could store the blob.
                 zones = dict.fromkeys(map(zone, ids))
                 elsewhere = [n for n in (*targets.now, *targets.spares) if zone(n) not in zones]
                 all_tried = all((blob, node) in asked for node in elsewhere)
@@ -159,7 +159,8 @@ class BlobChecker:
             self.rules.released(blob, owner)
 
         def pin(blobs: Sequence[str], *, owner: str) -> taps.Observer:
-            def pinned(_: object) -> None:  # from now on they must live as if it had put them
+            # Pinned blobs must survive like those that the owner put.
+            def pinned(_: object) -> None:
                 for blob in blobs:
                     self.rules.acked(name, blob, owner, (), enough=True)
 
@@ -184,7 +185,7 @@ class BlobChecker:
         self._inspect(name)
 
     def _observe_collection(self, name: str, blob_store: BlobStore, tags: Tags) -> None:
-        """B6: blobs of tags that only grow, and blobs that are marked for deletion."""
+        """Report changes of tags and verdicts of the garbage collection to the rules (B6)."""
 
         def append(tag: str, urls: Sequence[Sequence[str]], **_: object) -> taps.Observer:
             named = _blobs_in(urls)
@@ -223,7 +224,7 @@ class BlobChecker:
             self.rules.dropped(name, blob, [owner for owner in owners if owner not in known])
 
     def _newest_generation(self) -> int:
-        """The newest collection started on any node: only later ones must see new references."""
+        """Return the newest garbage collection on any node; only later ones see a new tag."""
         return max(map(newest_generation, map(self._arena.cluster.node, self._arena.cluster.names)))
 
     def _mark(self, name: str) -> None:

@@ -24,7 +24,7 @@ CLIENT = "client-reader"
 
 
 class FullnessChecker:
-    """Checks the second half of B9."""
+    """Checks that a node with a full disk still serves its blobs (B9)."""
 
     name = "fullness"
 
@@ -54,8 +54,7 @@ class FullnessChecker:
         try:
             await self._arena.client(CLIENT).attempt(name, "GET", f"/api/v1/blobs/{blob}")
         except ClientError as error:
-            # A node that does not respond may be cut off; only the text distinguishes that from
-            # 5xx.
+            # Only the error's text tells a 5xx response from a node that is cut off.
             responded = isinstance(error, Refused) or str(error).startswith(f"{name}: 5")
             ending = machine.main is None or machine.main.cancelling()
             same = self._arena.node(name) is node and not ending

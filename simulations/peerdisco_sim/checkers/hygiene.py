@@ -46,11 +46,11 @@ class HygieneChecker:
         arena.observe(self._observe)
 
     def at_rest(self) -> None:
-        """N8 for the last messages; all else is checked continuously."""
+        """Check the last messages for installation paths (N8)."""
         self._check_sent(self._arena.world._wire)
 
     def _observe(self, _name: str, node: Node) -> None:
-        """N8 for the requests of calls, which WebSockets mask on the wire."""
+        """Check the bodies of calls for paths (N8) before WebSockets mask them on the wire."""
         taps.before(node.peers, "call", lambda _to, _method, body, **_: self._check_sent(body))
 
     def _check_sent(self, data: bytes | bytearray) -> None:
@@ -73,7 +73,7 @@ class HygieneChecker:
         return any(f"[Errno {number}]" in event.detail for number in DEVICE_ERRNOS)
 
     def _stopped(self, name: str) -> None:
-        """N2: called in the last step of a daemon that was asked to stop."""
+        """Check that a stopping daemon leaves no tasks, ports or timers behind (N2)."""
         machine = self._arena.cluster.node(name)
         loop = asyncio.get_running_loop()
         me = asyncio.current_task()
@@ -89,7 +89,7 @@ class HygieneChecker:
             waiting += children
         tasks = [task for task in tasks if task not in ending]
         if tasks:
-            # The order of a set is not reproducible.
+            # `min` keeps the message reproducible, since the tasks come from a set.
             self._arena.fail("N2 tasks left", f"{len(tasks)}: {min(map(describe, tasks))}", name)
         bound = [*machine.udp_ports._bound, *machine.tcp_ports._bound]
         ports = [address for address in bound if address[1] in (PEER_PORT, HTTP_PORT)]
@@ -106,7 +106,7 @@ class HygieneChecker:
             self._arena.fail("N2 timers left", f"{len(timers)}: {timers[0]!r}", name)
 
     def _look(self) -> None:
-        """N5, once a virtual second."""
+        """Check once a virtual second that heaps and queues stay bounded (N5)."""
         arena, world = self._arena, self._arena.world
         if len(world._heap) > HEAP_MAX:
             arena.fail("N5 heap", f"{len(world._heap)} events wait")

@@ -66,7 +66,7 @@ from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.processes import SimProcesses
 
 OWNER = "simulation"
-"""Jobs of this owner read all of their input."""
+"""The owner of the simulation's own jobs, which must read all of their input."""
 
 STATUS_TIMEOUT_S = 60.0
 
@@ -87,16 +87,15 @@ class JobChecker:
         self._coordinators: dict[str, str] = {}
         self._second_terms: dict[str, None] = {}
         self._smooth: dict[str, None] = {}
-        """Jobs over items that have had no reason to run one twice."""
+        """The jobs over items that have had no setback, and so must not run an item twice."""
         self._followed: Counter[tuple[str, int]] = Counter()
-        """Records that were written for an attempt after it had started."""
+        """How many input records each attempt, by job and number, received after it had started."""
         self._logged: dict[str, list[bytes]] = {}
         self._reported: dict[str, list[tuple[TaskKey, str]]] = {}
-        """The digests in the entry that a job is applying."""
+        """The output digests in the log entry that each job is applying."""
         self._digests: dict[tuple[str, TaskKey], str] = {}
         self._stored_at: dict[str, float] = {}
-        """When a job's logged results were last stored as blobs: it may appear active until
-        then."""
+        """When each job's results were last stored; the job may appear active until then."""
         self._kept = KeptSegments()
         arena.observe(self._observe)
         arena.observe(self._observe_storing)
@@ -167,7 +166,8 @@ class JobChecker:
 
         def replacing(*_: object, op_id: OpId | None = None, **__: object) -> taps.Observer:
             def replaced(_: object) -> None:
-                if op_id is not None and op_id[0] in self.rules.jobs:  # the job's output
+                # The job has replaced its output tag.
+                if op_id is not None and op_id[0] in self.rules.jobs:
                     self._stored_at[op_id[0]] = self._arena.world.now
 
             return replaced
@@ -270,7 +270,8 @@ class JobChecker:
         self.rules.submitted(job, exact=exact, temporary=spec.temporary, backups=backups)
         self._note(job, "submitted")
         if spec.blocks is not None and job in self._second_terms:
-            self._note(job, "setback")  # its first coordinator may have run ahead
+            # An earlier coordinator may have run items without logging them.
+            self._note(job, "setback")
         elif spec.blocks is not None:
             self._smooth[job] = None
 
@@ -323,7 +324,7 @@ class JobChecker:
     # -- at rest -----------------------------------------------------------------------------
 
     def waiting_for(self) -> str:
-        """J3, J6: until acknowledged jobs have ended, and nothing of them is left on the core."""
+        """Name a job that has not ended (J3), or what an ended one left behind (J6), if any."""
         for name, job in self.rules.jobs.items():
             if job.acknowledged and not job.ended:
                 return f"J3: {name} has not ended"
@@ -347,7 +348,8 @@ class JobChecker:
             # A job with temporary results is ready before its last entry, which kills it.
             was_ready = job.temporary and any(each.result == READY for each in operations)
             phase = READY if was_ready else job.ended
-            if was_ready and job.ended == DEAD:  # it could not recompute them
+            # The job died because it could not recompute its temporary results.
+            if was_ready and job.ended == DEAD:
                 operations = [_as_ready(each, job.ended_at) for each in operations]
             if phase in (READY, DEAD):
                 stored_at = self._stored_at.get(name.removeprefix("job "), 0.0)
@@ -360,7 +362,7 @@ class JobChecker:
             self._arena.fail("R7 not linearizable", f"{name}: nothing explains {decision.stuck}")
 
     def _known(self, names: list[str]) -> None:
-        """Query all jobs concurrently: with a node down, one by one would take too long."""
+        """Check that the cluster knows the jobs (J5); concurrently, since dead nodes are slow."""
         machine = next((each for each in self._arena.core if self._arena.node(each)), "")
         node = self._arena.node(machine) if machine else None
         if node is None:
@@ -397,7 +399,7 @@ class JobChecker:
         leftovers += [f"{lost} worker processes unknown to their node"] if lost > 0 else []
         roots = {SPOOL: over}
         if node.coordination.agent._config.garbage_interval_s <= GARBAGE_S_MAX:
-            # With time for a sweep, since they may expire at any moment.
+            # Allow time for a sweep, since kept segments may expire at any moment.
             swept_at = node.coordination.agent._ports.wall_time() - 2 * GARBAGE_S_MAX
             roots[SEGMENTS] = over - self._kept.jobs(swept_at)
         for root, gone in roots.items():
@@ -407,7 +409,7 @@ class JobChecker:
 
 
 def _is_setback(event: LogEvent) -> bool:
-    """Whether an attempt may have run in vain."""
+    """Whether a log event means that an attempt may have run in vain."""
     match event:
         case AttemptEnded():
             return not isinstance(event.outcome, Finished)
@@ -420,6 +422,6 @@ def _is_setback(event: LogEvent) -> bool:
 
 
 def _as_ready(operation: Operation, died_at: float) -> Operation:
-    """The model has one end. A ready job may be reported as dead, but only once it has died."""
+    """Turn a correct report of a ready job's later death into `ready`: the model has one end."""
     is_true = operation.result == DEAD and operation.end >= died_at
     return replace(operation, result=READY) if is_true else operation

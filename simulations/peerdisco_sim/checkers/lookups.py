@@ -56,7 +56,6 @@ class LookupChecker:
         taps.before(crawl, "responded", responded)
 
     def at_rest(self) -> None:
-        """Look up keys from every node of the core."""
         draws = self._arena.world.stream("lookups")
         for name in self._arena.core:
             for _ in range(KEYS_PER_NODE):
@@ -70,7 +69,7 @@ class LookupChecker:
                     self._arena.fail("B7 lookup failed", wrong, name)
 
     def _look(self, name: str, key: bytes) -> str:
-        """What is wrong with a lookup; empty if it is correct."""
+        """Look up a key from a node, and return what was wrong; empty if nothing was."""
         arena = self._arena
         node = arena.node(name)
         if node is None or node.storage.kademlia is None or arena.world.failures:

@@ -61,11 +61,10 @@ MARKS: Mapping[str, str] = {
     "items.refused": "a job took no more items",
     "items.idle_end": "an open job ended, since it had nothing to do",
 }
-"""The description of each mark."""
 
 
 def merged(parts: Iterable[object]) -> dict[str, int]:
-    """The marks of all checkers and workloads that have any."""
+    """Add up the counts of rare branches of all checkers and workloads."""
     total: Counter[str] = Counter()
     for part in parts:
         total.update(getattr(part, "marks", {}))

@@ -41,8 +41,10 @@ HARMLESS = (
 """Kinds of faults that must not make any node look dead."""
 
 SHORT_PAUSE_S_MAX = 0.5
-"""Half of the shortest suspicion that the settings allow: a node that pauses for no longer can
-refute it in time. A second pause before membership has settled counts like any other fault."""
+"""The longest pause after which a node can still refute a suspicion: half of the shortest one.
+
+A second pause before membership has settled counts like any other fault.
+"""
 
 SETTLE_S = 10.0
 """The time after a fault during which an old suspicion may still end in a false death."""
@@ -67,7 +69,7 @@ class MembershipChecker:
         arena.recorder.subscribe(self._happened)
 
     def waiting_for(self) -> str:
-        """M1: until the views of the core match the truth."""
+        """Name a view in the core that differs from the truth (M1), if any."""
         for name in self._arena.core:
             wrong = self._differences(name, self._arena.core)
             if wrong:
@@ -75,7 +77,6 @@ class MembershipChecker:
         return ""
 
     def at_rest(self) -> None:
-        """Check M1 once more."""
         if wrong := self.waiting_for():
             self._arena.fail("M1 views differ", wrong)
 
@@ -270,7 +271,7 @@ class Disturbances:
 
 
 def _unsettles(event: TimedEvent, kind: str) -> bool:
-    """Whether something stops or starts that other nodes have to learn of."""
+    """Whether an event stops or starts something that other nodes have to learn of."""
     if event.kind == "fault ended":
         return kind not in (*HARMLESS, "pause")
     again = (("boot", "again"), ("phase", Phase.RECOVERY.value))

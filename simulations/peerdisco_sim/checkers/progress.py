@@ -20,7 +20,6 @@ T = TypeVar("T")
 CLIENT = "client-calm"
 TAG = "tags/sim:calm"
 ROUNDS = 12
-"""Each round has three operations."""
 
 ROUNDS_TIMEOUT_S = 60.0
 """The time for all rounds, counted from when the core is healed."""
@@ -42,7 +41,7 @@ class ProgressChecker:
             arena.recorder.subscribe(self._happened)
 
     def waiting_for(self) -> str:
-        """Until all rounds are done."""
+        """Say how far the client has got; empty once all its rounds are done."""
         if self._done >= ROUNDS or not self._arena.schedule.heal:
             return ""
         return f"N6: a client has done {self._done} of {ROUNDS} rounds. {self._last_error}"

@@ -29,7 +29,7 @@ class PurgeChecker:
     def begin(self, arena: Arena) -> None:
         self._arena = arena
         self._freed: dict[str, dict[str, int]] = {}
-        """For each machine: the owners that must hold nothing, and its disk's errors until then."""
+        """For each machine, the purged owners, each with the disk's error count at the purge."""
         self._seen: dict[str, float] = {}
         arena.observe(self._observe)
 
@@ -54,12 +54,12 @@ class PurgeChecker:
         self._freed[name].setdefault(owner, disk_of(self._arena.cluster.node(name)).errors)
 
     def waiting_for(self) -> str:
-        """Until late copies are deleted, too."""
+        """Name a copy that a purged job still holds, for up to LATE_S after it was noticed."""
         left, now = next(self._left(), ""), self._arena.world.now
         return f"J15: {left}" if left and now < self._seen.setdefault(left, now) + LATE_S else ""
 
     def at_rest(self) -> None:
-        """No purged job holds a copy."""
+        """Fail if a purged job still holds a copy (J15)."""
         if left := next(self._left(), ""):
             self._arena.fail("J15 not freed by a purge", left)
 

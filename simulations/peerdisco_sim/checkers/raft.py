@@ -74,7 +74,7 @@ class RaftChecker:
         arena.observe(self._observe)
 
     def waiting_for(self) -> str:
-        """R10: until there is a leader wherever a majority of the voters is in the core."""
+        """Name a group that has a majority but no leader, or uncommitted entries (R10), if any."""
         for group, members in self._groups_of_core().items():
             nodes = {member.core.me: member for member in members}
             newest = max(members, key=lambda member: (member.term, member.core.log.committed))
@@ -92,7 +92,6 @@ class RaftChecker:
         return ""
 
     def at_rest(self) -> None:
-        """Check R10 once more."""
         if wrong := self.waiting_for():
             self._arena.fail("R10 no progress", wrong)
 
@@ -129,7 +128,7 @@ class RaftChecker:
         taps.before(groups, "dissolve", dissolved)
 
     def _admitted(self, name: str, group: Group) -> None:
-        """A member was opened; it has already applied what it knew to be committed."""
+        """Start checking a newly opened member, which has applied its committed entries."""
         core = group.core
         self.marks["raft.reopened"] += core.term > 0
         member = _Member(name, group, _members(core.configuration))
@@ -150,7 +149,8 @@ class RaftChecker:
         self.rules.observed(name, core.me, core.term, core.log.committed)
         if core.role.name in CAMPAIGNING:
             self._campaigns(member)
-        # A configuration in one effect is in force for the next: any of these may have counted.
+        # A configuration takes force between effects, so any in this list may have formed the
+        # quorum.
         counted = [member.members] if member.members.voters else []
         for effect in effects:
             if isinstance(effect, Persist):
@@ -165,7 +165,7 @@ class RaftChecker:
         core, name = member.core, member.group.name
         self.rules.campaigned(name, core.me, core.term)
         if core.role.name is Role.LEADER and member.led != core.term:
-            # Its own vote counts from here on: until then, it may have been lost in a crash.
+            # Record the leader's own vote only now: a candidate's may be lost in a crash.
             self.rules.voted(name, core.me, core.term, core.me)
             member.led = core.term
             self.marks["raft.leader"] += 1
@@ -178,7 +178,7 @@ class RaftChecker:
             self.marks["raft.truncated"] += effect.entries[0].index <= effect.erase[1]
         for entry in effect.entries:
             if snapshot is not None and entry.index == snapshot.index:
-                continue  # only marks where the log was cut
+                continue  # this entry only marks where the log was cut
             before = core.log.term(entry.index - 1)
             self.rules.wrote(name, core.me, entry.index, _item(entry), before)
         if snapshot is not None:
@@ -202,7 +202,7 @@ class RaftChecker:
     def _holders(self, group: str, entry: Entry, counted: list[Members]) -> list[str]:
         """Which voters have the entry on disk, as they would find it after a power cut.
 
-        A lost disk may have had it when it was acknowledged.
+        A voter that lost its disk counts too: it may have had the entry when acknowledging it.
         """
         key = storage._log_key(storage.prefix(group), entry.index)
         row = storage._seal(key, entry)
@@ -229,7 +229,7 @@ def _holds(stored: bytes | None, row: bytes, key: bytes, entry: Entry) -> bool:
 
 
 def _state(group: str, data: bytes) -> object:
-    """The content of a snapshot: another version may encode it differently.
+    """Decode a snapshot for comparison, since another version may encode it differently.
 
     Groups of the Raft scenario are compared byte by byte.
     """

@@ -27,7 +27,7 @@ class RegisterChecker:
         """Nothing to check: these rules are checked continuously."""
 
     def _observe(self, _: str, node: Node) -> None:
-        # By id, not by name: a machine whose disk was lost returns as another acceptor.
+        # Go by node id: a machine that lost its disk returns as another acceptor.
         me, layouts = node.identity.node_id, node.storage._layouts
 
         def asked(asks: Sequence[AcceptorRequest]) -> taps.Observer:

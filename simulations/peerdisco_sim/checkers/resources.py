@@ -57,12 +57,13 @@ def _task_of(process: SimProcess) -> RunTask | None:
 
 
 def _excesses(tasks: Sequence[RunTask], place: Place, slots: int) -> Iterator[str]:
-    """What these tasks together take beyond the machine."""
+    """Describe each way in which the tasks together exceed the machine's resources."""
     needs = [task.assignment.resources for task in tasks]
     if (cpus := sum(need.cpus or 1 for need in needs)) > slots:
         yield f"{cpus} of {slots} slots"
     memory_bytes = sum(need.memory_bytes for need in needs)
-    if 0 < place.memory_bytes < memory_bytes and len(tasks) > 1:  # one that is too large runs alone
+    # A task that is too large may run alone.
+    if 0 < place.memory_bytes < memory_bytes and len(tasks) > 1:
         yield f"{memory_bytes} of {place.memory_bytes} bytes"
     load: Counter[str] = Counter()
     for task, need in zip(tasks, needs, strict=True):

@@ -66,6 +66,6 @@ def around_async(target: object, method: str, observe: Callable[..., Observer]) 
 
 
 def _replace(target: object, method: str, wrapper: Callable[..., Any]) -> None:
-    # Only instances: a class is shared by all nodes of the world.
+    # Tap only instances: a class is shared by all nodes of the world.
     assert not isinstance(target, type)
     setattr(target, method, wrapper)

@@ -12,7 +12,7 @@ from peerdisco_sim.world.recorder import TimedEvent
 DATAGRAMS_PER_S = 400.0
 DATAGRAM_BYTES_PER_S = 256 * 1024.0
 CALLS_PER_S = 2000.0
-"""From one node to all others together; a busy node with ten clients needs 300."""
+"""The limit on one node's calls to all others; a busy node with ten clients needs 300."""
 
 
 class TrafficChecker:
@@ -60,7 +60,8 @@ class TrafficChecker:
 
     def _happened(self, event: TimedEvent) -> None:
         if event.kind == "fault" and event.data.get("kind") == "disk_loss":
-            self.copying.lost_all(str(event.data["nodes"]).split(",")[0])  # as in `_lose_disk`
+            # The fault wipes only the first of the named nodes.
+            self.copying.lost_all(str(event.data["nodes"]).split(",")[0])
 
     def _copies(self, name: str, peer: str, what: Keep | Offer) -> taps.Observer:
         def finish(stored: Stored) -> None:

@@ -41,7 +41,7 @@ START_S_MAX, JOB_S_MAX = 300.0, 600.0
 STEP_S = 0.25
 STATUS_WAIT_S = 5.0
 JOIN_AFTER_S = 2.0
-"""Shortens the startup, which is not measured."""
+"""How soon a new node enters the layout; short, since the startup is not measured."""
 T = TypeVar("T")
 
 
@@ -49,10 +49,10 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The job and the cluster.
 
     Attributes:
-        slots: Per node.
+        slots: The slots of each node.
         task_s: The duration of each task.
         killed: The number of machines to kill; none of them holds the job's log.
-        killed_at: When, in seconds after the submission, or after the reduces have begun.
+        killed_at: Seconds from the submission, or from the start of the reduces, to the kill.
         partitions: How many reduces there are; 0 for none.
     """
 
@@ -96,8 +96,8 @@ class Measurements(msgspec.Struct, frozen=True):
         terms: How many coordinators the job has had.
         callback_ms_max: The longest time for which an event loop was blocked.
         busiest_s: CPU seconds of the busiest node's loop.
-        digest: Covers all network traffic and its times.
-        coordinator_mb: What its coordinator holds of the job and its log, when few tasks are left.
+        digest: A hash of all network traffic and its times.
+        coordinator_mb: The coordinator's memory for the job and its log, near the job's end.
     """
 
     makespan_s: float
@@ -186,7 +186,7 @@ def started(
     worker: ServiceFactory = Sleeper,
     costs: WorkerCosts | None = None,
 ) -> tuple[Cluster, ReadyNodes]:
-    """A cluster whose nodes all store data."""
+    """Start a cluster of storage nodes, and wait until they agree on the layout."""
     costs = costs or WorkerCosts(frame_s=plan.task_s, byte_s=0.0, jitter=0.0)
 
     async def daemon(sim: SimNode, seeds: tuple[tuple[str, int], ...]) -> None:
@@ -244,7 +244,7 @@ def pack_of(inputs: Iterable[str], partitions: int = 0) -> bytes:
 
 
 async def follow(node: Node, job: str = JOB) -> JobStatus:
-    """The job's final status, as a waiting client gets it."""
+    """Wait for a job's end as a client does, and return its final status."""
     jobs = node.coordination.jobs
     status = await jobs.status(job)
     while status.status is JobPhase.ACTIVE:

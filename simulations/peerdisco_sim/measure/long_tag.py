@@ -63,7 +63,6 @@ def measure(inputs: int, meter: Meter) -> StartTimes:
 
 
 async def _fill(node: Node, inputs: int) -> None:
-    """Create the tag."""
     storage = node.storage
     blobs = [
         blob_url((await storage.blobs.put_bytes(b"%d" % number)).id) for number in range(BLOBS)

@@ -11,11 +11,11 @@ from peerdisco.coordination.ports import Ports
 
 PLAIN = (dict, list, tuple, set, frozenset, deque, str, bytes, bytearray, array, int, float)
 OWNERS = ("peerdisco.coordination", "peerdisco.messages", "peerdisco_election")
-"""Objects of these packages count, and all plain data that they refer to."""
+"""The packages whose objects are counted, along with the plain data that they refer to."""
 
 
 def bytes_held(root: object) -> int:
-    """The size of all that can be reached from an object without leaving jobs and Raft."""
+    """Sum the sizes of the job, Raft and plain objects that can be reached from `root`."""
     seen, waiting, total = {id(root)}, [root], 0
     while waiting:
         one = waiting.pop()

@@ -25,7 +25,7 @@ from peerdisco_sim.world.world import World
 STEP = 1.07
 COST_S_MIN = 1e-6
 COSTS_S = [COST_S_MIN * STEP**step for step in range(256)]
-"""The largest is about half a minute."""
+"""The cost that each byte value stands for; the largest is about half a minute."""
 SLOWEST_KEPT = 10
 
 
@@ -64,7 +64,6 @@ class Meter:
 
     @property
     def top(self) -> list[Callback]:
-        """The slowest callbacks, slowest first."""
         return sorted(self.slowest, reverse=True)
 
     def _measure(self, loop: NodeLoop, handle: asyncio.Handle) -> None:
@@ -83,7 +82,7 @@ class Meter:
     def _charge(self, loop: NodeLoop, handle: asyncio.Handle, step: int) -> None:
         self.costs.append(step)
         cost_s = COSTS_S[step]
-        loop.cost_s = COST_S_MIN  # waiting callbacks run one by one
+        loop.cost_s = COST_S_MIN  # a nonzero cost makes waiting callbacks run one by one
         loop.busy_until = max(loop.busy_until, loop.world.now + cost_s)
         name = loop.node.name
         self.busy_s[name] = self.busy_s.get(name, 0.0) + cost_s

@@ -22,7 +22,7 @@ from peerdisco_sim.world.files import SimFiles
 from peerdisco_sim.world.node import SimNode
 
 MAP_BYTES = 125_000_000
-"""What a map writes: 80,000 of them make 10 TB."""
+"""The output of one map: 80,000 maps make 10 TB."""
 RECORD_BYTES = 100
 SUM_METHOD = "model/sum"
 SUM_TIMEOUT_S = 10.0
@@ -60,7 +60,7 @@ class ShuffleModel:
         self._bundles: dict[bytes, dict[str, list[str]]] = {}
         """The bundles of each node, by their encoding in assignments."""
         self._asking: dict[str, str] = {}
-        """The node of each bundle that is being asked for."""
+        """The node of each bundle that is currently being requested from the coordinator."""
         self._unknown: dict[str, None] = {}
         self.dead: list[str] = []
 
@@ -93,7 +93,7 @@ class ShuffleModel:
         return [Unreadable(Input(()), (), is_gone=False, bundle=one) for one in missed]
 
     def _begin(self, assignment: Assignment) -> dict[str, list[str]]:
-        """Let the nodes ask for the bundles that are new."""
+        """Make nodes ask the coordinator for an assignment's new bundles; return all by node."""
         assert assignment.bundled is not None
         known = {one: None for old in self._bundles.values() for ids in old.values() for one in ids}
         by_node = self._bundles[assignment.bundled.bundles] = {}

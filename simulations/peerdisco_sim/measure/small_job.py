@@ -21,11 +21,11 @@ from peerdisco_sim.world.world import World
 
 NODES = ("n1", "n2", "n3")
 SYNC_S = (0.05, 0.15)
-"""Both are far above the network latency, and below an election timeout."""
+"""The fast and the slow sync time: far above network latency, and below an election timeout."""
 FORK_S = 0.03
 """Several times what a real node takes to fork a task's process and run a trivial task."""
 JOBS = 5
-"""A job's name determines which nodes are involved, so several jobs are averaged."""
+"""The number of jobs to average, since a job's name determines which nodes are involved."""
 
 
 def measure() -> float:

@@ -115,7 +115,7 @@ def _unless_simulated(what: str, name: str) -> Callable[..., Any]:
 
 
 def _open(file: Any, mode: str = "r", *args: Any, **options: Any) -> Any:
-    """Nodes may read any file, such as modules, but write only to their simulated disks.
+    """Replace `open`: nodes may read any real file, but write only to their simulated disks.
 
     A file descriptor is allowed: it belongs to a temporary file, as OpenSSL loads certificates from
     files only.
@@ -143,7 +143,7 @@ def _urandom(size: int, /) -> bytes:
 
 
 def _seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-    """`Random()` without a seed takes one from the operating system: here, from the world.
+    """Replace `Random.seed`, so that the default seed comes from the world, not the system.
 
     All get the same seed, as do generators created before the world began: whether a module was
     imported before or inside the world must make no difference.
@@ -248,7 +248,7 @@ class Ambient:
         for generator in generators:
             state = self._library_states.get(id(generator))
             if state is None:
-                # One seed for all: how many there are before this one depends on the host process.
+                # Use one seed for all: the number of generators depends on the host process.
                 _REAL["seed"](generator, f"{self._world.seed}/library")
             else:
                 generator.setstate(state)

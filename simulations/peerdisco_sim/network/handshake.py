@@ -30,7 +30,7 @@ class Listener:
     Attributes:
         accept: Hands an established connection to the node.
         backlog: The maximum number of connections that wait to be accepted.
-        waiting: The current number of such connections.
+        waiting: How many connections wait to be accepted now.
     """
 
     def __init__(self, loop: NodeLoop, accept: Callable[[End], None], backlog: int) -> None:
@@ -59,7 +59,6 @@ class Dial:
         self._waited_s = 0.0
 
     def start(self) -> None:
-        """Send the first SYN."""
         self._send_syn(None)
 
     @property

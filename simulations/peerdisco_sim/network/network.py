@@ -69,8 +69,7 @@ class Network:
         self.traffic = Traffic()
         self.hosts: dict[str, SimNode] = {}
         self.tap: Callable[[Address, Address, bytes], bytes | None] | None = None
-        """Sees every datagram (source, target, data); returns the data to forward, or None to drop
-        it."""
+        """A hook that gets each datagram's source, target and data; returns new data, or None."""
         self._links: dict[tuple[str, str], Conditions] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         self._clogged_until: dict[str, float] = {}
@@ -107,7 +106,7 @@ class Network:
                     self._cuts[link] = left
 
     def partition(self, left: Iterable[SimNode], right: Iterable[SimNode]) -> None:
-        """Cut both ways."""
+        """Cut the links between two groups of nodes, in both directions."""
         left, right = list(left), list(right)
         self.cut(left, right)
         self.cut(right, left)
@@ -189,7 +188,7 @@ class Network:
         return found
 
     def _queueing(self, source: str, transmission_s: float) -> float:
-        """The sender's link carries one packet after the other."""
+        """Queue a packet on the sender's link, and return the seconds until it is sent."""
         start = max(self.world.now, self._busy_until.get(source, 0.0))
         self._busy_until[source] = start + transmission_s
         return start + transmission_s - self.world.now

@@ -63,7 +63,7 @@ class Ports:
             del self._bound[address]
 
     def clear(self) -> None:
-        """The process has ended."""
+        """Release all ports, since the node's process has ended."""
         self._bound.clear()
 
 
@@ -122,7 +122,6 @@ class SimSocket:
         return self.local
 
     def connect_datagrams(self, address: Address) -> None:
-        """Set the peer of a UDP socket."""
         self.bind_towards(address[0])
         self.peer = address
 
@@ -149,24 +148,21 @@ class SimSocket:
         return self.peer
 
     def fileno(self) -> int:
-        """There is no file descriptor."""
         return -1
 
     def setsockopt(self, *_: Any) -> None:
-        """Accepted and without effect."""
+        """Ignore socket options."""
 
     def getsockopt(self, *_: Any) -> int:
-        """Nothing is ever pending."""
         return 0
 
     def setblocking(self, flag: bool) -> None:
-        """Every simulated socket is non-blocking."""
+        """Do nothing: every simulated socket is non-blocking."""
 
     def settimeout(self, value: float | None) -> None:
-        """Every simulated socket is non-blocking."""
+        """Do nothing: every simulated socket is non-blocking."""
 
     def gettimeout(self) -> float:
-        """Every simulated socket is non-blocking."""
         return 0.0
 
     def __enter__(self) -> Self:

@@ -134,12 +134,12 @@ class End:
             self.connection.send_reset(self)
 
     def vanish(self) -> None:
-        """The power failed: no packet is sent."""
+        """Drop the connection without sending a packet, as in a power cut."""
         self._forget()
         self.waiting.clear()
 
     def fail(self, error: OSError) -> None:
-        """The connection is broken: the process learns it when it reads or writes next."""
+        """Break the connection; the process gets the error at its next read or write."""
         self.error = error
         self.waiting.clear()
         self.in_flight.clear()
@@ -175,7 +175,7 @@ class Connection:
         return self.ends[1 - end.side]
 
     def acknowledge(self, listener: Listener) -> None:
-        """The client is connected: when its ACK arrives, the listener gets the other end."""
+        """Send the client's ACK, whose arrival hands the server's end to the listener."""
         self._listener = listener
         self.ends[0].waiting.append(Flag.ACK)
         self.transmit(self.ends[0])

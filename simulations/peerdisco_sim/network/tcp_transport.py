@@ -41,7 +41,8 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self._extra["socket"] = trsock.TransportSocket(sock)  # type: ignore[attr-defined,arg-type]  # private to asyncio
         self._extra["sockname"] = sock.getsockname()  # type: ignore[attr-defined]  # private to asyncio
         self._extra.setdefault("peername", sock.peer)  # type: ignore[attr-defined]  # private to asyncio
-        self._order = loop.world.next_order()  # servers keep transports in a set
+        # A reproducible hash, since servers keep transports in a set.
+        self._order = loop.world.next_order()
         self._loop: NodeLoop = loop
         self._sock = sock
         self._end = sock.end
@@ -88,7 +89,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self.readable_again()
 
     def readable(self) -> None:
-        """The kernel has data, an EOF or an error. Never called by the process."""
+        """Called by the simulated kernel when it has data, an EOF or an error."""
         if not self._reading or self._paused or self._closing or self._read_queued:
             return
         loop = self._loop
@@ -151,7 +152,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self.close()
 
     def is_reading(self) -> bool:
-        """Whether data is delivered as it arrives."""
         return not self._paused and not self._closing
 
     def pause_reading(self) -> None:
@@ -160,7 +160,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._paused = True
 
     def resume_reading(self) -> None:
-        """Deliver data again."""
         if self._paused and not self._closing:
             self._paused = False
             self.readable_again()
@@ -194,7 +193,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         self.write(b"".join(list_of_data))
 
     def writable(self) -> None:
-        """The kernel has free buffer space again."""
+        """Called by the simulated kernel when it has free buffer space again."""
         if self._buffer and not self._write_queued and not self._lost:
             self._write_queued = True
             self._loop.call_soon(self._write_ready, context=self._context)
@@ -226,7 +225,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
             self._end.finish()
 
     def can_write_eof(self) -> bool:
-        """TCP can be half closed."""
         return True
 
     def get_write_buffer_size(self) -> int:
@@ -234,7 +232,7 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
         return len(self._buffer)
 
     def _make_empty_waiter(self) -> asyncio.Future[None]:
-        """For sendfile: done when the buffer is empty."""
+        """Return a future that is done when the write buffer is empty; sendfile needs it."""
         assert self._empty_waiter is None, "one sendfile at a time"
         self._empty_waiter = self._loop.create_future()
         if not self._buffer:
@@ -247,7 +245,6 @@ class TcpTransport(transports._FlowControlMixin, asyncio.Transport):
     # -- ending ------------------------------------------------------------------------------
 
     def is_closing(self) -> bool:
-        """Whether this end was closed or lost."""
         return self._closing
 
     def close(self) -> None:

@@ -34,22 +34,20 @@ class PlaintextSecurity:
         self._headers = {NODE_HEADER: node, PROOF_HEADER: self._proof(node)}
 
     def server_context(self) -> ssl.SSLContext | None:
-        """None: plaintext."""
         return None
 
     def client_context(self) -> ssl.SSLContext | None:
-        """None: plaintext."""
         return None
 
     def browser_context(self, hosts: Sequence[str]) -> ssl.SSLContext | None:
-        """None: plaintext."""
+        """Return no context: simulated nodes serve plaintext."""
 
     def request_headers(self, server: str) -> Mapping[str, str]:
         """The caller's node id, its proof and the intended node."""
         return {**self._headers, SERVER_HEADER: server}
 
     def identify(self, headers: Mapping[str, str], connection: ssl.SSLObject | None) -> str | None:
-        """The node id, when the proof is valid and for this node."""
+        """Return the caller's node id if its proof is valid and it asked for this node."""
         del connection
         if headers.get(SERVER_HEADER) not in (host_name(self._me), ANY_NODE):
             return None

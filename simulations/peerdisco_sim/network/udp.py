@@ -108,7 +108,7 @@ class UdpTransport(asyncio.DatagramTransport):
     # -- receiving ---------------------------------------------------------------------------
 
     def receive(self, data: bytes, source: Address) -> None:
-        """The kernel has a datagram for this socket."""
+        """Deliver an arriving datagram, or buffer it while the node is busy."""
         world, loop = self._world, self._loop
         if self._connected and loop.busy_until <= world.now and not loop.held:
             world.enter(loop)
@@ -131,7 +131,7 @@ class UdpTransport(asyncio.DatagramTransport):
             self._protocol.datagram_received(data, source)
 
     def refuse(self) -> None:
-        """The peer has no listener: an ICMP message says so, to connected sockets only."""
+        """Report that the peer has no listener, as ICMP does, to connected sockets only."""
         if self._closing or self._sock.peer is None:
             return
         error = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
@@ -150,7 +150,6 @@ class UdpTransport(asyncio.DatagramTransport):
     # -- the rest of the interface -----------------------------------------------------------
 
     def is_closing(self) -> bool:
-        """Whether close was called."""
         return self._closing
 
     def get_protocol(self) -> asyncio.BaseProtocol:
@@ -165,7 +164,6 @@ class UdpTransport(asyncio.DatagramTransport):
         return 0
 
     def abort(self) -> None:
-        """Close the socket; nothing is buffered."""
         self.close()
 
     def close(self) -> None:

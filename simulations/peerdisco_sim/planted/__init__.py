@@ -18,6 +18,5 @@ BUGS: Mapping[str, Bug] = {
     for bug in vars(module).values()
     if isinstance(bug, Bug) and bug is not registers.canary
 }
-"""All planted bugs by name."""
 
 CANARY = registers.canary

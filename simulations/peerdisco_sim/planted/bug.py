@@ -24,8 +24,8 @@ class Bug:
     Attributes:
         expected: Prefixes of the rules that may report it.
         plant: Patches the product. This is never undone, so it is called in a forked process.
-        schedule: What is run for a seed: faults in a cluster with a workload that the bug affects.
-            `swarm_schedule` is the general alternative, which takes more seeds.
+        schedule: Makes a seed's schedule, with a workload that the bug affects. The general
+            `swarm_schedule` takes more seeds.
     """
 
     name: str
@@ -34,7 +34,7 @@ class Bug:
     schedule: Callable[[int], Schedule]
 
     def is_found_by(self, rules: Sequence[str]) -> bool:
-        """Whether one of these violated rules is an expected one."""
+        """Whether one of the violated rules is expected to report this bug."""
         return any(rule.startswith(start) for rule in rules for start in self.expected)
 
 
@@ -55,7 +55,7 @@ def swarm_schedule(seed: int) -> Schedule:
 
 
 def with_work(*kinds: str) -> Callable[[int], Schedule]:
-    """The swarm's schedules with these workloads."""
+    """Return a function that draws a seed's schedule, but with the given workloads."""
     return lambda seed: focused(seed, work={kind: {} for kind in kinds})
 
 

@@ -24,7 +24,7 @@ class SearchResult:
     """The result of a search.
 
     Attributes:
-        seeds: The seed that found it; otherwise the number of seeds that were run.
+        seeds: The seed that found the bug; otherwise the number of seeds that were run.
         rule: The violated rule; empty when there was none.
     """
 

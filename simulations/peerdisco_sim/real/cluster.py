@@ -47,7 +47,7 @@ POLL_S = 0.1
 
 
 class RealCluster:
-    """Daemons, and the host of the clients.
+    """A cluster of real daemons, with a host for its clients.
 
     Attributes:
         daemons: By name, "n1" first.
@@ -127,7 +127,7 @@ class RealCluster:
     def wait_settled(
         self, seconds: float = JOIN_S_MAX, meanwhile: Callable[[], None] = lambda: None
     ) -> None:
-        """Wait until all agree. Raises TimedOut with what was missing."""
+        """Wait until all daemons see each other alive and storing data. Raises TimedOut."""
 
         def is_settled() -> bool:
             meanwhile()

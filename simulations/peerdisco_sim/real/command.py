@@ -117,7 +117,6 @@ def summary(reports: list[RealReport], abilities: Abilities) -> str:
 
 
 def _conclusion(reports: list[RealReport]) -> str:
-    """A one-line summary of the campaign."""
     hours = sum(report.lasted_s for report in reports) / 3600
     faults = sum(report.faults.total() for report in reports)
     jobs = sum(report.jobs for report in reports)
@@ -146,13 +145,14 @@ def _read(file: str) -> Schedule:
 
 
 def _sweep(log: Callable[[str], object]) -> None:
-    with contextlib.suppress(OSError):  # not root, or no `ip`: then there is nothing of ours either
+    # Without root or `ip`, no earlier run can have left anything.
+    with contextlib.suppress(OSError):
         for name in sweep():
             log(f"removed {name}, left by a run that was killed")
 
 
 def _interrupt(_: int, __: FrameType | None) -> None:
-    """SIGTERM cleans up as Ctrl-C does."""
+    """Handle SIGTERM like Ctrl-C, so that the run cleans up."""
     raise KeyboardInterrupt
 
 

@@ -56,9 +56,9 @@ class Daemon:
     """One node of a real cluster.
 
     Args:
-        name: "n1", as in schedules.
-        host: None for loopback.
-        disk: None for an ordinary directory.
+        name: The node's name in schedules, such as "n1".
+        host: The node's network namespace; None for loopback.
+        disk: The file system for its data; None for an ordinary directory.
     """
 
     def __init__(self, name: str, root: Path, host: Host | None, disk: PowerDisk | None) -> None:
@@ -121,22 +121,21 @@ class Daemon:
             stdin.write(f"{token or ''}\n".encode())
 
     def kill(self) -> None:
-        """SIGKILL. Idempotent."""
+        """Send SIGKILL, and wait for the process. Idempotent."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     def terminate(self) -> None:
-        """SIGTERM: it leaves the cluster and exits."""
+        """Stop the daemon with SIGTERM, so that it leaves the cluster."""
         self.stop()
 
     def pause(self) -> None:
-        """SIGSTOP."""
         self._signal(signal.SIGSTOP)
         self.is_paused = True
 
     def resume(self) -> None:
-        """SIGCONT. Idempotent."""
+        """Continue a paused daemon. Idempotent."""
         if not self.is_paused:
             return
         self.is_paused = False
@@ -180,7 +179,7 @@ class Daemon:
             self.start()
 
     def stop(self) -> bool:
-        """Stop it gracefully; whether it exited in time and with status 0."""
+        """Stop the daemon gracefully; return whether it exited in time and with status 0."""
         if self._process is None or not self.is_running:
             return True
         self.resume()
@@ -193,7 +192,7 @@ class Daemon:
             return False
 
     def close(self) -> None:
-        """Remove everything. Idempotent."""
+        """Kill the daemon and remove its data. Idempotent."""
         self.kill()
         if self.host is not None:
             self.host.kill_all()
@@ -225,11 +224,10 @@ class Daemon:
         )
 
     def quiet_s(self) -> float:
-        """Seconds since its last log line; a daemon logs just before it exits."""
+        """Seconds since the daemon's last log line, which dates its exit: it logs just before."""
         return time.time() - self.log.stat().st_mtime
 
     def tail(self) -> str:
-        """The last lines of the log."""
         with contextlib.suppress(OSError):
             return "\n".join(self.log.read_text(errors="replace").splitlines()[-TAIL_LINES:])
         return ""
@@ -258,7 +256,7 @@ class Daemon:
 
 
 def _environment() -> dict[str, str]:
-    """The environment of a daemon that must not see the caller's own settings."""
+    """Return our environment without peerdisco's settings, for starting a daemon."""
     return {key: value for key, value in os.environ.items() if not key.startswith("PEERDISCO")}
 
 

@@ -58,7 +58,7 @@ def marked(*marks: str) -> dict[int, str]:
     wanted = {mark.encode() for mark in marks}
     found = {}
     for pid in _numbers():
-        with contextlib.suppress(OSError):  # it has ended, or belongs to another user
+        with contextlib.suppress(OSError):  # the process has ended, or belongs to another user
             entry = _PROCESSES / str(pid)
             if wanted <= set((entry / "environ").read_bytes().split(b"\0")):
                 words = (entry / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
@@ -70,7 +70,8 @@ def end_marked(*marks: str) -> None:
     """Kill all that `marked` finds."""
     for pid in marked(*marks):
         with contextlib.suppress(ProcessLookupError), _held(pid) as deliver:
-            if pid in marked(*marks):  # checked again, so the handle is that process's
+            # Recheck, since the pid may have been reused before it was held.
+            if pid in marked(*marks):
                 deliver(signal.SIGKILL)
 
 

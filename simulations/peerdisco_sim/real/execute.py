@@ -116,8 +116,6 @@ def left_out(schedule: Schedule) -> list[str]:
 
 
 class _RealExecution:
-    """One run in one open cluster."""
-
     def __init__(
         self,
         cluster: RealCluster,
@@ -222,7 +220,7 @@ class _RealExecution:
         self._log(f"{self._now():6.1f} s  skipped {fault.kind} of {victim}: {reason}")
 
     def _watch(self, injector: RealInjector) -> None:
-        """No daemon may exit by itself, unless its disk failed."""
+        """Restart daemons that exited over a failed disk; any other exit is a violation."""
         for name, daemon in self._cluster.daemons.items():
             if daemon.is_running or name in injector.expected_down:
                 continue
@@ -240,7 +238,7 @@ class _RealExecution:
                 self._fail("unhandled exception", f"{name}, {count} times: {line}")
 
     def _judge_processes(self, rule: str, *marks: str) -> None:
-        """No process may outlive its task or daemon."""
+        """Report a violation of `rule` unless all processes with the marks end in time."""
         deadline = time.monotonic() + END_S_MAX
         while left := self._cluster.processes(*marks):
             if time.monotonic() > deadline:

@@ -56,13 +56,13 @@ UNUSED: Mapping[str, tuple[str, ...]] = {
 fails refuses everything, and the last good copy is never corrupted."""
 
 TASK_DEPTH_MAX = 3
-"""Deeper descendants of a daemon are programs that tasks started."""
+"""The deepest level of a daemon's own descendants; deeper ones were started by tasks."""
 NODES_MORE_MAX = 2
 SUPERVISOR_S = 1.0
 
 GOOD_ELSEWHERE_MIN = 2
 SETTLED_S = 5.0
-"""A younger file may have no row in the index yet, and so be lost in a crash."""
+"""The age from which a blob's file counts as a copy; a younger one may lack its index row."""
 
 
 class RealInjector:
@@ -208,7 +208,7 @@ class RealInjector:
 
     def _swizzle(self, daemons: list[Daemon], params: Params) -> None:
         """Isolate the victims one after the other; each returns after a random time."""
-        # Must fail now if it cannot be done: later errors are not reported.
+        # Raise Skipped now if the fault is impossible: later steps cannot report that.
         self._hosts(self._others(daemons[:1]))
         span = float(params["for_s"]) / 3
         order = self._draws.sample(daemons, len(daemons))
@@ -357,7 +357,6 @@ KINDS: Mapping[str, Callable[[RealInjector, list[Daemon], Params], str | None]] 
     "worker_crash": RealInjector._worker_crash,
     "worker_hang": RealInjector._worker_hang,
 }
-"""The faults for real processes."""
 
 
 class Corruption:

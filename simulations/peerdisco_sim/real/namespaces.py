@@ -93,11 +93,9 @@ class Host:
         self.plug()
 
     def unplug(self) -> None:
-        """Take the link down."""
         call("ip", "-n", self._switch, "link", "set", self._port, "down")
 
     def plug(self) -> None:
-        """Bring the link up."""
         call("ip", "-n", self._switch, "link", "set", self._port, "up")
 
     def processes(self) -> list[int]:
@@ -115,7 +113,7 @@ class Host:
             time.sleep(0.02)
 
     def _filter(self) -> None:
-        """Replace the whole filter, which is atomic."""
+        """Replace the host's whole packet filter atomically."""
         rules = ["type filter hook input priority 0; policy accept;", "iif lo accept"]
         rules += [f"ip saddr {source} drop" for source in self._blocked]
         for source, probability in self._loss.items():

@@ -33,7 +33,7 @@ class PowerDisk:
 
     @property
     def directory(self) -> Path:
-        """Where data can be put while it is mounted."""
+        """The folder for data on the mounted file system."""
         return self._point / "data"
 
     def make(self) -> None:
@@ -47,7 +47,7 @@ class PowerDisk:
         _sync(self._point)
 
     def mount(self) -> None:
-        """Mount it, which replays the journal."""
+        """Mount the file system, which replays its journal."""
         if call("losetup", "--associated", str(self._image)):
             self._replace_image()
         call("mount", "-t", "ext4", "-o", "loop", str(self._image), str(self._point))
@@ -64,7 +64,7 @@ class PowerDisk:
         copy.replace(self._image)
 
     def cut(self) -> None:
-        """Lose power now. Processes that still use it get EIO."""
+        """Cut the power now. Processes that still use the file system get EIO."""
         descriptor = os.open(self._point, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.ioctl(descriptor, _SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
@@ -89,12 +89,12 @@ class PowerDisk:
         return space.f_bavail * space.f_frsize
 
     def empty(self) -> None:
-        """Free the space again."""
+        """Free the space that `fill` has taken."""
         with contextlib.suppress(OSError):
             (self._point / _BALLOON).unlink()
 
     def unmount(self) -> None:
-        """Unmount it, waiting for its last users to exit."""
+        """Unmount the file system, waiting for its last users to exit."""
         deadline = time.monotonic() + _UNMOUNT_S_MAX
         while self._mounted:
             try:
@@ -106,7 +106,7 @@ class PowerDisk:
                 time.sleep(0.1)
 
     def close(self) -> None:
-        """Remove it. Idempotent."""
+        """Unmount and delete the file system. Idempotent."""
         try:
             self.unmount()
         except ToolFailed:

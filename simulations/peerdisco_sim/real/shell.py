@@ -36,7 +36,7 @@ def call(*command: str, text: str = "") -> str:
 
 
 def attempt(commands: Sequence[Sequence[str]]) -> list[str]:
-    """Run all commands, even if some fail; the output of the failed ones."""
+    """Run all commands, even if some fail, and return the errors of the failed ones."""
     failures = []
     for command in commands:
         try:

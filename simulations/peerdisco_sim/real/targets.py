@@ -50,7 +50,7 @@ class RealTargetResolver:
         }
 
     def find(self, target: str) -> list[str]:
-        """Names of the victims. Raises NotNow if there are none, and Skipped if it cannot know."""
+        """Return a target's node names. Raises NotNow for none, Skipped if REST cannot tell."""
         named = target.split(",")
         if all(name in self._cluster.daemons for name in named):
             return named
