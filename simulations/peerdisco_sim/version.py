@@ -1,4 +1,4 @@
-"""The version of the code, which a seed needs: any change of the code changes its run."""
+"""The version of the code, which is reported with seeds: any change alters a seed's run."""
 
 from __future__ import annotations
 

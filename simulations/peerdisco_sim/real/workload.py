@@ -49,10 +49,10 @@ PARTITIONS = 3
 WAIT_STEP_S = 5.0
 EVENTS_SHOWN = 40
 BLOB_BYTES, BLOBS_MAX = 200_000, 400
-"""Too large to be stored in the index, so each copy is a file."""
+"""The test blobs' size and number; they are too large for the index, so each copy is a file."""
 BLOB_PAUSE_S = 0.2
 PROCESSES_LOST_MAX = 3
-"""A task that loses a fourth process fails, as if it had crashed them itself."""
+"""How many processes a job may lose: a task that loses one more fails, as if it crashed them."""
 TASK = "PDSIM_TASK=1"
 """Set in the environment of processes that tasks start."""
 NAP_S = 0.3
@@ -130,9 +130,9 @@ def gather(pairs: Any, params: object) -> Iterator[tuple[str, int]]:
 
 
 def be_a_burden(entries: Any, params: object) -> None:
-    """Before a task begins: print, start a program that would outlive it, and take some time.
+    """Before a task, print, start an orphan process that would outlive the task, and sleep.
 
-    The program has its own session, and its parent has exited.
+    The orphan has its own session.
     """
     del entries, params
     print("a task begins")
@@ -324,7 +324,7 @@ class Clients:
                 self._running.pop(job.name)
 
     def _follow(self, job: Job, text: str, read: Callable[[ResultUrls], Counter[str]]) -> None:
-        """An acknowledged job must succeed; in the fault phase it may take any time."""
+        """Wait for a job and check its result. Only after the fault phase is there a deadline."""
         deadline: float | None = None
         while True:
             if self._stopping.is_set() and deadline is None:
@@ -351,7 +351,7 @@ class Clients:
     def _judge_results(
         self, job: str, read: Callable[[], Counter[str]], truth: Counter[str]
     ) -> None:
-        """The results of a ready job exist. Faults can only make them unreachable."""
+        """Check a ready job's counts; faults may delay reading them, but not destroy them."""
         while True:
             is_healed = self._stopping.is_set()
             try:
@@ -401,7 +401,6 @@ def _submit(rest: Rest, tag: str, *, is_burden: bool, scatters: bool) -> Job:
 
 
 def _last_events(job: Job) -> str:
-    """The last events of a job, which show why it died."""
     try:
         events = [event for _, event in job.events()]
     except PeerdiscoError as error:

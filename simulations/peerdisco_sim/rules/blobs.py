@@ -16,7 +16,7 @@ from peerdisco_dht.blobs.pins import SEGMENT_OWNER, TAG_OWNER
 from peerdisco_sim.rules.raft import Fail
 
 NO_JOBS = (TAG_OWNER, SEGMENT_OWNER)
-"""Owners whose blobs are kept only because a tag names them, as are those of `REUSE_TAG`s."""
+"""Owners that are not jobs: their blobs live only while a tag names them or a lease runs."""
 
 
 class BlobRules:
@@ -42,7 +42,7 @@ class BlobRules:
         self._named: dict[str, dict[str, int]] = {}
         self._changed: dict[str, None] = {}
         self._late: dict[str, dict[str, None]] = {}
-        """For each archived job: what it has stored since, which no archive of it names."""
+        """The blobs that each archived job has stored since, and that its archive does not name."""
 
     def begun(self, blob: str) -> None:
         """A client is storing a blob with this content (B3).
@@ -58,14 +58,15 @@ class BlobRules:
         is_new = owner not in self.acknowledged.get(blob, {}) or (blob, owner) in self._released
         self.acknowledged.setdefault(blob, {})[owner] = None
         self._released.pop((blob, owner), None)
-        if is_new and owner in self._late:  # by an attempt whose node has not heard of the end
+        # A late put by an attempt that has not heard of the job's end.
+        if is_new and owner in self._late:
             self._late[owner][blob] = None
         if not enough:
             detail = f"{blob[:15]} is durable on {list(holders)} only"
             self._fail("B1 acknowledged too early", detail, node)
 
     def released(self, blob: str, owner: str) -> None:
-        """The owner deleted it: from now on it may be gone."""
+        """Note that an owner has deleted a blob, which may be gone from now on."""
         self._released[blob, owner] = None
 
     def ended(self, owners: Sequence[str]) -> None:
@@ -85,7 +86,7 @@ class BlobRules:
         self.acknowledged.pop(blob, None)
 
     def must_live(self, blob: str, ignoring: Collection[str] = ()) -> bool:
-        """Whether an owner with an acknowledged put has not deleted it.
+        """Whether a blob must still exist, since an owner has put it and not deleted it.
 
         A blob without a job must be named before its lease expires.
         """
@@ -117,7 +118,7 @@ class BlobRules:
             self._fail("B6 needed blob dropped", f"{blob[:15]} still has an owner", node)
 
     def named(self, tag: str, blobs: Sequence[str], generation: int) -> None:
-        """An append was acknowledged; collections up to this one may have missed it (B6)."""
+        """Note that a tag names blobs; collections up to `generation` may have missed that."""
         if tag not in self._changed:
             known = self._named.setdefault(tag, {})
             for blob in blobs:
@@ -136,12 +137,12 @@ class BlobRules:
                 self._fail("B6 needed blob marked for deletion", detail, node)
 
     def counted(self, blob: str, holders: Sequence[str]) -> None:
-        """Check that machines counted as holders have durable and intact copies (B1)."""
+        """Check that some machine still holds an intact copy of a needed blob (B1)."""
         if self.must_live(blob) and not holders:
             self._fail("B1 blob lost", f"no node has an intact copy of {blob[:15]}", "")
 
     def on_disk(self, node: str, blob: str, *, intact: bool, corrupt: bool) -> None:
-        """An index row says that a copy is there (B3, B4). `corrupt`: a fault damaged it."""
+        """Check a copy that an index lists (B3, B4); `corrupt` if a fault has damaged it."""
         if blob not in self._begun:
             self._fail("B3 phantom", f"no client stored {blob[:15]}", node)
         if not intact and not corrupt:

@@ -16,10 +16,10 @@ from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, JobState
 
 
 class ItemRules:
-    """Checks one job; `fail` takes the rule and the details.
+    """Checks one job over items; `fail` is called with the rule and the details.
 
     Attributes:
-        taken: How many items it has acknowledged.
+        taken: How many items the job has acknowledged.
         batches: The batches that any client has been shown.
     """
 
@@ -37,16 +37,16 @@ class ItemRules:
         self._offered = self.taken + count
 
     def acknowledged(self) -> None:
-        """The job has taken them."""
+        """Note that the job has taken the offered items."""
         self.taken = self._offered
 
     def refused(self) -> None:
-        """The job says that it has not taken them, and never will."""
+        """Note that the job has refused the offered items for good."""
         self._offered = self.taken
         self._check_count(self._items_max)
 
     def shown(self, after: int, page: DoneBatches) -> None:
-        """A response to a request with this cursor, which an earlier one has given."""
+        """Check a page of batches that a client got for the cursor `after`."""
         self._check_count(page.items)
         if page.next != after + len(page.batches):
             self._fail("J13 cursor jumped", f"from {after} by {len(page.batches)} to {page.next}")
@@ -63,7 +63,7 @@ class ItemRules:
             self._end = page.state
 
     def ended(self, state: JobState, items: int, done: int) -> None:
-        """The last status, once a client has read all batches and no item is on its way."""
+        """Check a job's final status, after a client has read all batches and sent all items."""
         if state is not self._end:
             self._fail("J13 end changed", f"its status is {state}, its batches said {self._end}")
         if items != self.taken or done != len(self._done):
@@ -74,7 +74,7 @@ class ItemRules:
             self._fail("J12 no result", f"{len(missing)} items, such as {missing[0]}")
 
     def ran(self, runs: Sequence[int], *, may_repeat: bool) -> None:
-        """How often each item was begun; those beyond `taken` were refused."""
+        """Check how often each item was begun; refused items must never run (J14)."""
         for number, times in enumerate(runs):
             if times and number >= self.taken:
                 self._fail("J14 refused item ran", f"item {number}")

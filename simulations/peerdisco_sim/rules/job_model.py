@@ -36,19 +36,18 @@ class Kill:
 
 @dataclass(frozen=True, slots=True)
 class Purge:
-    """Delete it, after its end: purging a job kills it first."""
+    """Delete the job if it has ended; a client's purge is modelled as `Kill`, then `Purge`."""
 
 
 @dataclass(frozen=True, slots=True)
 class GetStatus:
-    """Read its state, which may be UNKNOWN."""
+    """Read the job's state, which may be UNKNOWN."""
 
 
 class JobModel:
     """A `linearizability.Model` whose states are the constants above."""
 
     def initial(self) -> Hashable:
-        """The state of a job that does not exist yet."""
         return ABSENT
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:

@@ -24,21 +24,19 @@ from peerdisco_sim.rules.raft import Fail
 
 COPIES_MAX = SchedulerConfig().copies_max
 ATTEMPTS_MAX = 64 + STARVED_MAX
-"""Per task: the sum of the retry budgets in `coordination/state/`, plus a few backups."""
+"""The most attempts of a task: the retry budgets in `coordination/state/`, plus some backups."""
 
 LATE_START_S_MAX = 45.0
 """The maximum delay after a job's end until an earlier assignment reaches its node."""
 
 STORM_S, STORM_ATTEMPTS = 10.0, 20
-"""A window, and the maximum attempts of one task within it, since retries are paced."""
+"""Retries are paced: a task may have at most STORM_ATTEMPTS attempts within STORM_S."""
 
 TaskKey = tuple[int, int]
 
 
 @dataclass(slots=True)
 class _Job:
-    """The state of one job."""
-
     index: int = 0
     assigned: dict[int, tuple[TaskKey, str]] = field(default_factory=dict)
     running: dict[TaskKey, dict[int, None]] = field(default_factory=dict)
@@ -80,9 +78,8 @@ class JobRules:
         self.jobs: dict[str, _Job] = {}
         self._stored: dict[tuple[str, str], None] = {}
         self.attempts = 0
-        """How many attempts were assigned."""
         self.backups = 0
-        """How many of them were backups."""
+        """How many of the assigned attempts were backups."""
 
     def job(self, name: str) -> _Job:
         """The record of a job, created on first use."""
@@ -104,7 +101,7 @@ class JobRules:
     def submitted(
         self, name: str, *, exact: bool, temporary: bool = False, backups: bool = True
     ) -> None:
-        """The job was submitted. `exact`: its functions read all of their input.
+        """Note a job's submission; with `exact`, its functions read all of their input.
 
         A job whose results are temporary is ready before its last entry.
         """
@@ -162,7 +159,7 @@ class JobRules:
             job.running.pop(job.assigned[attempt][0], None)
 
     def restarted(self, name: str) -> None:
-        """Nothing that ran so far counts."""
+        """Note that a job starts again, so that its earlier attempts no longer count."""
         job = self.job(name)
         job.running, job.release = {}, 0
 
@@ -181,7 +178,7 @@ class JobRules:
     def ended(
         self, name: str, phase: str, cause: str, now: float, results: Sequence[str] = ()
     ) -> None:
-        """The job's last entry (J3); later ones are ignored, as the product does.
+        """Note a job's end (J3); later ends are ignored, as the product does.
 
         `results` are the blobs among its results.
         """
@@ -204,7 +201,7 @@ class JobRules:
     def runs(
         self, name: str, attempt: int, key: TaskKey, node: str, now: float, *, busy: int, slots: int
     ) -> None:
-        """A node starts an attempt, and now runs `busy` of them (F1, J2, J6, J7)."""
+        """Check that a node may start an attempt, its `busy`-th at once (F1, J2, J6, J7)."""
         job = self.job(name)
         if job.may_run_ahead(attempt, node):
             job.ahead[attempt] = (key, node)
@@ -221,7 +218,7 @@ class JobRules:
             self._fail("J7 too few slots", f"{busy} attempts in {slots} slots", node)
 
     def runs_on(self, name: str, attempt: int, release: int) -> None:
-        """The highest wire version of the node that starts an attempt."""
+        """Note the highest wire version of the node that starts an attempt."""
         self.job(name).releases[attempt] = release
 
     def read(self, name: str, attempt: int, node: str, records: int, written: int) -> None:
@@ -261,7 +258,7 @@ class JobRules:
         return SeenStatus(*self.job(name).reported)
 
     def reported(self, name: str, before: SeenStatus, version: int, phase: str, node: str) -> None:
-        """The response (J4) is not older than any that a client had before the request."""
+        """Check that a status is not older than any that a client had before asking (J4)."""
         job = self.job(name)
         is_final = phase != "active"
         if version < before.version:

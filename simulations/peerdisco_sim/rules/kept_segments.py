@@ -15,7 +15,7 @@ class KeptSegments:
         self._purged: dict[str, None] = {}
 
     def applied(self, job: str, event: LogEvent) -> None:
-        """An event of a job's log."""
+        """Note a job's submission or its unsuccessful end from an event of its log."""
         if isinstance(event, JobSubmitted):
             self._specs[job] = event.spec
         elif isinstance(event, JobEnded) and event.phase is not JobPhase.READY:
@@ -24,7 +24,7 @@ class KeptSegments:
                 self._until.setdefault(job, event.at + spec.resumable_s)
 
     def purged(self, job: str) -> None:
-        """A purge has succeeded."""
+        """Note that a job was purged, and so can no longer be resumed."""
         self._purged[job] = None
 
     def jobs(self, wall: float) -> set[str]:

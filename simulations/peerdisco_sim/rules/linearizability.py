@@ -30,7 +30,7 @@ class Operation:
     """One operation of a history.
 
     Attributes:
-        call: When it was invoked.
+        call: When the operation was invoked.
         end: When its outcome became known; NEVER when it did not.
         action: The request.
         result: The response; None when unknown.
@@ -85,7 +85,7 @@ class Decision:
 
 
 class _Node:
-    """A call or a return in the doubly linked list of what is still to be lifted."""
+    """A call or a return in the doubly linked list of operations not yet linearized."""
 
     __slots__ = ("after", "before", "is_call", "number", "partner")
 
@@ -97,7 +97,7 @@ class _Node:
         self.after: _Node | None = None
 
     def lift(self) -> None:
-        """Take this call and its return out of the list; `unlift` in reverse order."""
+        """Take a call and its return out of the list; undo with `unlift`, in reverse order."""
         for node in (self, self.partner):
             assert node is not None
             assert node.before is not None
@@ -106,7 +106,7 @@ class _Node:
                 node.after.before = node.before
 
     def unlift(self) -> None:
-        """Put them back where they were."""
+        """Put a lifted call and its return back into the list."""
         for node in (self.partner, self):
             assert node is not None
             assert node.before is not None

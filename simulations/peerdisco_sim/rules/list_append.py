@@ -19,8 +19,8 @@ class Append:
     """An append of values that belong together.
 
     Attributes:
-        call: When it was sent.
-        end: When it was acknowledged; NEVER when its outcome is unknown.
+        call: When the append was sent.
+        end: When the append was acknowledged; NEVER when its outcome is unknown.
         seen: The list in the response, up to these values; None if the response had none.
     """
 

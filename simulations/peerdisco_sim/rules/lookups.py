@@ -19,7 +19,7 @@ class Trail:
     """The number of hops over which each contact of one lookup became known.
 
     Attributes:
-        hops: By key; 1 for those that the node knew before.
+        hops: The hops by contact key; 1 for contacts that the node knew before.
     """
 
     hops: dict[bytes, int] = field(default_factory=dict)

@@ -15,7 +15,7 @@ import enum
 from peerdisco_sim.rules.raft import Fail
 
 Life = tuple[int, int]
-"""Generation and incarnation."""
+"""A node's generation and incarnation numbers."""
 
 
 class Belief(enum.IntEnum):
@@ -43,7 +43,7 @@ class MembershipRules:
         self._own[node] = (generation, 0)
 
     def raised(self, node: str, life: Life) -> None:
-        """A node uses these numbers from now on (M4)."""
+        """Check that a node's own generation and incarnation have not decreased (M4)."""
         before = self._own.get(node, (0, 0))
         if life < before:
             self._fail("M4 numbers went back", f"{node[:8]} from {before} to {life}", node)

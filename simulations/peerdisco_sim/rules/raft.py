@@ -17,13 +17,13 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 Fail = Callable[[str, str, str], None]
-"""Rule, detail, node."""
+"""Reports a violation, given the rule, the detail and the node."""
 
 COMPLETE_LAST = 256
 """The number of most recent committed entries that a new leader's log is compared with."""
 
 TERMS_MAX = 100
-"""More terms than this without a commit are not chance: a member keeps starting elections."""
+"""With more terms than this without a commit, a member is starting elections without end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,6 @@ class RaftRules:
         self.leaders = 0
         """How many leaders were elected, for statistics."""
         self.commits = 0
-        """How many entries were committed."""
 
     def group(self, name: str) -> _Group:
         """The record of a group, created on first use."""
@@ -110,7 +109,8 @@ class RaftRules:
             )
             self._fail("R5 term forgotten", detail, node)
         self._seen[group, node] = (term, commit)
-        self.group(group).left.pop(node, None)  # its earlier copy no longer counts
+        # The log that the node dissolved earlier no longer counts.
+        self.group(group).left.pop(node, None)
 
     def forgotten(self, group: str, node: str, last: int = 0) -> None:
         """A member dissolved the group: if it returns, it is a new member.
@@ -122,7 +122,7 @@ class RaftRules:
         self._seen.pop((group, node), None)
 
     def observed(self, group: str, node: str, term: int, commit: int) -> None:
-        """The state of a member after an input (R5, R6)."""
+        """Check that a member's term and commit index have not gone back (R5, R6)."""
         before = self._seen.get((group, node), (0, 0))
         if term < before[0]:
             self._fail("R5 term went back", f"{group}: from {before[0]} to {term}", node)
@@ -169,7 +169,8 @@ class RaftRules:
         if other != node:
             self._fail("R1 two leaders", f"{group}: {other} and {node} in term {term}", node)
         if term < max(known.leaders):
-            # Elected so late that leaders of later terms may have committed what it lacks.
+            # A leader that was elected this late may lack what leaders of later terms have
+            # committed.
             return
         if last < known.top:
             detail = f"{group}: leads term {term} with {last} of {known.top} committed entries"
@@ -238,8 +239,8 @@ class RaftRules:
     ) -> None:
         """An entry was committed while it was durable on the holders (R3).
 
-        `members` are the configurations under which it may have been counted. Voters leave the
-        group of a job that is over while others may still begin a term of it.
+        `members` are the configurations under which it may have been counted. Voters that have
+        dissolved a finished job's group count as holders, since others may still begin a term.
         """
         left = [each for each, last in self.group(group).left.items() if index <= last]
         if not any(one.reached([*holders, *left]) for one in members):
@@ -247,7 +248,7 @@ class RaftRules:
             self._fail("R3 committed before durable", detail, node)
 
     def reconfigured(self, group: str, members: Members) -> None:
-        """This configuration is the latest that was committed."""
+        """Note a group's latest committed configuration."""
         self.group(group).members = members
 
     def snapshotted(self, group: str, node: str, index: int, term: int, state: object) -> None:

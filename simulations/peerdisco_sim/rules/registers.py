@@ -22,7 +22,7 @@ class AcceptorRules:
         """The number of granted Accepts."""
 
     def asked(self, node: str, epoch: int) -> None:
-        """An acceptor begins to respond under a layout (T2)."""
+        """Check that an acceptor does not respond under an older layout than before (T2)."""
         before = self._epochs.get(node, 0)
         if epoch < before:
             self._fail("T2 epoch went back", f"from {before} to {epoch}", node)

@@ -44,7 +44,7 @@ class Undelete:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read it; the result is a Seen."""
+    """Read the tag; the result is a `Seen`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,6 @@ class TagModel:
         self._members: dict[int, frozenset[str]] = {_ABSENT: frozenset(), _EMPTY: frozenset()}
 
     def initial(self) -> Hashable:
-        """No tag."""
         return (_ABSENT, 0, _ABSENT)
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:

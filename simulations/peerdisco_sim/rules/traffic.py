@@ -51,12 +51,12 @@ class CopyLimit:
         self._puts[node, blob] = self._puts.get((node, blob), 0) + 1
 
     def lost(self, node: str, blob: str) -> None:
-        """The node's copy was corrupt or deleted: it may be sent again."""
+        """Note that a node's copy was corrupt or deleted, so the blob may be sent again."""
         for key in [key for key in self._copied if key[1:] == (node, blob)]:
             del self._copied[key]
 
     def lost_all(self, node: str) -> None:
-        """The node's disk is gone."""
+        """Note that a node has lost its disk, so all blobs may be sent to it again."""
         for key in [key for key in self._copied if key[1] == node]:
             del self._copied[key]
 

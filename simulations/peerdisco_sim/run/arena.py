@@ -31,11 +31,11 @@ class Phase(enum.StrEnum):
 
     BOOT = "boot"
     FAULTS = "faults"
-    """Safety: anything may fail, and progress is not required."""
+    """The safety phase: anything may fail, and progress is not required."""
     RECOVERY = "recovery"
-    """Liveness: a core is healed, all other damage stays; everything must finish."""
+    """The liveness phase: most machines (the core) are healed, and all work must finish."""
     REST = "rest"
-    """Workloads are done; final checks."""
+    """The phase of the final checks, after all workloads are done."""
 
 
 class Arena:
@@ -85,7 +85,6 @@ class Arena:
         self.cluster.restart(name, *self._arguments(name))
 
     def _arguments(self, name: str) -> tuple[object, ...]:
-        """The arguments of `daemon` for a node."""
         knobs = {**self.schedule.knobs, **self.settings.get(name, {})}
         return self._seeds(name), self.ready, knobs, self.place(name)
 
@@ -117,7 +116,7 @@ class Arena:
         return [name for name in self.cluster.names if not self.place(name).ephemeral]
 
     def observe(self, callback: Callable[[str, Node], None]) -> None:
-        """Call back with name and node at each boot, when it is wired and nothing runs yet.
+        """Call back with name and node at each boot, after the node is built and before it runs.
 
         Checkers install their hooks here, in `begin`.
         """
@@ -224,7 +223,7 @@ class Workload(Protocol):
     operations: int
 
     async def run(self, arena: Arena) -> None:
-        """Work until done or until `arena.stopping`, on the machine `client-<name>`."""
+        """Work on a client machine until done, or until `arena.stopping`."""
 
     def verify(self) -> None:
         """Compare the results with the expected ones, after the cluster has settled."""

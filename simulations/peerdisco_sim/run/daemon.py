@@ -25,7 +25,7 @@ from peerdisco_sim.world.processes import computing
 SECRET = ClusterSecret(bytes(range(32)))
 PEER_PORT, HTTP_PORT = 8990, 8989
 UDP_PORTS = (UdpLibrary.AIOUDP, UdpLibrary.ASYNCIO)
-"""Machines alternate between these: both meet all faults, and must interoperate."""
+"""The UDP libraries that machines alternate between, so both meet faults and must interoperate."""
 
 _SERVICE = partial(Service, foreign=SimForeignTask, clock=lambda: computing().spent_s)
 

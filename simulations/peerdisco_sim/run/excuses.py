@@ -10,8 +10,7 @@ from peerdisco_sim.run.arena import Phase
 from peerdisco_sim.world.recorder import TimedEvent
 
 LINGER_S = 10.0
-"""The time after a fault during which it may still affect a job, through a lost copy or a worker
-that leaked memory."""
+"""How long a fault may still affect a job after its end, as by a lost copy or leaked memory."""
 
 ENDS_WORKERS = ("worker_crash", "worker_kill", "worker_hang", "worker_leak")
 DISKS = ("disk_error", "disk_full", "disk_low")
@@ -20,8 +19,7 @@ EXCUSES = {
     "node": (*DISKS, *ENDS_WORKERS),
     "input": ("bit_rot", "disk_error", "disk_full", "disk_loss"),
 }
-"""Kinds of faults that may exhaust a job's budget, by the kind of error with which it then
-fails."""
+"""For each kind of job error, the kinds of faults that may exhaust the job's retries."""
 
 DELAYS = ("worker_slow", "slow", "pause")
 """Further kinds of faults that may make a task exceed its `timeout`."""
@@ -40,7 +38,7 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
         if event.kind != "fault":
             continue
         kind, for_s = str(event.data["kind"]), float(event.data.get("for_s", 0.0))
-        if kind == "permanent":  # "disk_error stays"
+        if kind == "permanent":  # its detail reads like "disk_error stays"
             kind, for_s = event.detail.split()[0], math.inf
         is_near = kind not in ENDS_WORKERS or error.node in str(event.data["nodes"]).split(",")
         if kind in kinds and is_near and event.at + for_s + LINGER_S > since:
@@ -49,7 +47,7 @@ def is_excused(error: ErrorView, events: Iterable[TimedEvent], since: float) -> 
 
 
 def hides_data(events: Iterable[TimedEvent], since: float) -> bool:
-    """Whether a node or its data may have been unreachable at some time since then."""
+    """Whether a node or its data may have been unreachable at any time after `since`."""
     down: dict[str, None] = {}
     until = -math.inf
     for event in events:

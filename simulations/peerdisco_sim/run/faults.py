@@ -262,7 +262,8 @@ def _fill_disk(injector: Injector, names: list[str], params: Params) -> Undo:
 
     def empty() -> None:
         for files, more in taken:
-            files.foreign_bytes = max(0, files.foreign_bytes - more)  # the disk may be a new one
+            # The disk may have been replaced since.
+            files.foreign_bytes = max(0, files.foreign_bytes - more)
 
     return empty
 

@@ -56,7 +56,7 @@ class Injector:
         normal_conditions: The conditions of the network between faults.
         gone: Machines that were lost permanently.
         draws: The random stream of the fault that is being injected.
-        healings: How often the whole network was healed; older cuts are gone.
+        healings: How often the whole network was healed, which makes undoing older cuts needless.
     """
 
     def __init__(self, arena: Arena, normal_conditions: Conditions) -> None:
@@ -87,8 +87,8 @@ class Injector:
         equals: collections.Counter[tuple[object, ...]] = collections.Counter()
         for fault in faults:
             check_fault(fault)
-            # Each fault draws from its own stream, whose name does not depend on the others:
-            # removing one affects only its duplicates. A file may say 3 where it means 3.0.
+            # Each fault has its own random stream, so that removing one from a schedule affects
+            # only its duplicates. The time is made a float, since a file may say 3 for 3.0.
             name = (fault.kind, float(fault.at), fault.target)
             self.missed[fault.kind] += 1
             draws = self.world.stream("faults", *name, equals[name])
@@ -103,7 +103,7 @@ class Injector:
     def _look(
         self, fault: Fault, targets: TargetResolver, armed: Terms, deadline: float, poll_s: float
     ) -> None:
-        """Fire if the target exists; otherwise poll again."""
+        """Fire a fault if its target exists; otherwise poll again until the deadline."""
         if self._is_over:
             return
         names = targets.find(fault.target, armed) if fault.target else []
@@ -180,7 +180,7 @@ class Injector:
     def _release(self, name: str, hold: int) -> None:
         if self._held.get(name) != hold:
             return
-        if self.cluster.node(name).is_running:  # it was asked to stop and has not finished
+        if self.cluster.node(name).is_running:  # the node was asked to stop and has not finished
             self.later(SUPERVISOR_S, lambda: self._release(name, hold))
             return
         del self._held[name]
@@ -208,7 +208,6 @@ class Injector:
         self.arena.recorder.note("fault", detail, name, kind="disk_loss", nodes=name)
 
     def add_node(self) -> None:
-        """A new machine joins."""
         self.arena.add_node(f"n{len(self.cluster.names) + 1}")
 
     def give_up(self, name: str, blob: str) -> None:
@@ -273,7 +272,7 @@ class Injector:
             self.arena.boot(name)
 
     def _break(self, name: str, active: list[ActiveFault]) -> None:
-        """Make the faults of a machine permanent; there is at least one."""
+        """Make a machine's current fault permanent, or give it a new permanent one."""
         draws = self.world.stream("core", name)
         node = self.cluster.node(name)
         kept = [each.fault for each in active if FAULTS[each.fault.kind].keeps]

@@ -71,9 +71,8 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     Attributes:
         zone: The configured failure domain; if empty, the node is its own zone.
         capacity: The node's share of the data, relative to others.
-        stores: Whether it keeps data at all.
-        memory_bytes: What tasks may reserve; 0 if it is unknown.
-        gpus: How many devices it has.
+        stores: Whether the node stores data at all.
+        memory_bytes: The memory that tasks may reserve; 0 if it is unknown.
         ephemeral: Whether it only runs tasks; then `stores` must be false.
     """
 
@@ -90,17 +89,17 @@ class Place(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
 class Schedule(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
-    """A whole run.
+    """Everything that determines a simulated run.
 
     Attributes:
         format: The version of the file format.
         seed: Seeds everything that is not listed here: delays, torn writes, draws.
         nodes: The initial number of daemons.
-        places: For the first nodes; all others have the defaults.
+        places: The zones and resources of the first nodes; all others have the defaults.
         duration_s: Length of the fault phase, in virtual seconds.
         knobs: Settings of the product that differ from their defaults, by name.
         network: Fields of `network.Conditions` that hold while no fault changes them.
-        faults: In order of time.
+        faults: The faults, in order of time.
         checkers: Names of the checkers; empty for all.
         trusting: Whether a machine is destroyed whenever the cluster reports that it can lose
             one; see `trust.py`.
@@ -127,7 +126,7 @@ class Schedule(
     code: str = ""
 
     def encode(self) -> bytes:
-        """The file: indented JSON, one field per line."""
+        """Encode the schedule as indented JSON, stamped with the code's version."""
         stamped = msgspec.structs.replace(self, code=self.code or code_version())
         return msgspec.json.format(msgspec.json.encode(stamped), indent=1) + b"\n"
 
@@ -148,7 +147,7 @@ def check_params(owner: str, params: Mapping[str, Value], defaults: Mapping[str,
 
 
 def decode_schedule(data: bytes) -> Schedule:
-    """The schedule in a file. Raises BadSchedule."""
+    """Decode and validate a schedule from JSON. Raises BadSchedule."""
     try:
         schedule = msgspec.json.decode(data, type=Schedule)
     except msgspec.MsgspecError as error:
@@ -171,5 +170,5 @@ def decode_schedule(data: bytes) -> Schedule:
 
 
 def read_schedule(path: Path) -> Schedule:
-    """The schedule in that file. Raises BadSchedule or OSError."""
+    """Read and validate a schedule file. Raises BadSchedule or OSError."""
     return decode_schedule(path.read_bytes())

@@ -101,13 +101,13 @@ RANGES: Mapping[str, Range] = {
     "coordination.records_cached_max": Range(1, 128),
     "coordination.summaries_cached_max": Range(1, 20_000),
 }
-"""Nodes look up each of these at boot, which a test verifies: other names would have no effect."""
+"""The range of each varied setting. A test verifies that nodes really look up each name."""
 
 GUARANTEES = ("storage.lease_s",)
 """Settings that change the guarantees; a schedule may set them with workloads that expect it."""
 
 EXPLICIT_ONLY = ("coordination.job.retries",)
-"""Jobs may fail under these: no seed sets them, but a schedule may."""
+"""Settings under which jobs may fail: no seed sets them, but a schedule may."""
 
 
 SIMULATOR_DEFAULTS: Mapping[str, Value] = {
@@ -116,9 +116,9 @@ SIMULATOR_DEFAULTS: Mapping[str, Value] = {
     "storage.scrub_period_s": 20.0,
     "coordination.sizes.disk_bytes_min": 1,
 }
-"""Used unless a schedule overrides them: periodic tasks that normally run every ten minutes or
-every two weeks must run several times in a run of one or two minutes, and the small outputs of its
-jobs must make way on a full disk."""
+"""The simulator's own defaults. Periodic tasks must run several times in a run of a minute or
+two, and even the small outputs of its jobs must make way on a full disk.
+"""
 
 
 def lookup_of(values: Mapping[str, Value]) -> SettingLookup:

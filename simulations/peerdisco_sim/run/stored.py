@@ -149,7 +149,7 @@ def corrupt_copies(arena: Arena) -> dict[str, None]:
 
 
 def _leaving(arena: Arena) -> list[str]:
-    """Machines that delete their copies, by the newest layout on any disk."""
+    """List the machines that will delete their copies, by the newest layout on any disk."""
     names = arena.cluster.names
     newest = max((layout_of(arena.cluster.node(n)) for n in names), key=lambda each: each.epoch)
     entries = {name: newest.node(arena.id_of(name)) for name in names}

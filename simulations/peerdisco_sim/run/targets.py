@@ -88,7 +88,7 @@ class TargetResolver:
         return self._one([name for name, node in self._nodes() if self._led(node, JOB_PREFIX)])
 
     def leader(self, argument: str) -> list[str]:
-        """A node that leads a group; `layout` for that one."""
+        """A node that leads any group, or the layout's group if the argument is `layout`."""
         prefix = LAYOUT_GROUP if argument == LAYOUT_GROUP else ""
         return self._one([name for name, node in self._nodes() if self._led(node, prefix)])
 
@@ -178,7 +178,7 @@ SELECTORS: Mapping[str, Callable[[TargetResolver, str], list[str]]] = {
     "writer": TargetResolver.writer,
     "joined": TargetResolver.joined,
 }
-"""The selectors, without what follows the colon."""
+"""The selectors of targets, by the part of their name before the colon."""
 
 _NAMES_AND_ARGUMENTS = re.compile(
     r"n\d+(,n\d+)*|any:[1-9]\d*|leader:(new|layout)|holder:last|joined:new"

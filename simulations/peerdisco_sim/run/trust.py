@@ -29,7 +29,7 @@ GONE_SHARE = 0.5
 
 
 class Trust:
-    """Destroys machines during the fault phase, and counts them in `marks`."""
+    """Destroys a machine whenever the cluster reports that it can lose one."""
 
     def __init__(self, injector: Injector) -> None:
         self.marks: Counter[str] = Counter()
@@ -85,7 +85,7 @@ class Trust:
         self._injector.later(LOOK_S, self._look)
 
     def _lose(self) -> None:
-        """Destroy a machine, unless its blobs are corrupt elsewhere: no status can show that."""
+        """Destroy a machine, but none whose blobs are corrupt elsewhere, which no status shows."""
         arena, damaged = self._arena, corrupt_copies(self._arena)
         able = [
             name

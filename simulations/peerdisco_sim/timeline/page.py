@@ -28,7 +28,7 @@ LOOKS: Mapping[str, Look] = {
     "violation": Look.FAILED,
     "leader": Look.CHANGE,
 }
-"""The styles of marks, by kind of event; others are quiet."""
+"""The look of the mark for each kind of event; unlisted kinds are quiet."""
 
 _PLACE = re.compile(r"\{\{ (\w+) \}\}")
 
@@ -57,7 +57,7 @@ def render(outcome: RunOutcome, sampler: Sampler, *, title: str, replay: str) ->
         "data": timeline_of(outcome, sampler).encode(),
         "rows": "\n".join(map(_row, _listed(outcome))),
     }
-    # In one pass: the inserted text may contain placeholders itself.
+    # Substitute in one pass, since the inserted text may itself contain placeholders.
     return _PLACE.sub(lambda place: parts[place[1]], _asset(__package__, "page.html"))
 
 
@@ -91,7 +91,7 @@ def timeline_of(outcome: RunOutcome, sampler: Sampler) -> Timeline:
 
 
 def _faults(events: Sequence[TimedEvent], end: float) -> tuple[Bar, ...]:
-    """Faults with their intended length, up to the end."""
+    """Make a bar for each fault, as long as it was meant to last but cut off at `end`."""
     return tuple(
         Bar(
             round(event.at, 4),
@@ -125,6 +125,6 @@ def _asset(package: str, name: str) -> str:
 
 
 def _hash_of(text: str) -> str:
-    """A source expression that allows exactly this inline text."""
+    """Return the content security policy source that allows exactly this inline text."""
     digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
     return f"'sha256-{digest}'"

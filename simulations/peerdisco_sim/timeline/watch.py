@@ -21,7 +21,7 @@ from peerdisco_webui.timeline import Bar, Look
 SAMPLE_S = 0.05
 MESSAGES_MAX = 8000
 GOSSIP, DHT, HEARTBEAT = 0, 1, 2
-"""Channels of datagrams."""
+"""The channel numbers of datagrams."""
 
 STATES: Mapping[str, Look] = {
     "up": Look.GOOD,
@@ -48,7 +48,7 @@ class Sampler:
     """An `execute.Watcher` that samples the nodes of a run.
 
     Attributes:
-        bars: By the node's name: its states without gaps, the groups that it led, its tasks.
+        bars: The bars of each node: its states without gaps, the groups that it led, its tasks.
         sent: The last messages before the end, or before the first violation.
     """
 
@@ -106,7 +106,7 @@ class Sampler:
     # -- messages ----------------------------------------------------------------------------
 
     def _tap(self, name: str, node: Node) -> None:
-        if not isinstance(node, Node):  # a part of one, in a scenario with a script
+        if not isinstance(node, Node):  # scripted scenarios run only a part of a node
             return
 
         def datagram(address: tuple[str, int], channel: int, payload: bytes) -> None:

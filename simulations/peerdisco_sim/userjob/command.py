@@ -70,7 +70,8 @@ def job(
     waiting = click.progressbar(length=1 + seeds, label="Clusters", file=sys.stderr, hidden=hidden)
     try:
         program = load_program(file, inputs or None, nodes=nodes)
-        if sys.stderr.isatty():  # else an endless loop of the job's looks like one of ours
+        # Say so, or an endless loop in the job looks like a hang of the simulator.
+        if sys.stderr.isatty():
             click.echo("First the job runs alone, in this process.", err=True)
         with waiting as bar:
             trial = try_job(

@@ -23,7 +23,7 @@ from peerdisco.client.transport.session import Session
 from peerdisco_common.urls import FILE, RAW
 
 INPUT_BYTES_MAX = 64 << 20
-"""A simulated cluster holds every copy of everything in memory."""
+"""The limit on a job's input, since a simulated cluster holds every copy in memory."""
 
 PIECES_PER_NODE = 4
 PIECE_BYTES_MIN = 1 << 10
@@ -51,7 +51,7 @@ class Program:
     """A job that can be run anywhere.
 
     Attributes:
-        name: The prefix of its name on a cluster.
+        name: The prefix of the job's name on a cluster.
         pieces: The job's input.
     """
 
@@ -74,7 +74,7 @@ def load_program(
         raise BadInput(
             "the job has no input: give it an attribute `input`, or name files with `--input`"
         )
-    # The records are compared, and a real output must not be touched.
+    # Drop the output options: the records are compared, and a real output must not be touched.
     plan = planned(arguments | dict.fromkeys(("output", "output_format", "output_columns")))
     pieces = _pieces(listed, nodes, splits=plan.splits and not plan.rows)
     return Program(arguments["name"], plan, tuple(pieces))
@@ -132,7 +132,7 @@ def _read(entry: str | Path) -> tuple[str, bytes] | Piece:
 
 
 def _cut(data: bytes, size: int) -> list[bytes]:
-    """Parts of at least that size that end with a line."""
+    """Split data at line ends into parts of at least `size` bytes, except for the last."""
     parts = []
     start = 0
     while start < len(data):

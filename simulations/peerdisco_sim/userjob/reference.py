@@ -45,11 +45,7 @@ def count_records(records: Iterable[object]) -> Records:
 
 @dataclass(frozen=True, slots=True)
 class ByValue:
-    """Stands for an unhashable value in a multiset, and has its `repr`.
-
-    Attributes:
-        key: Equal for equal values.
-    """
+    """A stand-in for an unhashable value: it compares by `key`, and has the value's repr."""
 
     key: object
     value: object = field(compare=False)
@@ -78,7 +74,7 @@ def comparable(value: Any) -> object:
     if isinstance(value, float) and math.isnan(value):
         return ByValue("nan", value)
     if kind.__eq__ is not object.__eq__:
-        with contextlib.suppress(TypeError):  # it has no hash, or something in it has none
+        with contextlib.suppress(TypeError):  # the value, or something in it, is unhashable
             hash(value)
             return value
     return ByValue(_state(value), value)

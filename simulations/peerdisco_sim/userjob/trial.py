@@ -24,7 +24,7 @@ CHECKERS = ("jobs",)
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """The results.
+    """The results of running a job alone, on a cluster without faults, and with faults.
 
     Attributes:
         records: How many records the run in one process produced.
@@ -145,7 +145,7 @@ def _run(schedule: Schedule, label: str, replay: str, make: Callable[..., UserJo
 
 
 def _quiet(nodes: int) -> Schedule:
-    """A cluster without faults runs the job twice."""
+    """Make the schedule in which a cluster without faults runs the job twice."""
     return Schedule(
         seed=QUIET_SEED,
         nodes=nodes,

@@ -121,7 +121,7 @@ class _JobClient:
         self._client = client
 
     async def push(self, piece: Piece) -> str:
-        """Store one piece; its URL."""
+        """Store one piece of input, and return its URL."""
         if piece.is_raw:
             return piece.name
         blob = await self._client.call(
@@ -187,7 +187,7 @@ class _JobClient:
         return view
 
     async def _wait(self, job: str) -> JobView:
-        """The job when it has ended, however long that takes."""
+        """Wait without a time limit for a job's end, and return its status."""
         since = 0
         while True:
             path = f"/api/v1/jobs/{quote(job, safe='')}?since={since}&wait_s={POLL_S}"
@@ -232,7 +232,8 @@ class _JobClient:
                 place = await self._client.call("GET", path, OutputView)
                 return (await self._client.request("GET", place.path)).body
             except ClientError as error:
-                if says_changed(job, str(error)):  # if only in the order of its records
+                # Even another order of records counts as a change.
+                if says_changed(job, str(error)):
                     await self.purge(job)
                     return None
                 view = await self._wait(job)
@@ -246,7 +247,7 @@ class _JobClient:
         while True:
             try:
                 return (await self._client.request("GET", f"/api/v1/blobs/{blob}")).body
-            except ClientError:  # 404 too: the holders may be down together for a while
+            except ClientError:  # retry a 404 too: all holders may be down for a while
                 core = [self._arena.cluster.node(name) for name in self._arena.core]
                 if core and not any(has_intact(machine, blob) for machine in core):
                     return None

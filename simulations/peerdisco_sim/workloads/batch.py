@@ -46,7 +46,6 @@ class IngestWork(BatchWork):
         super().__init__("ingest", params)
 
     async def one(self, client: Client, draws: Stream, job: str) -> None:
-        """Push, count, compare."""
         words = [f"w{number}" for number in range(60)]
         lines = [" ".join(draws.choices(words, k=10)) for _ in range(INGEST_LINES)]
         text = "".join(f"{line}\n" for line in lines)

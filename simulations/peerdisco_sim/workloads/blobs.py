@@ -26,13 +26,13 @@ DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
 TAG = "sim:blobs"
 RETRY_FOR_S = 20.0
 ATTEMPT_TIMEOUT_S = 5.0
-"""Per node: a node that is cut off from the others cannot respond, but others can."""
+"""The timeout at one node: a node that is cut off cannot respond, but others can."""
 
 SIZES = (0, 1, 700, 5_000, 65_536, 65_537, 150_000, 400_000)
-"""In bytes; blobs of up to 64 KiB are stored in the index, larger ones in files."""
+"""The sizes of blobs in bytes; up to 64 KiB they are stored in the index, above that in files."""
 
 BIG_CHANCE, BIG_BYTES = 0.04, (1 << 20) + 77
-"""Occasionally a blob has two chunks."""
+"""The chance and the size of a blob that is large enough to have two chunks."""
 
 SHARED_CHANCE = 0.15
 REPLICAS_CHANCE, REPLICAS = 0.05, ("1", "2", "4", "5")
@@ -47,7 +47,7 @@ class BlobsWork(Work):
     def __init__(self, params: Mapping[str, Value], name: str = "blobs") -> None:
         super().__init__(name, params, DEFAULTS)
         self.contents: dict[str, bytes] = {}
-        """Acknowledged blobs."""
+        """The content of each acknowledged blob, by id."""
         self._named: dict[str, None] = {}
 
     async def work(self) -> None:
@@ -79,7 +79,7 @@ class BlobsWork(Work):
             await self._set_replicas(client, draws.choice(REPLICAS))
 
     async def _upload(self, client: Client, data: bytes) -> str | None:
-        """Put a blob; its id when that was acknowledged."""
+        """Put a blob, and return its id; None if the put was not acknowledged."""
         try:
             view = await client.call(
                 "POST",
@@ -174,7 +174,7 @@ class BlobsWork(Work):
         await self._read_tag(client)
 
     def _is_in_core(self, blob: str) -> bool:
-        """Whether the core can read it: corruption and a lost machine may destroy both copies."""
+        """Whether a healed node has a blob; corruption plus a lost machine may destroy it."""
         machines = (self.arena.cluster.node(name) for name in self.arena.core)
         return any(has_intact(machine, blob) for machine in machines)
 

@@ -16,19 +16,19 @@ from peerdisco_sim.world.world import World
 
 RETURNS, RAISES, CRASHES = "returns", "raises", "crashes"
 AGAIN = "again "
-"""Before the token of an item, among the runs of a resumed map."""
+"""The prefix of an item's token when its runs in a resumed map are counted."""
 QUICK_S = (1e-5, 0.003, 0.05)
 SLOW_S = (0.4, 2.5)
-"""The longer one exceeds the slice of a task."""
+"""The durations of slow items; the longer one exceeds a task's time slice."""
 SLOW_MAX = 5
 BALLAST_BYTES = 10_000
-"""One such item makes its block too large for the log."""
+"""The size of data that makes an item's block too large for the job's log."""
 
 _RUNS: WeakKeyDictionary[World, Counter[str]] = WeakKeyDictionary()
 
 
 class Item(NamedTuple):
-    """The arguments of `perform`. Only a resumed map has the `token` of another item."""
+    """The arguments of `perform`; `token` is unique, except that a resumed map reuses it."""
 
     token: str
     seconds: float
@@ -40,7 +40,7 @@ class Item(NamedTuple):
         return len(self.data) >= BLOB_BYTES_MIN
 
     def explains(self, result: Any) -> bool:
-        """Whether this is what the function makes of it."""
+        """Whether a result is the value or the error that this item must produce."""
         if isinstance(result, Failure):
             error = result.exception
             return (self.fate, type(error), error.args) == (RAISES, KeyError, (self.token,))
@@ -48,7 +48,7 @@ class Item(NamedTuple):
 
 
 def perform(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, int]:
-    """The function of all items."""
+    """Run an item: count the run, spend its time, then return, raise or crash."""
     process = computing()
     if not process.is_doomed:
         runs_in(process.world)[token] += 1
@@ -60,7 +60,7 @@ def perform(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, in
 
 
 def perform_again(token: str, seconds: float, fate: str, data: bytes) -> tuple[str, int]:
-    """The function of a resumed map: the same, but its runs are counted apart."""
+    """Run an item of a resumed map like `perform`, but count its runs separately."""
     process = computing()
     if not process.is_doomed:
         runs_in(process.world)[token] -= 1

@@ -31,7 +31,7 @@ from peerdisco_sim.world.world import World
 CHURN: Mapping[str, Value] = {"pause_s": 4.0, "joins_max": 2}
 UPGRADE: Mapping[str, Value] = {"pause_s": 2.5}
 NEW_FIELD = 0
-"""What the next version appends; small, since datagrams are full."""
+"""The field that the next version appends; small, since datagrams are nearly full."""
 
 
 class ChurnWork(Work):
@@ -94,7 +94,7 @@ class UpgradeWork(Work):
             stop(self, name)
             boot += 1
         self.arena.settings[name] = {"coordination.wire": WIRE}
-        # Effective now: the messages that it sends while leaving may already be of the new version.
+        # Switch versions now: the messages that the node sends while leaving may be of the new one.
         if upgraded:
             self.upgraded[name] = None
         else:
@@ -104,7 +104,7 @@ class UpgradeWork(Work):
         self.operations += 1
 
     def _is_member(self, name: str, boot: int) -> bool:
-        """Whether that start of a node, or a later one, is ready and known to another node."""
+        """Whether a node is ready in boot number `boot` or later, and another node sees it."""
         node = self.arena.node(name)
         if node is None or self.arena.cluster.node(name).boot_number < boot:
             return False
@@ -138,7 +138,7 @@ class UpgradeWork(Work):
 
 
 def stop(work: Work, name: str) -> None:
-    """SIGTERM."""
+    """Stop a node's daemon as SIGTERM does, and record that."""
     work.arena.recorder.note("stop", f"by the workload {work.name}", name)
     work.arena.cluster.node(name).stop()
 

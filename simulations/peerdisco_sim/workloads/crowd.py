@@ -87,7 +87,7 @@ class CrowdWork(Work):
         """Run a job again, purge the second one, and read the results of the first."""
         job = first.view.name
         twin = await runner.run(f"{job}-twin", program)
-        # A replica that missed the first put may drop its copy, and gets another one by repair.
+        # Skip the purge if a replica missed the first put: it may drop its copy until repair.
         machines = map(self.arena.cluster.node, self.arena.cluster.names)
         blobs = [blob_id(url) for url in first.urls]
         if twin is None or any(lacks_claim(one, blob, job) for one in machines for blob in blobs):
@@ -103,7 +103,7 @@ class CrowdWork(Work):
             self.wrong("J4 killed and alive", f"{job} is {view.state}")
 
     async def _list(self) -> None:
-        """Every job that was ready is in the list of jobs."""
+        """Check that every job that was ready appears in the list of jobs."""
         missing = dict(self._kept)
         client = self.client()
         end = self.now + RECOVERY_TIMEOUT_S

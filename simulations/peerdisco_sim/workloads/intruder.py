@@ -66,7 +66,7 @@ class IntruderWork(Work):
 
     def _record(self, source: Address, target: Address, data: bytes) -> bytes:
         del source, target
-        if not data:  # an empty one has nothing to truncate or flip
+        if not data:  # an empty datagram has nothing to truncate or flip
             return data
         if len(self._recorded) < RECORDED_MAX:
             self._recorded.append(data)

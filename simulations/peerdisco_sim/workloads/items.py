@@ -54,7 +54,7 @@ from peerdisco_sim.workloads.work import API, Work
 
 DEFAULTS: Mapping[str, Value] = {"users": 2, "jobs_max": 5, "pause_s": 4.0}
 TIMEOUT_S = 10.0
-"""Without backups nothing else ends a task that hangs."""
+"""The tasks' time limit; without backups nothing else ends a task that hangs."""
 KILL_CHANCE, PURGE_CHANCE, ORDINARY_CHANCE = 0.15, 0.3, 0.15
 RESUME_CHANCE = 0.4
 REPEAT_CHANCE = 0.2
@@ -88,7 +88,7 @@ class ItemsWork(Work):
         raise NotImplementedError
 
     def verify(self) -> None:
-        """J14, now that no attempt can begin any more."""
+        """Check how often each item ran (J14), now that no attempt can begin any more."""
         runs, events = runs_in(self.arena.world), self.arena.recorder.events
         notes = (event.data for event in events if event.kind == "job")
         set_back = dict.fromkeys(note["job"] for note in notes if note["what"] == "setback")
@@ -117,7 +117,7 @@ class MapWork(ItemsWork):
         await self._follow(job, draws)
         new = _Job(self, client, draws)
         is_resumed = draws.random() < RESUME_CHANCE and await new.resume(f"{name}-resumed", job)
-        await job.finish()  # it may purge the job, on which the new one must not depend
+        await job.finish()  # may purge the old job, on which the new one must not depend
         if is_resumed:
             await self._follow(new, draws)
             await new.finish()
@@ -145,7 +145,7 @@ class ExecutorWork(ItemsWork):
             await job.finish()
 
     async def _feed(self, job: _Job, draws: Stream) -> None:
-        """After a refusal the next job follows, with other items: so each belongs to one job."""
+        """Add items to an open job until it refuses, or end it by kill, idleness or close."""
         for _ in range(draws.randint(0, 6)):
             await self.pause(draws, draws.choice((0.02, 1.0)))
             if not await job.add(close=draws.random() < 0.05):
@@ -156,7 +156,8 @@ class ExecutorWork(ItemsWork):
                 group.create_task(job.kill())
                 await asyncio.sleep(draws.uniform(0.0, 0.02))
                 await job.add()
-        elif dice < 0.25 and not self.stopping:  # calls at about the moment of its idle end
+        # Add items around the moment when the job ends for idleness.
+        elif dice < 0.25 and not self.stopping:
             await job.until_idle()
             await asyncio.sleep(IDLE_S + draws.uniform(-1.0, 8.0))
             self.marks["items.idle_end"] += not await job.add(close=True)
@@ -170,9 +171,9 @@ class _Job:
     """One job, for the user who submits and reads it.
 
     Attributes:
-        items: All that it was offered, by their numbers.
-        prefix: Before their tokens, where their runs are counted.
-        taken_over: The tokens of those that had a value in the job that it resumes.
+        items: All items that were offered to the job, in order.
+        prefix: The prefix of the items' tokens in the counter of runs.
+        taken_over: The tokens of the items that had a value in the resumed job.
     """
 
     name: str
@@ -200,7 +201,7 @@ class _Job:
     # -- writing -----------------------------------------------------------------------------
 
     async def submit(self, name: str, *, is_open: bool) -> bool:
-        """Whether the job was acknowledged."""
+        """Submit a new job over items, and return whether it was acknowledged."""
         draws = self._draws
         options = {"timeout": TIMEOUT_S, "retries": draws.choice((None, 2))}
         options |= draws.choice(({}, {}, {}, {"backups": True}, {"max_cores": 2}))
@@ -250,7 +251,8 @@ class _Job:
             await self._upload()
             listing = Append(urls=tuple((url,) for url in kept), unique=True, owner=alias)
             if kept and not await self._post(f"tags/{input_tag(alias)}", listing, may_get=404):
-                self._unsent = {url: old.results[url] for url in kept}  # a fault has destroyed one
+                # A fault has destroyed a result: upload them again.
+                self._unsent = {url: old.results[url] for url in kept}
                 await self._upload()
             return maker.pack(alias, blocks, temporary_tag=input_tag(alias))
 
@@ -286,12 +288,11 @@ class _Job:
         return True
 
     async def close(self) -> None:
-        """No items follow."""
+        """Tell the job that no more items follow."""
         if not await self._offer(NewItems(first=self.rules.taken, close=True)):
             self._work.wrong("J12 taken and refused", self.name)
 
     async def kill(self) -> None:
-        """End the job, unless it has ended."""
         self._is_killed = True
         await self._runner.end(self.name, purge=False)
 
@@ -310,7 +311,7 @@ class _Job:
         return url
 
     async def _upload(self) -> None:
-        """Store the new blobs and list them in the job's input tag, anew if their lease ends."""
+        """Store new blobs and list them in the job's input tag; repeat if their lease ran out."""
         unsent, self._unsent = self._unsent, {}
         listing = Append(urls=tuple((url,) for url in unsent), unique=True, owner=self.name)
         while unsent:
@@ -325,7 +326,7 @@ class _Job:
         return await self._post(f"jobs/{self.name}/items", request, may_get=409)
 
     async def _post(self, path: str, body: object, *, may_get: int = 0) -> bool:
-        """Repeat a request until a node responds; False if it refuses with that status."""
+        """Repeat a POST until a node responds; return False if the status is `may_get`."""
         is_raw = isinstance(body, bytes)
         try:
             await self._client.request(

@@ -36,14 +36,14 @@ WATCH_TIMEOUT_S = 150.0
 WAIT_S = 5.0
 RUN_S_MAX = 400.0
 RESULT_TIMEOUT_S = 120.0
-"""For a result that faults have made unreachable."""
+"""How long a client retries a result that faults have made unreachable."""
 RESULT_PAUSE_S = 0.2
 READ_S = 3.0
-"""For one read: even without faults, a lossy network may fail a connection."""
+"""How long one read is retried: even without faults, a lossy network may fail a connection."""
 
 NO_NODE = "can run on no node"
 GIVEN_UP = "was abandoned"
-"""A node abandons an incomplete submission after a minute."""
+"""The error text of a node that has abandoned an incomplete submission, after a minute."""
 NAMES_MAX = 3
 """An abandoned job is resubmitted under a new name; this is the maximum number of names."""
 VERSIONS_MAX = 20
@@ -100,7 +100,7 @@ class JobRunner:
     async def submit(
         self, name: str, program: SampleProgram, *, inputs: tuple[tuple[str, ...], ...] = ()
     ) -> str:
-        """Submit until it is acknowledged; its name, or empty when no node accepted it in time."""
+        """Submit a job until acknowledged; return its name, or "" if no node accepted it."""
 
         async def pack(alias: str) -> bytes:
             return _pack(alias, program, inputs)
@@ -205,7 +205,7 @@ class JobRunner:
         return True
 
     async def _fetch_newest(self, view: JobView) -> FinishedJob | None:
-        """All results. If temporary ones change meanwhile, reading starts again with new URLs."""
+        """Fetch all results, starting again with new URLs if temporary ones change."""
         for _ in range(VERSIONS_MAX):
             try:
                 return await self.fetch(view)
@@ -228,7 +228,7 @@ class JobRunner:
         return FinishedJob(view, tuple(records), tuple(urls))
 
     async def blob(self, job: str, url: str) -> bytes | None:
-        """A result of a ready job. The read is retried only if faults explain the failure."""
+        """Read one result of a ready job, retrying only if faults explain a failure."""
         end = self._work.now + RESULT_TIMEOUT_S
         arena, is_kept = self._work.arena, url.startswith(JOB)
         while True:
@@ -256,9 +256,9 @@ class JobRunner:
             await asyncio.sleep(RESULT_PAUSE_S)
 
     async def _read(self, url: str) -> bytes:
-        """Raises ClientError; at once if a node says that there is no such result."""
+        """Read a result's bytes. Raises ClientError, at once if a node says there is none."""
         path = f"{API}/blobs/{blob_id(url)}"
-        if url.startswith(JOB):  # it may have moved
+        if url.startswith(JOB):  # a kept output may have moved to another node
             found = f"{API}/outputs?url={quote(url, safe='')}"
             path = (await self._client.call("GET", found, OutputView, retry_for_s=READ_S)).path
         return (await self._client.request("GET", path, retry_for_s=READ_S)).body
@@ -324,7 +324,7 @@ class JobRunner:
                     "J3 failed although a node is able", f"{view.name}: {error.message}"
                 )
         elif self._has_changed(error.message):
-            pass  # its input was another job's temporary results
+            pass  # the job read another job's temporary results, which changed
         elif not is_excused(error, self._work.arena.recorder.events, began):
             detail = f"{view.name}: {error.kind}: {error.message}"
             self._work.wrong("J3 failed without a fault", detail)

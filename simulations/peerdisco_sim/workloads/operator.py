@@ -18,7 +18,7 @@ from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.workloads.work import API, Work
 
 DEFAULTS: Mapping[str, Value] = {"pause_s": 4.0, "nodes_min": 5}
-"""With five nodes, one may be drained and another down, and three still have copies."""
+"""The default parameters. Of five nodes, one may be drained and one down, and three have copies."""
 
 RETRY_FOR_S = 10.0
 
@@ -26,8 +26,7 @@ AMBIGUOUS = 400
 """The status when two nodes have the name: a machine that lost its disk is a new node."""
 
 TRIES = {LayoutAction.DRAIN: 1, LayoutAction.REMOVE: 5, LayoutAction.ADD: math.inf}
-"""How often each request is repeated, in this order: data takes time to move, and no other node is
-drained before this one is back."""
+"""The tries of each action, in order: moving data takes time, and a node must always return."""
 
 MARKS = {
     LayoutAction.DRAIN: "layout.drained",
@@ -57,7 +56,7 @@ class OperatorWork(Work):
                     await self.pause(draws, self.seconds("pause_s"))
 
     async def _ask(self, client: Client, action: LayoutAction, name: str, *, is_real: bool) -> bool:
-        """Whether it was done, or never can be; otherwise a later request may succeed."""
+        """Request a layout change; return False if a later try may still succeed."""
         path = f"{API}/layout" if is_real else f"{API}/layout/plan"
         body = msgspec.json.encode(LayoutRequest(action=action, node=name))
         try:

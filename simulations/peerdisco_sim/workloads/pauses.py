@@ -55,7 +55,7 @@ class PausedWork(BatchWork):
                 self.wrong("L1 node stays paused", name)
 
     async def _pause(self, client: Client, name: str) -> None:
-        self._since[name] = self.now  # before the response, which may be lost
+        self._since[name] = self.now  # note it before the request, whose response may be lost
         if await self._ask(client, name, "pause", RETRY_FOR_S):
             self._since[name] = self.now
 

@@ -43,13 +43,13 @@ class SampleProgram:
         ordered: Whether each result must be sorted by its keys.
         fails: If the user's code must fail, a part of the error message.
         stages: A pipeline instead of map and reduce.
-        options: About failures and resources.
+        options: The job's options for failures and resources.
         side_results: What its tasks `put`.
         temporary: Whether its results stay on the nodes that made them.
         is_total: Whether its results must be sorted as a whole.
         auto_partitions: Whether its reduces are sized by the data.
         reuse: Goes into the JobSpec, as do `resumable_s`, `libraries` and `environment`.
-        unable: The node that cannot have these, or `all`.
+        unable: The node that cannot get the libraries or the environment, or `all`.
     """
 
     functions: Functions
@@ -92,7 +92,7 @@ def add_up(pairs: Iterator[tuple[str, int]], params: object) -> Iterator[tuple[s
 
 
 def word_count(draws: Stream, inputs: int = 6) -> SampleProgram:
-    """The classic example."""
+    """Draw a word count over random texts."""
     words = [f"w{number}" for number in range(draws.choice((3, 40, 300)))]
     texts = tuple(
         "\n".join(" ".join(draws.choices(words, k=8)) for _ in range(draws.choice((1, 20, 120))))
@@ -121,7 +121,7 @@ def same(pairs: Iterator[tuple[str, str]], params: object) -> Iterator[tuple[str
 
 
 def sort(draws: Stream, inputs: int = 5) -> SampleProgram:
-    """Every record has a unique number, so a lost or duplicated one shows."""
+    """Draw a sort in which every record is unique, so that a lost or duplicated one shows."""
     serial = 0
     texts = []
     truth: Counter[Any] = Counter()
@@ -164,7 +164,7 @@ def join(
 
 
 def inner_join(draws: Stream, inputs: int = 4) -> SampleProgram:
-    """Two tables, joined."""
+    """Draw an inner join of two random tables."""
     keys = draws.choice((5, 60))
     rows = [
         (draws.choice("LR"), f"k{draws.randrange(keys)}", f"v{serial}")
@@ -239,17 +239,17 @@ def next_ranks(ranks: Pairs) -> Pairs:
 # -- a pipeline with failures of its own ----------------------------------------------------
 
 FLAKY = 7
-"""One attempt in this many finds that a server is unavailable."""
+"""One attempt in this many fails as if a server had restarted, and another is throttled."""
 
 
 class Throttled(Exception):
-    """What a client of that server raises."""
+    """The simulated error of a server that gets too many requests."""
 
 
 def _ask_server() -> None:
     if Task.attempt % FLAKY == 0:
         raise ConnectionResetError("the server has restarted")
-    if Task.attempt % FLAKY == FLAKY // 2:  # not the next one: pauses between retries grow fast
+    if Task.attempt % FLAKY == FLAKY // 2:  # never the very next attempt: retry pauses grow fast
         raise Throttled("too many requests")
 
 
@@ -271,7 +271,7 @@ def double(interface: Any, state: object, label: int, pairs: Iterator[tuple[str,
 
 
 def total(interface: Any, state: object, label: int, pairs: Iterator[tuple[str, int]]) -> None:
-    """Sums, first for each node and then for each label."""
+    """A stage that sums the numbers of each word in its input."""
     del state
     _ask_server()
     for record in add_up(pairs, None):
@@ -295,7 +295,7 @@ def count_in(
 
 
 def write_totals(interface: Any, totals: Counter[str]) -> None:
-    """The sums of all inputs."""
+    """Write a task's sums after it has read all inputs."""
     for record in totals.items():
         interface.output(0).add(*record)
 
@@ -402,7 +402,7 @@ MISTAKES: tuple[tuple[Functions, str], ...] = (
 
 
 def mistake(draws: Stream) -> SampleProgram:
-    """A job that must fail because of its own code, with that message."""
+    """Draw a job that must fail because of its own code, with a known message."""
     functions, message = draws.choice(MISTAKES)
     texts = ["some words to read", "and some more", "words and words"]
     texts.insert(draws.randrange(4), "here is poison for you")

@@ -22,7 +22,7 @@ DEFAULTS: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
 GIGABYTE = 1 << 30
 MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 TIMEOUT_S = 15.0
-"""Without backups, or without room for one, nothing else ends a task that hangs."""
+"""The tasks' time limit: without backups, or room for one, nothing else ends a hanging task."""
 
 
 def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
@@ -66,7 +66,7 @@ class ResourcesWork(Work):
         return dataclasses.replace(program, stages=stages, options=options, temporary=False)
 
     def _asking(self, stage: StageSpec, draws: Stream) -> StageSpec:
-        """The stage with needs that some machine meets, except perhaps for memory."""
+        """Give a stage resource needs that some machine meets, except perhaps for memory."""
         place = draws.choice(self.arena.schedule.places or (Place(),))
         gpus = (0, 300, 500, GPU, place.gpus * GPU) if place.gpus else (0,)
         names = [label.split("=")[0] for label in place.labels]

@@ -29,16 +29,16 @@ from peerdisco_sim.workloads.work import Work
 DEFAULTS: Mapping[str, Value] = {"jobs_max": 12, "pause_s": 0.7}
 POISON = "cannot digest this number"
 LABELS = (2, 5, 22)
-"""With the last, the log lists few outputs."""
+"""The numbers of labels; with the largest, outputs are bundled instead of listed in the log."""
 GROUPINGS = (*Grouping, Grouping.GROUP_LABEL, Grouping.GROUP_LABEL)
 STAY_S = (5.0, 3600.0, 3600.0)
-"""How long entries stay."""
+"""The lifetimes of stored outputs, of which one is drawn for each job."""
 KILL_AFTER_S = 1.0
 NEW_SHAPE_SHARE, PURGE_SHARE = 0.15, 0.3
 
 
 def settings(interface: Any, params: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The state of a task."""
+    """Use the job's parameters as a task's state."""
     del interface
     return params
 
@@ -46,7 +46,8 @@ def settings(interface: Any, params: Mapping[str, Any]) -> Mapping[str, Any]:
 def spread(interface: Any, params: Mapping[str, Any], label: int, entries: Iterable[Any]) -> None:
     """Pass on numbers under random labels. The first stage adds the version, and puts its sum."""
     del label
-    attempt = vars(Task)["_facts"].attempt  # unnoticed, as real randomness would be
+    # Read privately, so that the worker does not see the dependence.
+    attempt = vars(Task)["_facts"].attempt
     for entry in entries:
         pairs = [entry]
         if isinstance(entry, str):
@@ -73,7 +74,7 @@ class _Project:
         return [next(self._numbers) for _ in range(self._draws.choice((1, 3, 30)))]
 
     def change_inputs(self) -> None:
-        """Perhaps add an input anywhere, and perhaps take one or a number of one away."""
+        """Randomly add an input, and randomly remove an input or one of its numbers."""
         draws, inputs = self._draws, self._inputs
         if draws.random() < 0.5:
             inputs.insert(draws.randint(0, len(inputs)), self._new_input())
@@ -102,7 +103,7 @@ class _Project:
                 "params": {"labels": self._labels, "version": version, "poison": poison},
             }
         )
-        # Only the first stage knows the version; the others must tell by their inputs.
+        # Only the first stage's key has the version; later stages must notice it by their inputs.
         keys = [f"{self._name} {version}", *(f"{self._name} {one.name}" for one in stages[1:])]
         recipes = tuple(Recipe(key.encode().hex(), (("code", key),)) for key in keys)
         return SampleProgram(
@@ -161,7 +162,7 @@ class ReuseWork(Work):
 
 
 def _resuming(program: SampleProgram, job: str, draws: Stream) -> SampleProgram:
-    """The program as one that resumes a job, if there is one."""
+    """Return the program changed to resume `job`; unchanged if `job` is empty."""
     if not job:
         return program
     stages = len(program.stages)

@@ -24,8 +24,9 @@ WIDE_SHARE, WIDE_INPUTS, WIDE_LABELS = 0.3, 36, 22
 """A wide job has so many outputs that the log lists few of them, and nodes merge them."""
 WIDE_GROUPINGS = (Grouping.GROUP_LABEL, Grouping.GROUP_LABEL, Grouping.GROUP_ALL)
 FLAKY = 9
-"""One attempt in this many fails, so that stages stay half done for a while. Not so in wide jobs:
-their tasks run so often that the pauses after failures would grow beyond a storm's length."""
+"""One attempt in this many fails, so that stages stay half done for a while. Wide jobs are
+exempt: their many retries would make the pauses outlast the fault phase.
+"""
 
 
 def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> None:
@@ -40,7 +41,7 @@ def scatter(interface: Any, labels: int, label: int, entries: Iterable[Any]) -> 
 
 
 def label_count(interface: Any, params: int) -> int:
-    """The state of a task."""
+    """Use the job's parameter, the number of labels, as a task's state."""
     del interface
     return params
 

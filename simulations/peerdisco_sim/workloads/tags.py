@@ -33,7 +33,7 @@ SESSION_OPERATIONS = 40
 BIG_CHANCE = 0.02
 BIG_ENTRIES = (60, 130, 300)
 MIXED_OPERATIONS_MAX = 250
-"""Per mixed tag; with more, the search for a linearization takes too long."""
+"""The limit on operations on a mixed tag; more make the linearizability search too slow."""
 
 
 class TagsWork(Work):
@@ -82,7 +82,7 @@ class TagsWork(Work):
         return None
 
     async def _list_all(self, client: Client) -> None:
-        """Every list that was appended to is in the listing."""
+        """Check that the listing of tags has every list that was appended to, and no others."""
         try:
             page = await client.call(
                 "GET", f"{API}/tags?prefix=sim:list", TagPage, retry_for_s=RECOVERY_TIMEOUT_S
@@ -141,7 +141,7 @@ class _TagClient:
         try:
             view = await self._send("POST", name, body, repeatable=True)
         except Unavailable:
-            pass  # it stays unknown: an attempt before the last one may have been applied
+            pass  # the outcome stays unknown: an earlier attempt may have been applied
         except Refused as error:
             if error.status != 409:  # 409: a retry too late to be recognised
                 self._work.wrong("B5 append refused", f"{name}: {error}")
@@ -186,11 +186,11 @@ class _TagClient:
             await self._replace(name, history)
         else:
             await self._delete(name, history)
-            if dice > 0.96:  # now, since another client will soon have created it again
+            if dice > 0.96:  # undelete at once, before another client recreates the tag
                 await self._undelete(name, history)
 
     async def _get(self, name: str, history: TagHistory) -> int:
-        """Read the tag; its version, 0 when there is none."""
+        """Read a tag, and return its version; 0 if there is none."""
         number = history.began(self._name, self._work.now, Get())
         seen = Seen(None)
         try:

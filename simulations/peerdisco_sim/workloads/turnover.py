@@ -24,12 +24,12 @@ SHORT_LEASES: Mapping[str, Value] = {
     "storage.collection_interval_s": 4.0,
     "storage.mark_timeout_s": 3.0,
 }
-"""The settings of such a run."""
+"""Settings under which leases expire and garbage is collected within seconds."""
 
 NEWEST = "sim:newest"
 NAMING_DELAY_S = 2.0
 KEPT, AGAIN = 0.3, 0.6
-"""The chances that a new blob is kept at once, and that an older one is."""
+"""The chances that the growing tag gets a new blob at once, and an older blob later."""
 
 
 class TurnoverWork(BlobsWork):

@@ -65,7 +65,7 @@ class Work:
     # -- helpers -----------------------------------------------------------------------------
 
     def client(self) -> Client:
-        """A new client on this workload's machine, which prefers another node."""
+        """Create another REST client on this workload's machine."""
         machine = self.arena.world.current
         assert machine is not None
         client = Client(self.arena, machine)

@@ -51,7 +51,7 @@ class WrittenWork(BatchWork):
         if is_killed := draws.random() < KILLED_SHARE:
             await asyncio.sleep(draws.choice(KILL_AFTER_S))
             await runner.end(name, purge=is_purged)
-            if is_purged:  # nothing tells any more whether it has replaced the tag
+            if is_purged:  # after a purge, it is unknown whether the job replaced the tag
                 return
         if (view := await runner.wait(name)) is None or (tag := await self._tag(client)) is None:
             return

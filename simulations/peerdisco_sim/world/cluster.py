@@ -65,12 +65,12 @@ class Cluster:
     # -- faults ------------------------------------------------------------------------------
 
     def kill(self, name: str) -> None:
-        """`kill -9`: connections are reset, the page cache survives."""
+        """Kill a node as `kill -9` does: connections are reset, the page cache survives."""
         self._count("kill")
         self.node(name).kill()
 
     def cut_power(self, name: str) -> None:
-        """No more packets, and data that was not synced is lost or torn."""
+        """Cut a node's power: it falls silent, and unsynced data is lost or torn."""
         self._count("power cut")
         self.node(name).cut_power()
 

@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Step = tuple[str, str, int]
-"""The step, its path and its bytes."""
+"""One primitive step of a disk: its operation, its path and its size in bytes."""
 
 Steps = Generator[Step, None, T]
-"""A call: yields each step before its effect, and gets the step's OSError thrown in."""
+"""A disk call as a generator, which yields each step and gets that step's OSError thrown in."""
 
 _TEMPORARY_SUFFIX = ".new"
 _STEP_S = 30e-6
@@ -74,7 +74,6 @@ class SimDisk:
         self.errors = 0
         """The number of errors that the disk has returned."""
         self.failed_at = -math.inf
-        """The time of the last error."""
         self.files = FileSystem(node.world.stream(node.name, "disk"), capacity_bytes)
         self.files.metadata_bytes = reserve_of(capacity_bytes)
         self._durations = node.world.stream(node.name, "disk durations")
@@ -160,7 +159,7 @@ class SimDisk:
     # -- time and faults ---------------------------------------------------------------------
 
     async def call(self, steps: Steps[T]) -> T:
-        """Let each step take its time, then fail if it must."""
+        """Run a call's steps, each with its delay and any fault, and return its result."""
         call = _Call(steps, asyncio.get_running_loop())
         self._begin(call, next(steps))
         result: T = await call.done
@@ -171,11 +170,11 @@ class SimDisk:
         self.steps += 1
         if self.before_step is not None:
             self.before_step(operation, path)
-        # A timer of the process's loop would take two steps instead of one.
+        # Use a world event: a timer of the process's loop would take two dispatches.
         self.world.push(self.world.now + self.duration(operation, size), self._go_on, call)
 
     def _go_on(self, call: _Call) -> None:
-        """The device has completed a step: it takes effect even if no task waits for it."""
+        """Apply a completed step, even if no task waits for it, and begin the next."""
         if call.loop.is_closed():
             return
         operation, path, _ = call.step
@@ -232,10 +231,10 @@ class SimDisk:
         self.files.corrupt(path)
 
     def process_died(self) -> None:
-        """The page cache outlives the process."""
+        """Do nothing: the page cache outlives the process."""
 
     def power_failed(self) -> None:
-        """The page cache is gone."""
+        """Lose or tear the writes that were not synced."""
         self.files.lose_power()
 
 
@@ -255,7 +254,7 @@ def _after(step: Step, effect: Callable[[], T]) -> Steps[T]:
 
 
 def sync(inode: Inode, path: str) -> Steps[None]:
-    """Make a file's bytes durable, or lose them."""
+    """Make a file's bytes durable; if the sync fails, they never reach the disk."""
     try:
         yield "sync", path, 0
     except OSError:

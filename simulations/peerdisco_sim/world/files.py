@@ -66,7 +66,7 @@ class SimFiles:
         return self.system.file(check_path(path)) is not None
 
     def revoke(self) -> None:
-        """The process is dead."""
+        """Mark the process as dead, so that its later writes change nothing."""
         self.is_revoked = True
 
     @property

@@ -138,11 +138,11 @@ class FileSystem:
     def __init__(self, draws: random.Random, capacity_bytes: int) -> None:
         self.capacity_bytes = capacity_bytes
         self.reserved_bytes = 0
-        """Bytes of the stores."""
+        """The space that the metadata stores occupy."""
         self.foreign_bytes = 0
-        """Bytes of other programs' files."""
+        """The space that other programs' files occupy."""
         self.metadata_bytes = 0
-        """Bytes that are reserved: see `peerdisco.spec.disk_space`."""
+        """The reserve that only metadata may use; see `peerdisco.spec.disk_space`."""
         self._draws = draws
         self._tree = Tree()
         self._durable = Tree()
@@ -269,7 +269,7 @@ class FileSystem:
 
 
 def check_path(path: str) -> str:
-    """The path itself; ValueError when it would leave the data directory."""
+    """Return a path unchanged; raise ValueError if it would leave the data directory."""
     pure = _pure(path)
     if pure.is_absolute() or ".." in pure.parts or "\0" in path or not pure.parts:
         raise ValueError(f"not a path inside the data directory: {path!r}")

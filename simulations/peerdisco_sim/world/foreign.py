@@ -37,7 +37,7 @@ LABELS = 3
 
 
 class SimForeignTask(Task):
-    """One attempt at a task of that worker."""
+    """One attempt of the simulated word counter that speaks the foreign worker protocol."""
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
         super().__init__(request, functions, files)

@@ -21,7 +21,7 @@ from peerdisco.worker.messages import Completed, decode_response, encode
 
 @functools.cache
 def _folders() -> dict[str, str]:
-    """The folders of the installation, inner ones first, and what stands for each."""
+    """Map the installation's folders, inner ones first, to their portable replacements."""
     libraries = os.path.dirname(os.__file__), *map(sysconfig.get_path, ("purelib", "platlib"))
     names = {os.path.join(folder, ""): "" for folder in libraries}
     for package in OURS:
@@ -37,7 +37,7 @@ def path_in(data: bytes | bytearray) -> str:
 
 
 def portable(text: str) -> str:
-    """The text as it would be in any installation."""
+    """Replace the installation's paths in a text, so that it is the same in any checkout."""
     for folder, name in _folders().items():
         text = text.replace(folder, name)
     return text

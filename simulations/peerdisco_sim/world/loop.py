@@ -127,7 +127,7 @@ class NodeLoop(base_events.BaseEventLoop):
         task = SimTask(coro, order=order, loop=self, name=name, context=context)
         self.world.tasks.add(task)
         if self.dead:
-            # A finalizer of the dead process: what it starts never runs.
+            # A finalizer of the dead process has started this task, which must never run.
             coro.close()
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # private to asyncio
         return task
@@ -186,7 +186,7 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.escaped("loop.stop")
 
     def get_debug(self) -> bool:
-        """Off: debug mode reads clocks and stack traces for every handle."""
+        """Keep debug mode off, since it reads clocks and stack traces for every handle."""
         return False
 
     def run_forever(self) -> None:
@@ -199,7 +199,7 @@ class NodeLoop(base_events.BaseEventLoop):
         self.world.escaped("loop.run_until_complete")
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """An unhandled exception is a failure of the world."""
+        """Record an unhandled exception as a failure of the run."""
         if not self.dead:
             self.world.fail("unhandled exception", describe(context), self.node.name)
 
@@ -235,7 +235,7 @@ class NodeLoop(base_events.BaseEventLoop):
         return [(socket.AF_INET, kind, proto, "", (ip, int(port or 0)))]
 
     async def getnameinfo(self, sockaddr: Any, flags: int = 0) -> tuple[str, str]:
-        """The numbers themselves: the world has no reverse names."""
+        """Return the numeric address and port: the world has no reverse lookup."""
         del flags
         return str(sockaddr[0]), str(sockaddr[1])
 
@@ -372,7 +372,7 @@ class SimTask(asyncio.Task[T]):
         name: str,
         context: contextvars.Context | None,
     ) -> None:
-        self._order = order  # before Task registers itself, which hashes it
+        self._order = order  # set first: Task's constructor hashes the task
         super().__init__(coroutine, loop=loop, name=name, context=context)
 
     def __hash__(self) -> int:

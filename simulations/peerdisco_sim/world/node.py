@@ -128,7 +128,7 @@ class SimNode:
         return task
 
     def run(self, function: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Like `boot`, for a client: its result or exception is for the task that awaits it."""
+        """Like `boot`, but an exception goes to whoever awaits the task, not to the world."""
         return self._start_process(function)
 
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

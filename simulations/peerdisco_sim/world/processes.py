@@ -96,7 +96,7 @@ class SimProcesses:
         self.costs = costs or WorkerCosts()
         self.faults = WorkerFaults()
         self.running: dict[int, SimProcess] = {}
-        """By process id; faults choose their victims here."""
+        """The running workers by process id, among which faults choose their victims."""
         self.on_task: Callable[[bytes], None] | None = None
         """Called with each request, just before a worker begins with it."""
         self._disk = disk
@@ -126,7 +126,7 @@ class SimProcesses:
         return self._jittered(self.costs.frame_s + size * self.costs.byte_s)
 
     def fate(self) -> str:
-        """`run`, `hang` or `crash`: the fault before the next response."""
+        """Draw the fault before a worker's next response: `run` (none), `hang` or `crash`."""
         if self.faults.hang and self._draws.random() < self.faults.hang:
             return "hang"
         if self.faults.crash and self._draws.random() < self.faults.crash:
@@ -144,7 +144,7 @@ class SimProcesses:
             process.kill()
 
     def power_failed(self) -> None:
-        """Nothing is left of them anyway."""
+        """Do nothing: `process_died` has ended all workers already."""
 
     def _jittered(self, seconds: float) -> float:
         factor = 1.0 + self.costs.jitter * self._draws.random()
@@ -167,8 +167,8 @@ class SimProcess:
     """The `peerdisco.machine.Process` of a simulated worker.
 
     Attributes:
-        request: The one that it works on; empty while it is idle.
-        response: The last one that it has sent for that request.
+        request: The request frame that the worker is handling; empty while it is idle.
+        response: The last response frame that the worker has sent for `request`.
         spent_s: The process's clock, which only `spend` advances.
         is_doomed: Whether it crashes instead of sending its next response.
     """
@@ -201,7 +201,6 @@ class SimProcess:
 
     @property
     def pid(self) -> int:
-        """The number of the process in the simulated world."""
         return self._pid
 
     async def send(self, frame: bytes, output: PrintSink) -> None:
@@ -343,7 +342,7 @@ class SimProcess:
         responses, self._responses = self._responses, None
         close = getattr(responses, "close", None)
         if close is not None:
-            # Its files are revoked: whatever its clean-up does, the world stays as it is.
+            # The worker's files are revoked, so its clean-up cannot change the world.
             with suppress(BaseException):
                 close()
         self._notify()

@@ -1,4 +1,4 @@
-"""The metadata store: the `Store` of `peerdisco.machine` with a commit that takes time.
+"""The `MetadataStore` of `peerdisco.machine`, simulated with commits that take time.
 
 What `StoreFile` holds is on the disk and outlives processes. A commit that returned is durable;
 the group that was being synced during a crash or power cut is applied entirely or not at all, at
@@ -72,11 +72,11 @@ class StoreFile:
         return [(key, self._values[key]) for key in keys[:limit]]
 
     def begin(self, batches: Sequence[WriteBatch]) -> None:
-        """The batches are being written: a crash from now on may keep or lose them."""
+        """Mark batches as being written, so that a crash may keep or lose them."""
         self._undecided = list(batches)
 
     def finish(self) -> None:
-        """The batches are durable."""
+        """Apply the batches that were being written, which are now durable."""
         batches, self._undecided = self._undecided, []
         for batch in batches:
             for key, value in batch.writes:
@@ -118,7 +118,7 @@ class SimStore:
         self._in_flight: list[WriteBatch] = []
         self._failure: OSError | None = None
         self._idle: asyncio.Future[None] | None = None
-        """What `close` waits for."""
+        """The future that `close` awaits until no commit is in flight."""
         self.is_closed = False
 
     @property
@@ -190,7 +190,7 @@ class SimStore:
         self._start()
 
     def _check_readable(self) -> None:
-        """There is no cache: a node's reads fail with its disk. Checkers can always read."""
+        """Fail a node's read while its disk has a read fault; checkers can always read."""
         disk = self._file.disk
         if not disk.faults.read_error or disk.world.current is None:
             return
@@ -199,12 +199,12 @@ class SimStore:
         raise failure
 
     def _poison(self, failure: OSError) -> None:
-        """The state of the disk is unknown: this commit and all later ones fail."""
+        """Fail the current commit and all later ones, since the disk's state is unknown."""
         self._failure = failure
         batches = self._in_flight + self._pending
         self._in_flight, self._pending = [], []
         for batch in batches:
             if not batch.done.done():
                 batch.done.set_exception(failure)
-                batch.done.exception()  # for a caller that was cancelled
+                batch.done.exception()  # mark it retrieved, in case the caller was cancelled
         self._start()

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Event = tuple[float, int, Callable[[Any], None] | None, Any]
-"""When, serial number, and either a function with its argument or None with a TimerHandle."""
+"""A heap entry: time, serial number, and a function and its argument, or None and a timer."""
 
 _EPOCH_S = 1_800_000_000.0
 _STEPS_PER_INSTANT_MAX = 1_000_000
@@ -81,9 +81,8 @@ class World:
         self.current: SimNode | None = None
         self.failures: list[Failure] = []
         self.on_failure: Callable[[Failure], None] = lambda _: None
-        """Called with each failure."""
         self.run_handle: Callable[[NodeLoop, asyncio.Handle], None] | None = None
-        """Runs callbacks in place of the world, to measure them."""
+        """A hook that runs each callback in place of the world, to measure it."""
         self.steps = 0
         self.closing = False
         self.steps_per_instant_max = _STEPS_PER_INSTANT_MAX
@@ -184,8 +183,8 @@ class World:
         if self._cancelled_timers < max(_CANCELLED_TIMERS_MIN, len(self._heap) // 2):
             return
         self._cancelled_timers = 0
-        # In place: the run holds a reference. (when, serial) is a total order, so the rebuilt
-        # heap pops in exactly the same order.
+        # Filter in place, since the main loop holds a reference. (when, serial) is a total order,
+        # so the rebuilt heap pops in exactly the same order.
         self._heap[:] = [e for e in self._heap if e[2] is not None or not e[3]._cancelled]
         heapq.heapify(self._heap)
 
@@ -221,7 +220,7 @@ class World:
     def record_wire(self, kind: int, source: int, target: int, data: bytes) -> None:
         """Add one delivery to the digest."""
         wire = self._wire
-        place = self._ordered + len(self._order)  # steps would include those of observers
+        place = self._ordered + len(self._order)  # not `steps`, which also counts observers' events
         wire += _DELIVERY.pack(kind, self.now, place, source, target, len(data))
         wire += data
         if len(wire) > _WIRE_BYTES_MAX:
@@ -313,16 +312,16 @@ class World:
         loop.held.append(handle)
 
     def _release(self, loop: NodeLoop) -> None:
-        """The process gets the processor: for one handle if each costs time, else for all."""
+        """Give a held process the CPU: for one handle if each costs time, else for all."""
         held = loop.held
         if loop.dead:
             held.clear()
-        if not held:  # or it was resumed before its time
+        if not held:  # the process is dead, or was resumed early
             return
-        if loop.busy_until > self.now:  # it was paused for longer meanwhile
+        if loop.busy_until > self.now:  # the pause was extended meanwhile
             self.push(loop.busy_until, self._release, loop)
         elif loop.cost_s:
-            self.ready.appendleft(held.pop())  # the newest: it changes places with the oldest
+            self.ready.appendleft(held.pop())  # `_oldest_first` will swap it for the oldest
             if held:
                 self.push(self.now + loop.cost_s, self._release, loop)
         else:
@@ -360,7 +359,7 @@ class World:
         if self._collector_was_on is None:
             self._collector_was_on = gc.isenabled()
             gc.disable()
-            self._ambient.scan_modules()  # before freezing, which hides objects from it
+            self._ambient.scan_modules()  # scan first: freezing hides objects from the scan
             gc.freeze()
 
     def close(self) -> None:
@@ -370,7 +369,7 @@ class World:
         self._final_digest = self.digest
         self.closing = True
         with warnings.catch_warnings():
-            # A killed process starts no coroutine that it made, and closes nothing: no bug.
+            # Killed processes leave unstarted coroutines and open resources; that is no bug.
             warnings.filterwarnings("ignore", "coroutine .* was never awaited")
             warnings.simplefilter("ignore", ResourceWarning)
             tear_down(self, self._run)
@@ -378,7 +377,7 @@ class World:
             self._heap.clear()
             self.graveyard.clear()
             if self._collector_was_on is not None:
-                gc.collect()  # while everything else is still frozen: only what the world left
+                gc.collect()  # collect before unfreezing, to scan only the world's own objects
         if self._collector_was_on is not None:
             gc.unfreeze()
             if self._collector_was_on:
