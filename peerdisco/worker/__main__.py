@@ -21,12 +21,13 @@ from peerdisco.worker.process.task import run_tasks
 
 
 def main(arguments: list[str]) -> None:
-    """Run as the parent or as a task process, by the arguments."""
+    """Run as the parent or as a task process, as the first argument says."""
     is_task = arguments[0] == TASK_ROLE
     # The parent gets SIGTERM, since it has to end its task processes.
     die_with_parent(signal.SIGKILL if is_task else signal.SIGTERM)
     root = Path.cwd()
-    sys.path[:] = [path for path in sys.path if path not in ("", str(root))]  # data, not code
+    # They hold data, not code.
+    sys.path[:] = [path for path in sys.path if path not in ("", str(root))]
     sys.path.append("lib")  # the job's required files, in the working directory of a task
     if is_task:
         frames, output = map(int, arguments[1:3])

@@ -1,7 +1,7 @@
 """Hands the warnings of calls to their task, which reports them for the program to show.
 
-The filters of the worker's process apply as ever, and a call that records or logs its warnings
-keeps them. Next: `peerdisco/spec/call_warnings.py`.
+The worker's warning filters still apply, and a call that records or logs its warnings keeps them.
+Next: `peerdisco/spec/call_warnings.py`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ TASK_WARNINGS_MAX = 20
 
 
 class _Current:
-    """The task over items that runs now. No context variable, since calls may start threads."""
+    """The warnings of the running item task. Not a context variable: calls may start threads."""
 
     reported: ClassVar[dict[str, None] | None] = None
 
@@ -38,7 +38,7 @@ def reported_in(reported: dict[str, None]) -> Iterator[None]:
 
 
 def intercept() -> None:
-    """Take over the showing of warnings in this process."""
+    """Replace `warnings.showwarning`, so that the warnings of calls go to their task."""
     show_as_usual, pid = warnings.showwarning, os.getpid()
 
     def show(
@@ -72,7 +72,7 @@ def _report(reported: dict[str, None], warning: CallWarning) -> bool:
         if len(reported) >= TASK_WARNINGS_MAX:
             return False
         reported[text] = None
-        # The task reports only at its end, which may be far, or never come.
+        # Print a line now, since the task reports only at its end, which may be late or never.
         first_line = warning.message.partition("\n")[0]
         with suppress(Exception):  # the call may have closed or replaced the stream
             sys.stderr.write(f"{CALL_WARNS}{warning.category}: {first_line}\n")

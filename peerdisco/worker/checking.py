@@ -1,4 +1,4 @@
-"""`CheckTask`: finds out for the node what only a worker can, before it restores stored outputs.
+"""`CheckTask`: the checks that a node needs from a worker before it restores stored outputs.
 
 It calls none of the job's functions. Files are opened here since one that hangs must not block the
 node, and fsspec is loaded only in workers. Next: `execution/restore_or_run.py`.
@@ -20,7 +20,6 @@ class CheckTask(Task):
     """Notes the present versions of its inputs, or takes over or discards parts in a folder."""
 
     def steps(self) -> Generator[None, None, list[Segment]]:
-        """Pauses between inputs."""
         assert self._request.check is not None
         if self._request.check.aborts:
             Folder(self._options.output, self._assignment.job).abort_uploads()

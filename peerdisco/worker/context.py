@@ -36,9 +36,9 @@ PROFILED_MAX = 2000
 """Maximum number of functions in a profile; those that took longest are kept."""
 
 VARYING = ("jobname", "host", "stage", "taskid", "attempt", "inputs")
-"""What functions may ask that is not in the key of their task."""
+"""The attributes of `Task` that functions may read, but that are not in a task's cache key."""
 VARIABLES = {"PEERDISCO_JOB": "jobname", "PEERDISCO_TASK": "taskid"}
-"""A program counts as asking if its command line or a required file names the variable."""
+"""A subprocess reads the attribute if its command or a job's file names the variable."""
 
 
 class TaskContext:
@@ -74,7 +74,8 @@ class TaskContext:
             group_label=task.label,
             inputs=tuple(local.origin or local.url for local in request.inputs),
             urls=tuple(local.url for local in request.inputs),
-            asked=functions.kept.setdefault(TaskFacts, {}),  # objects that last keep the answers
+            # Shared between tasks, since persistent objects may remember the values.
+            asked=functions.kept.setdefault(TaskFacts, {}),
         )
 
     def add_inputs(self, inputs: Sequence[LocalInput]) -> None:
@@ -115,14 +116,14 @@ class TaskContext:
             steps.close()
 
     def observed(self, task: Task) -> Observed:
-        """What the task has depended on, once it is done."""
+        """Return the input versions and task attributes that the finished task has depended on."""
         facts, assignment = self._facts, self._request.assignment
         asked = set(facts.asked)
         if facts.programs:
             texts = [*map(os.fsencode, facts.programs), *self._scripts]
             named = (one for one in VARIABLES if any(one.encode() in text for text in texts))
             asked.update(map(VARIABLES.__getitem__, named))
-        if self._profile is not None:  # its key has the number
+        if self._profile is not None:  # the profile's key contains the task's number
             asked.add("taskid")
         # The key of a task has the names of the job's inputs, but not those of kept outputs.
         reads_kept = assignment.stage or any(one.digest for one in assignment.inputs)
@@ -155,7 +156,8 @@ class TaskContext:
         return SideResults(path, writer.size, tuple(kept))
 
     def _step(self, steps: Generator[None, None, list[Segment]], task: Task) -> None:
-        is_over_items = self._request.assignment.batch is not None  # its calls warn as in Python
+        # Warnings in the calls of a job over items follow Python's usual rules.
+        is_over_items = self._request.assignment.batch is not None
         before = TASK_WARNINGS.set(None if is_over_items else self._facts.warn)
         reporting = reported_in(task.entries.warnings) if is_over_items else nullcontext()
         try:
@@ -165,7 +167,6 @@ class TaskContext:
             TASK_WARNINGS.reset(before)
 
     def _write_required_files(self) -> None:
-        """Put the files that the job requires into the working directory."""
         for path, content in self._required_files.items():
             target = f"{self._request.work_directory}/{path}"
             with creating(path), self._files.open_write(target) as file:
@@ -175,7 +176,7 @@ class TaskContext:
 
 
 def _encoded(profile: cProfile.Profile) -> bytes:
-    """The statistics of a profile, as `pstats` has them, without the callers."""
+    """Encode a profile's statistics in the layout of `pstats`, without the callers."""
     profile.create_stats()
     stats: Any = profile.stats
     longest = sorted(stats.items(), key=lambda item: item[1][3], reverse=True)[:PROFILED_MAX]

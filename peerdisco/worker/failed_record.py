@@ -30,7 +30,7 @@ _ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
 def describe_record(
     calls: Sequence[TracebackType], maps: Sequence[Callable[..., Any] | None]
 ) -> str:
-    """The record as `line = 'text'`, or empty. `calls` are the user's frames, outermost first."""
+    """Format the failed record as `line = 'text'`; `calls` are user frames, outermost first."""
     if not calls:
         return ""
     with suppress(Exception):  # the user's objects may fail in any way

@@ -37,7 +37,7 @@ EXCEPTION_BYTES_MAX = 16 << 10
 PERMANENT_OS_ERRORS = (FileNotFoundError, PermissionError, io.UnsupportedOperation)
 """System errors that a retry does not change."""
 
-# With separators: a package such as `peerdisco_jobs` may be installed beside ours.
+# With a final separator, so that a neighbouring package such as `peerdisco_jobs` does not match.
 _OURS = (
     f"{Path(__file__).parents[1]}{os.sep}",
     f"{Path(peerdisco_common.__file__).parent}{os.sep}",
@@ -62,7 +62,7 @@ def explain(
 
     `url` and `record` are the task's position in its input. `place` names the worker, in the last
     line of the traceback. `functions` are those of the job, if they could be loaded, and
-    `sources` the lines of further ones.
+    `sources` are the source lines of further functions.
     """
     kind = _kind_of(error)
     out_of_memory = isinstance(error, MemoryError)
@@ -115,7 +115,7 @@ def note_missing_module(error: BaseException, functions: Functions | None, task:
 
 
 def note_missing_integer(error: TypeError) -> None:
-    """Add advice to the error of `if value > 1` for pandas.NA, where there used to be NaN."""
+    """Add advice to the TypeError that `if value > 1` raises for pandas.NA."""
     if last_line(error).endswith("value of NA is ambiguous"):
         add_note(
             error,
@@ -125,7 +125,7 @@ def note_missing_integer(error: TypeError) -> None:
 
 
 def traceback_of(error: BaseException, sources: Iterable[bytes]) -> str:
-    """The end of a traceback, with these `source_lines`; empty if no frame is the user's."""
+    """Format the end of a traceback with lines from `sources`; empty without a user's frame."""
     with sources_shown(*sources):
         return escape_surrogates(_user_traceback(error))[-TRACEBACK_CHARACTERS_MAX:]
 
@@ -210,7 +210,7 @@ def _chain(
 
 
 def as_data(error: BaseException) -> bytes:
-    """A pickle of (module, class name, arguments, attributes); empty if there can be none.
+    """Pickle an error as (module, class name, arguments, attributes); empty if that fails.
 
     The client rebuilds the exception from it without running any code from a node
     (`dataflow/values/exceptions.py`). What cannot be pickled, such as an open connection, is left

@@ -1,6 +1,6 @@
 """Files that come with a job, and why one cannot be created.
 
-A fault of their names is the job's: every node would fail alike.
+A bad file name is the job's fault, since every node would fail alike.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def creating(name: str) -> Iterator[None]:
     """Raises BadFunctions if the block fails over a file's name; a full disk stays an OSError."""
     try:
         yield
-    except (OSError, ValueError) as error:  # the latter for a null byte or half a character
+    except (OSError, ValueError) as error:  # ValueError: a null byte or a lone surrogate
         code = error.errno if isinstance(error, OSError) else errno.EILSEQ
         if code not in _REASONS:
             raise

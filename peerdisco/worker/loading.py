@@ -1,4 +1,4 @@
-"""Unpickles a job's functions: the only place in peerdisco where that happens.
+"""Unpickles the functions and parameters in a job's pack.
 
 Packs are cached for a job's next tasks, but unpickled again for every task. Otherwise, changes that
 a function makes to its globals or classes would affect later tasks in this worker; only a
@@ -58,7 +58,7 @@ class BadFunctions(ValueError):
 
 
 class MissingHere(BadFunctions):
-    """The functions cannot be loaded on this node, perhaps for a library that others have."""
+    """The functions cannot be loaded on this node, which may lack a library that others have."""
 
 
 class WorkerFailed(BadFunctions):
@@ -123,7 +123,7 @@ class WorkerOptions:
 
     @classmethod
     def from_mapping(cls, named: Mapping[str, Any]) -> WorkerOptions:
-        """The options in a pack's mapping. Its other keys only matter while it is unpickled."""
+        """Build the options from a pack's mapping, ignoring keys that only unpickling needs."""
         known = _fields_in(named, cls)
         if (stages := known.get(STAGES)) is not None:
             known[STAGES] = {
@@ -166,9 +166,9 @@ class Functions:
 
     Attributes:
         spec: The pack's spec without its inputs, which may be many.
-        extras: Only kept alive: nothing else may refer to a subclass.
+        extras: Held only to keep them alive, since nothing else may refer to a subclass.
         objects: What its `per_process` functions have built.
-        kept: What its tasks leave for the next ones in a persistent process, by its class.
+        kept: State that tasks leave for later ones in a persistent process, keyed by its class.
     """
 
     options: WorkerOptions
@@ -196,7 +196,7 @@ class FunctionCache:
         self._prepared: dict[tuple[str, str], Functions] = {}
 
     def prepare(self, pack_id: str, path: str) -> Functions | None:
-        """Load the functions for the next call of `load`. None on failure, which `load` raises."""
+        """Load the functions ahead of `load`. Return None on failure, which `load` will raise."""
         try:
             functions = self.load(pack_id, path)
         except Exception:

@@ -48,7 +48,7 @@ class LocalRunner:
 
     Args:
         load: Returns the job's functions; it is called for each task that would load them.
-        folder: Gets all files, and must be absolute.
+        folder: The absolute path of the folder for all files.
         fetch: Opens an input that is not on this machine, given the URLs of its replicas.
         warn: Gets each warning of a task.
         set_up_process: Whether a task finds what it finds in a worker process: its own working
@@ -79,13 +79,13 @@ class LocalRunner:
         self._attempts = 0
         self._persistent: Persistent | None = None
         self._split_copies: dict[str, Path] = {}
-        """All splits of a file read one copy."""
+        """The local copy of each split file, which all of its splits read."""
         self._sample_keys, self._ranges = 0, ""
         self._column_orders: dict[str, int] = {}
         self.side_results: dict[str, bytes] = {}
 
     def sample(self, inputs: Sequence[Input]) -> None:
-        """Before the maps of a job that needs ranges of its keys, find them in its inputs."""
+        """Sample the inputs to find the key ranges, if the job needs them. Call before its maps."""
         if not self._spec.by_ranges:
             return
         chosen = sampled(inputs)
@@ -99,7 +99,7 @@ class LocalRunner:
         self._ranges = self._staged(Input((url,)), self._folder / "ranges").path
 
     def run(self, stage: int, number: int, label: int, inputs: Sequence[Input]) -> list[Input]:
-        """Run a task; its outputs, as inputs of the next stage. Raises what its functions raise."""
+        """Run a task, and return its outputs as inputs of the next stage. Its errors propagate."""
         self._attempts += 1
         spec, home = self._spec, f"task-{self._attempts}"
         assignment = Assignment(

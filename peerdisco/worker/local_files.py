@@ -23,7 +23,6 @@ class LocalFiles:
         return (self._root / path).open("rb")
 
     def open_write(self, path: str) -> BinaryIO:
-        """Create a file and the directories above it."""
         target = self._root / path
         try:
             return io.BufferedWriter(_Bulk(target, "wb"))
@@ -36,7 +35,7 @@ class LocalFiles:
 
 
 class _Bulk(io.FileIO):
-    """A file that keeps the node's reserve of disk space free."""
+    """A file whose writes fail before they would use the node's reserve of disk space."""
 
     def write(self, data: ReadableBuffer, /) -> int | None:  # type: ignore[override]  # overloads
         with memoryview(data) as view:

@@ -34,15 +34,15 @@ class Extent(Message, frozen=True, array_like=True, gc=False):
 
 
 class Stream(Message, frozen=True, array_like=True):
-    """Bytes of which inputs are ranges. Without `extents` and `data`, they are being downloaded.
+    """Bytes that hold one or more inputs; without `extents` and `data`, they are being downloaded.
 
     Attributes:
-        number: From 1, within the attempt.
-        extents: Where they are on this node.
+        number: Identifies the stream within the attempt, from 1.
+        extents: Where the bytes are on this node.
         data: The bytes themselves, if they are few.
         table: The outputs in it (`output_index.py`), unless each is a LocalInput of its own.
-        home: How the URLs of these outputs begin.
-        block_bytes: If it is one file of the job's input: the unit in which its source is read.
+        home: The URL prefix of the outputs in `table`.
+        block_bytes: The unit in which the source is read, if the stream is an input file.
     """
 
     number: int
@@ -66,7 +66,7 @@ class LocalInput(Message, frozen=True, array_like=True):
         replicas: Further files with the same content, for when `path` cannot be opened.
         data: The content itself, of a small input that has no file.
         origin: The name to show, such as that of a file; empty if that is the URL.
-        name: The job's named input that it is a part of.
+        name: The name of the job's named input that this input belongs to.
         split: The part to read; None for all.
         stream: The Stream in which it begins at `offset`, if any; `path` is then only a name.
         checksum: The checksum, if it is an output of a task in a stream.
@@ -94,8 +94,8 @@ class Check(Message, frozen=True, array_like=True):
 
     Attributes:
         manifest: Lists the parts in a folder to take over; without one the task only observes.
-        discards: Instead, the jobs whose temporary files it removes from the folder.
-        aborts: Instead, it aborts the unfinished uploads of its own job.
+        discards: The jobs whose temporary files are to be removed from the output folder.
+        aborts: Whether to abort the job's own unfinished uploads.
     """
 
     manifest: bytes = b""
@@ -112,9 +112,10 @@ class Observed(Message, frozen=True, array_like=True):
     Attributes:
         versions: The versions of the inputs that the task has opened, by their URLs.
         asked: The attributes of `Task` that its functions have used, as far as they vary.
-        ran_program: Whether another program was told about the task.
-        output: How it writes the job's output, if it does; for a folder it begins with IN_FOLDER.
-        partitioned_into: What it has passed to `partitioned_output`: 0 if nothing, -1 if it varied.
+        ran_program: Whether the task has run another program, which was told about the task.
+        output: A hash of the settings for the job's output, if the task writes it; with the prefix
+            IN_FOLDER for a folder.
+        partitioned_into: The number passed to `partitioned_output`: 0 if none, -1 if it varied.
     """
 
     versions: Mapping[str, str] = {}
@@ -137,7 +138,7 @@ class RunTask(Message, frozen=True, array_like=True, tag="run"):
         ranges_path: The file of the assignment's `ranges`.
         blob_paths: The files of the blobs that its batch needs, by their URLs.
         variables: The environment variables with which the process must have been started.
-        began_at: Wall time before it opens any input.
+        began_at: The wall-clock time before any input was opened.
         installer: The command that adds libraries to the node, for messages.
     """
 
@@ -172,7 +173,7 @@ class Completed(Message, frozen=True, array_like=True, tag="completed"):
         outcome: Finished, whose output URLs are paths in the output directory, or Failed.
         again: Whether the process may run another task of the same job.
         opaque: Outputs whose corruption no reader would detect: not record streams, not indexed.
-        damaged: The Stream that made it fail, if one did.
+        damaged: The number of the Stream that made the task fail, or 0.
         lasts: Whether the stage's processes are persistent (`persistent.py`). With `again`, this
             one then takes only tasks of this job and stage.
     """
@@ -192,11 +193,11 @@ class SideResultWanted(Message, frozen=True, array_like=True, tag="wanted"):
 
 
 class SideResultFound(Message, frozen=True, array_like=True):
-    """The side results of the task that `put` one under that key last.
+    """The response to SideResultWanted: all side results of the last task that `put` that key.
 
     Attributes:
-        records: The stream that it wrote, which only workers decode; None when there is none.
-        error: Why they cannot be read.
+        records: That task's record stream, which only workers decode; None if no task put the key.
+        error: Why the side results cannot be read.
     """
 
     records: bytes | None
@@ -211,7 +212,7 @@ class InputsArrived(Message, frozen=True, array_like=True):
     """Inputs that became available while the task ran.
 
     Attributes:
-        inputs: There may be none.
+        inputs: The new inputs; may be empty.
         labels: One for each input.
         is_last: Whether no more will follow.
     """
@@ -228,7 +229,7 @@ class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
     Attributes:
         size: If set, only this many bytes are fetched, and nothing ahead.
         is_whole: Whether the task wants a copy of the whole file instead, in its present version.
-        within: A range around the offset that must stay, as it is read again.
+        within: A range around the offset that the node must keep, since the task reads it again.
     """
 
     stream: int
@@ -243,7 +244,6 @@ InterimResponse = Progress | SideResultWanted | InputsWanted | ExtentWanted
 """A frame from a worker that continues with its task."""
 
 Response = InterimResponse | Completed
-"""A frame from the worker."""
 
 
 def decode_request(frame: bytes) -> RunTask:

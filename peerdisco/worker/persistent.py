@@ -25,7 +25,7 @@ class Persistent:
 
     @classmethod
     def after(cls, request: RunTask, functions: Functions) -> Persistent | None:
-        """What stays of a task; None if its process is not a persistent one."""
+        """Return what the process keeps after a task; None if it is not persistent."""
         task = request.assignment
         may_last = functions.options.isolated in (False, UNLESS_PERSISTENT)
         if not may_last or not (task.batch or functions.objects):
@@ -33,5 +33,4 @@ class Persistent:
         return cls(task.job, task.stage, functions, request.work_directory)
 
     def serves(self, job: str, stage: int) -> bool:
-        """Whether the tasks of that stage get what it has kept."""
         return (job, stage) == (self.job, self.stage)

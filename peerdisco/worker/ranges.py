@@ -1,6 +1,6 @@
-"""The ranges of a job with `sort="total"` as they are stored, and how its maps label by them.
+"""Stores the key ranges of a job with `sort="total"`, and labels map outputs by them.
 
-They are a side result, whose value is a record stream with the bounds: pairs, or one table.
+The ranges are a side result, whose value is a record stream with the bounds: pairs, or one table.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from peerdisco.dataflow.record_stream import TABLES_MAGIC, Batch, RecordWriter
 from peerdisco.dataflow.records import read_records
 
 RANGES = "ranges"
-"""The key of the side result."""
+"""The key of the side result that holds the ranges."""
 MIXED = "some map tasks yield Columns and others pairs: yield Columns everywhere, or nowhere"
 
 
 def encoded_bounds(bounds: Any) -> bytes:
-    """A list of keys or a table of them, as the value of the side result. Raises BadRecord."""
+    """Encode a list or table of boundary keys as a record stream. Raises BadRecord."""
     file = io.BytesIO()
     if isinstance(bounds, list):
         writer = RecordWriter(file)
@@ -59,7 +59,7 @@ class Ranges:
 
     @property
     def of_pairs(self) -> Labels:
-        """Labels the keys of pairs, or raises BadRecord."""
+        """The function that labels the keys of pairs; it raises BadRecord for a table's bounds."""
         return partial(range_labels, self._keys) if self._table is None else _refuse
 
     @property

@@ -1,6 +1,6 @@
-"""The tasks that come before the maps of a job with `sort="total"`, and the file that they leave.
+"""The tasks that sample keys and compute their ranges before the maps of a `sort="total"` job.
 
-Which there are is in `peerdisco/spec/sampling.py`; the arithmetic is in `dataflow/ranges.py`.
+`peerdisco/spec/sampling.py` plans these tasks; the arithmetic is in `dataflow/ranges.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ READ_SHARE = 1 / 64
 KEYS_MIN = 256
 """The fewest sampled keys that show whether keys drift."""
 STRIDE_MAX = 32
-"""The largest step between the entries that are mapped of a long input."""
+"""The largest step between the sampled entries of a long input."""
 ENTRIES_PER_STEP = 64
 
 
@@ -38,7 +38,7 @@ class SamplingTask(Task):
         try:
             scale = yield from self._read_sample()
         except Exception as error:
-            # The map may need the entries that were left out. If not, it will fail again.
+            # The map may depend on the skipped entries. If not, the real map task will fail too.
             self._warn(
                 f"sampling the keys of an input ended early with {type(error).__name__}, so the "
                 "partitions may be uneven"
@@ -52,9 +52,9 @@ class SamplingTask(Task):
         return collector.finish()
 
     def _read_sample(self) -> Generator[None, None, float]:
-        """Map ever fewer of the entries; returns how many times as many the input has as were read.
+        """Map ever fewer entries; return the ratio of the input's size to the part read.
 
-        Its beginning is enough unless the keys drift there, as sorted ones do.
+        The beginning of the input is enough unless its keys drift, as sorted ones do.
         """
         entries, function, wanted = self.entries, self._map_function(), self._assignment.sample_keys
         gauge = entries.gauge = Gauge()
@@ -62,13 +62,14 @@ class SamplingTask(Task):
         share, may_stop = 0.0, True
         while True:
             start, stride = entries.count, min(1 + entries.count // wanted, STRIDE_MAX)
-            count = min(1 + start // ENTRIES_PER_STEP, ENTRIES_PER_STEP)  # they may be whole tables
+            # Take few entries at first, since each may be a whole table.
+            count = min(1 + start // ENTRIES_PER_STEP, ENTRIES_PER_STEP)
             group = islice(entries.stream, 0, count * stride, stride)
             records = chain.from_iterable(map(function, group, repeat(self._params)))
             yield from self._take(records, stride)
             if entries.count == start:
                 return 1.0
-            # Files are read in blocks: when the next is read, the entries so far fill the others.
+            # Files are read in blocks, so the entries so far fill the blocks before the newest one.
             before, share = share, gauge.share
             keys = len(self._sample or ())
             is_enough = keys >= wanted or (keys >= KEYS_MIN and before >= READ_SHARE)

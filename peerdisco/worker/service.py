@@ -62,11 +62,11 @@ class Service:
         cpu_clock: CPU seconds that the process has used.
         warnings: Warnings about this worker, which are reported with every task.
         foreign: Makes the tasks of workers in other languages.
-        ask: Lets a task wait for its streams while it reads them. Else it waits before it begins.
+        ask: Lets a task wait for its streams as it reads them; without it, it waits at the start.
         listing: Finds the files that items leave.
 
     Attributes:
-        persistent: What it keeps for the next task, if its process is a persistent one.
+        persistent: What a persistent process keeps for its next task.
     """
 
     def __init__(
@@ -185,7 +185,7 @@ def _check_bundles(request: RunTask, files: InputStreams) -> None:
 
 
 class _Attempt:
-    """A task with its steps. The first one creates it, since loading runs user code.
+    """Runs a task step by step. The first step creates the task, since loading runs user code.
 
     `kept` are the functions of an earlier task, in a persistent process.
     """
@@ -208,7 +208,7 @@ class _Attempt:
         self._steps: Generator[None, None, list[Segment]] | None = None
 
     def step(self) -> list[Segment] | None:
-        """Continue until the next pause; the segments when the task is done."""
+        """Run until the next pause; return the segments once the task is done, else None."""
         if self._steps is None:
             request = self._request
             has_files = self._loaded is not None
@@ -243,7 +243,6 @@ class _Attempt:
 
     @property
     def task(self) -> Task:
-        """The task, after the first step."""
         assert self._task is not None
         return self._task
 
@@ -256,7 +255,7 @@ class _Attempt:
         return Progress(self.task.records_in, self.task.records_out)
 
     def write_index(self, segments: list[Segment]) -> tuple[tuple[Output, ...], str]:
-        """The outputs as they are kept, and their digest; empty if the job asks for no index."""
+        """Write an index if the job needs one, and return the outputs and its digest, or ""."""
         assignment = self._request.assignment
         if not assignment.indexed:
             outputs = (Output(s.label, s.path, s.size, s.records, s.by_url) for s in segments)

@@ -53,11 +53,11 @@ EITHER = "a task writes either Columns or pairs, since they are partitioned diff
 
 
 class _NoValue:
-    """The value of an `add` that gets only a table."""
+    """The default `value` of `add`, which means that its one argument is a table."""
 
 
 def task_for(request: RunTask, functions: Functions, files: Files, foreign: TaskKind) -> Task:
-    """The task of a pipeline's stage, of a map and a reduce, or of a worker in another language."""
+    """Create the right kind of task for a request."""
     if request.check is not None:
         return CheckTask(request, functions, files)
     if functions.payload.disco_pack:
@@ -88,7 +88,6 @@ class StageTask(Task):
         self._tables: TableCollector | TableParts | None = None
 
     def run(self) -> Generator[None, None, list[Segment]]:
-        """Pauses between inputs."""
         interface = Interface(self._add, self._by_key)
         state = self._call("init", interface, self._params)
         if self._stage.combine or self._stage.input_hook:
@@ -137,12 +136,13 @@ class StageTask(Task):
                 yield from ((label, [local]) for local in labelled[label])
 
     def _records(self, inputs: Sequence[LocalInput]) -> Iterator[Any]:
-        """The entries of some inputs, which become the task's current ones."""
-        if self.entries.url:  # the records of a call that has read none may be read later
+        """Open some inputs, make them the task's current entries, and return their records."""
+        # An input that nothing has begun to read stays open, since it may be read later.
+        if self.entries.url:
             self.entries.close()
         before, self.entries = self.entries, self._read(inputs)
         self.entries.warnings, self.entries.bytes_in = before.warnings, before.bytes_in
-        if self._assignment.stage:  # the job's own inputs may be of any kinds
+        if self._assignment.stage:  # only the job's own inputs may mix tables and pairs
             self.entries.shuffled = before.shuffled
         return self._grouped()
 
@@ -152,7 +152,7 @@ class StageTask(Task):
         elif value is _NoValue:
             self._add_table(key, label=label)
             return
-        elif is_long(value):  # pickling it at once saves the copy
+        elif is_long(value):  # pickling a long value at once saves copying it
             self._added[label].append((key, value))
             self._flush()
             self._written.encode(label)
@@ -164,7 +164,7 @@ class StageTask(Task):
             self._flush()
 
     def _by_key(self, partitions: int) -> Callable[..., None]:
-        """The `add` of a `partitioned_output`, whose number must fit the resumed tasks."""
+        """Return the `add` for `partitioned_output`, whose count must match a resumed job's."""
         if partitions != self.partitioned_into:
             if (before := self._assignment.partitioned_into) not in (0, partitions):
                 raise BadFunctions(
@@ -259,7 +259,7 @@ class Interface:
         return output
 
     def partitioned_output(self, partitions: int) -> LabelOutput:
-        """The labels from 0 to below `partitions`, among which keys choose as they do in a map."""
+        """Return an output that partitions by key, as a map does, into `partitions` labels."""
         if not isinstance(partitions, Integral) or partitions < 1:
             raise BadRecord(f"partitions must be an integer of 1 or more; got {shown(partitions)}")
         return LabelOutput(self._by_key(int(partitions)))

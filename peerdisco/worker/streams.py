@@ -53,7 +53,7 @@ def reader_of(
 
 
 def chained(streams: Iterable[Reader | None], file: Any, size: int, url: str, params: Any) -> Any:
-    """What streams make of a file, one after the other: entries, or again a file."""
+    """Apply input streams to a file in turn, and return the last one's entries or file."""
     for stream in filter(None, streams):
         made: Any = call_reader(built(stream), file, size, url, params)
         if isinstance(made, tuple):
@@ -77,7 +77,7 @@ def has_own_format(options: WorkerOptions) -> bool:
 
 
 def with_unknown_format(inputs: Sequence[LocalInput]) -> tuple[LocalInput, ...]:
-    """Copies of the inputs whose format is to be detected from their first bytes."""
+    """Return the inputs marked so that their format is detected from their first bytes."""
     return tuple(
         msgspec.structs.replace(local, kind=InputKind.LINES)
         if local.kind is InputKind.RECORDS

@@ -65,16 +65,16 @@ class Task:
 
     Attributes:
         arrived: The inputs that have not been read yet, each with its label.
-        lacks_inputs: Whether more will arrive.
-        is_waiting: Whether it pauses until they do.
+        lacks_inputs: Whether more inputs will arrive.
+        is_waiting: Whether the task is paused until more inputs arrive.
         entries: The task's input, with the current position.
-        named: The names of its inputs.
+        named: The names of the task's inputs, with their readers.
         chunk_records: Number of records in the next chunk.
-        copier: Copies the parts of its records.
-        work_s, failed_items, item_errors: As in `Finished`.
+        copier: Copies keys and values as they were when they were yielded.
+        work_s, failed_items, item_errors: What a task over items reports in `Finished`.
         versions: The versions of the inputs that the task has opened by itself.
-        has_reader: Whether a function is given the names of its inputs.
-        partitioned_into: Goes into `Observed`, which explains it.
+        has_reader: Whether the job has a reader, which is told the names of the inputs.
+        partitioned_into: The number passed to `partitioned_output`: 0 if none, -1 if it varied.
     """
 
     def __init__(self, request: RunTask, functions: Functions, files: Files) -> None:
@@ -120,12 +120,11 @@ class Task:
 
     @property
     def records_in(self) -> int:
-        """Entries read so far."""
         return self.entries.count
 
     @property
     def sources(self) -> Iterable[bytes]:
-        """The lines of functions that are not in the pack, for tracebacks."""
+        """The source lines of functions that are not in the pack, for tracebacks."""
         return ()
 
     @property
@@ -135,7 +134,7 @@ class Task:
 
     @property
     def heavy_keys(self) -> tuple[tuple[str, int], ...]:
-        """The most frequent keys that it has written for a reduce."""
+        """The most frequent keys that a map has written for the reduce."""
         return self._heavy_keys.heaviest() if self._heavy_keys else ()
 
     @cached_property
@@ -147,12 +146,12 @@ class Task:
 
     @cached_property
     def _direct(self) -> Parts | None:
-        """`parts`, unless the records have to pass a combiner or output streams first."""
+        """The output's writer, unless records must pass a combiner or output streams first."""
         is_combined = self._assignment.stage_name == MAP and self._options.combiner is not None
         return None if is_combined or self._stage.output_stream else self.parts
 
     def steps(self) -> Generator[None, None, list[Segment]]:
-        """`run`, and what has to follow if the task writes the job's output."""
+        """Run the task, and then finish its parts if it writes the job's output."""
         if (parts := self.parts) is None:
             return (yield from self.run())
         try:
@@ -201,7 +200,6 @@ class Task:
         return NamedInputs({name: self._reader_for(name) for name in names})
 
     def _stage_for(self, name: str) -> StageOptions:
-        """The options of this stage for the input of that name."""
         if not name:
             return self._stage
         return self._options.by_input[name].stage(self._assignment.stage_name)
@@ -306,7 +304,6 @@ class Task:
         return KeyCategories()
 
     def _sorted(self, entries: Entries) -> Iterator[Any]:
-        """Entries in the order of their keys."""
         self._sorts += 1
         directory = f"{self._request.output_directory}/sort-{self._sorts}"
         memory = self._request.memory_bytes_max
@@ -322,7 +319,6 @@ class Task:
             yield
 
     def collect(self, pairs: Sequence[Any], collector: Collector) -> None:
-        """Write a chunk of records."""
         record_bytes = collector.add(pairs)
         self._pace(record_bytes)
         if self._heavy_keys:
@@ -332,7 +328,7 @@ class Task:
         self.records_out += record_count(pairs)
 
     def _pace(self, record_bytes: int) -> None:
-        """Chunks grow step by step, since the first records may be smaller than the others."""
+        """Grow the chunk size step by step, since later records may be larger than the first."""
         fitting = CHUNK_BYTES // record_bytes
         self.chunk_records = max(1, min(2 * self.chunk_records, fitting, CHUNK_RECORDS))
 
@@ -449,7 +445,7 @@ class Out:
         self._pairs: list[Any] = []
 
     def append(self, record: Any) -> None:
-        """Write one record, as in Disco. If the first one is not a pair, none has to be."""
+        """Write one record, as in Disco. If the first is not a pair, no later one has to be."""
         is_pair = isinstance(record, tuple) and len(record) == 2
         if not is_pair and not isinstance(self.collector, BareCollector):
             self.flush()
@@ -464,7 +460,6 @@ class Out:
             self.flush()
 
     def flush(self) -> None:
-        """Write the records that were added since the last call."""
         if self._pairs:
             self._task.collect(self._pairs, self.collector)
             self._pairs = []

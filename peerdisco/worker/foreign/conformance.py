@@ -37,7 +37,7 @@ SHOWN_CHARACTERS = 300
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A task.
+    """A task that a worker is tested with, and its acceptable outcomes.
 
     Attributes:
         name: The behaviour that is expected.
@@ -101,8 +101,6 @@ def check(
 
 
 class _CaseRun:
-    """One run of a worker."""
-
     def __init__(self, case: Case, data: Path, files: Mapping[str, bytes]) -> None:
         self._case = case
         self._files = files
@@ -111,7 +109,7 @@ class _CaseRun:
         self.transcript: list[str] = []
 
     def run(self, command: str, task: dict[str, object], text: bytes, timeout_s: float) -> str:
-        """The problem that was found; empty if there is none."""
+        """Run the worker, and return the problem that was found, or an empty string."""
         self._home.mkdir(parents=True)
         for name, content in self._files.items():
             (self._home / name).write_bytes(content)
@@ -177,8 +175,6 @@ def _check_outputs(outputs: Sequence[ForeignOutput], places: OutputLocations) ->
 
 
 class _Recorded(Conversation):
-    """A conversation with a transcript."""
-
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.transcript: list[str] = []

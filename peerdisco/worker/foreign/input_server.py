@@ -43,7 +43,7 @@ class InputServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def __init__(self, directory: Path, *other_users: int) -> None:
-        from peerdisco.security.socket_owner import (  # few tasks need them
+        from peerdisco.security.socket_owner import (  # imported late: few tasks need it
             SocketOwners,
             kernel_reports_users,
         )
@@ -57,7 +57,7 @@ class InputServer(ThreadingHTTPServer):
         self.address = f"http://127.0.0.1:{self.port}{self.prefix}"
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
-        """Whether an allowed user connects; all users can see URLs in a worker's command line.
+        """Accept only the allowed users, since anyone can see URLs in a worker's command line.
 
         Where the kernel does not report a socket's owner, only the secret path protects the files.
         """
@@ -83,7 +83,7 @@ class InputServer(ThreadingHTTPServer):
 
 @contextmanager
 def serving(directory: Path, *other_users: int) -> Iterator[InputServer]:
-    """A server for as long as the block runs."""
+    """Serve a directory's files in a thread while the block runs."""
     with InputServer(directory, *other_users) as server:
         thread = Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
@@ -99,7 +99,6 @@ class _Handler(BaseHTTPRequestHandler):
     timeout = 600
 
     def do_GET(self) -> None:
-        """Send a file, or a range of it."""
         file = self.server.file(self.path)
         if file is None:
             self.send_error(HTTPStatus.NOT_FOUND, "no such input of this task")

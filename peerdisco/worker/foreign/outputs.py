@@ -52,7 +52,7 @@ class OutputLocations:
             return self.data / "inputs" / location.removeprefix(self.inputs)
         if location.startswith(FILE):
             return Path(unquote(urlsplit(location).path))
-        if location.startswith(DISCO):  # a blob or another job's output: any node has them
+        if location.startswith(DISCO):  # any node serves blobs and the outputs of other jobs
             return f"http://{self.master}{urlsplit(location).path}"
         if location.startswith((*WEB, RAW)):
             return location
@@ -74,11 +74,11 @@ class OutputLocations:
             if place.startswith(RAW):
                 return BytesIO(unquote_to_bytes(place.removeprefix(RAW)))
             with self.user.connecting() if self.user else nullcontext():
-                # It may be at a node or a server of the worker, which `all_proxy` cannot reach.
+                # The URL may be a node's or the worker's own, which `all_proxy` cannot reach.
                 return open_web(place, FETCH_S, getproxies_environment() | {"all": ""})
         real = Path(os.path.realpath(place))
         if real.is_relative_to(self.data.resolve()) and os.path.isfile(real):
-            # The worker may replace it with a pipe, or with a link to a file that it cannot read.
+            # The worker may swap the file for a pipe, or for a link to a file that it may not read.
             descriptor = os.open(real, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
             status = os.fstat(descriptor)
             is_own = self.user is None or self.user.user == status.st_uid

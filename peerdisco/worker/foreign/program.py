@@ -42,7 +42,7 @@ PAUSE_S = 0.5
 
 
 class ForeignWorker:
-    """A running worker.
+    """The running process of a worker in another language.
 
     Args:
         command: A shell command, run in the current directory.
@@ -79,7 +79,7 @@ class ForeignWorker:
         Raises WorkerError and WorkerFatal.
         """
         while not conversation.done:
-            # A child of its own may hold its output open when it has exited.
+            # A child of the worker may keep the output pipe open after the worker has exited.
             has_exited = self._process.poll() is not None
             data = self._read(PAUSE_S)
             if data is None and not has_exited:
@@ -121,7 +121,7 @@ class ForeignWorker:
                 raise WorkerError("Worker is behaving badly: it sends messages and ignores replies")
             try:
                 response = response[self._process.stdin.write(response) or 0 :]
-            except BrokenPipeError:  # its exit is reported at the next read
+            except BrokenPipeError:  # the next read reports the worker's exit
                 return
 
     def _read(self, timeout_s: float) -> bytes | None:

@@ -148,7 +148,7 @@ class ForeignTask(Task):
     def _replicas(self, local: LocalInput, id_: int) -> tuple[str, ...]:
         """The URLs of an input. A `raw://` URL comes first: some workers read no other."""
         is_raw = local.kind is InputKind.TEXT
-        if not (is_raw or local.path or local.data):  # of a scheme that only the worker knows
+        if not (is_raw or local.path or local.data):  # only the worker knows this URL's scheme
             return (local.url,)
         copy = self._data / "inputs" / str(id_)
         if is_raw and self._options.verbatim_raw:
@@ -160,7 +160,7 @@ class ForeignTask(Task):
         return (local.url, *copies) if is_raw else copies
 
     def _copy(self, local: LocalInput, target: Path) -> None:
-        """Copy an input: as it is, or the text in what only peerdisco can read."""
+        """Copy an input unchanged, or as plain text if it is a chunk in peerdisco's format."""
         with open_input(self._files, local) as file, self._files.open_write(str(target)) as copy:
             if local.url.startswith(FILE):
                 self.versions.note_file(local.url, file)
@@ -170,7 +170,7 @@ class ForeignTask(Task):
             shutil.copyfileobj(source, copy)
 
     def _facts(self) -> dict[str, object]:
-        """The response to TASK."""
+        """Build the response to the worker's TASK message."""
         task = self._assignment
         grouping = next(one.grouping for one in self._pack.stages if one.name == task.stage_name)
         return {
@@ -194,7 +194,7 @@ class ForeignTask(Task):
         self._outputs.append(output)
 
     def _keep(self, output: ForeignOutput, path: str) -> Segment:
-        """A copy of an output. Raises WorkerError."""
+        """Copy a worker's output to `path`, and return its segment. Raises WorkerError."""
         try:
             source = self._locations.open(output.location)
         except (OSError, HTTPException) as error:
@@ -241,15 +241,15 @@ def common_task_fields(data: Path, home: Path, master: str) -> dict[str, object]
 
 
 def unpack(data: bytes, home: Path, worker: str) -> str:
-    """Unpack a job's files; the command that starts its worker there. Raises BadFunctions."""
-    with creating(home.name):  # it is named after the job
+    """Unpack a job's files, and return the command that starts its worker. Raises BadFunctions."""
+    with creating(home.name):  # the folder is named after the job
         home.mkdir(parents=True)
     try:
         with Zip(BytesIO(data)) as files:
             size = sum(one.file_size for one in files.infolist())
             if size > HOME_BYTES_MAX:
                 raise BadFunctions(f"the job's files take more than {HOME_BYTES_MAX >> 30} GiB")
-            with (home / "jobfile").open("wb") as file:  # any file there will do
+            with (home / "jobfile").open("wb") as file:  # any file on this disk will do
                 check_space(file.fileno(), size)
             for one in files.infolist():
                 with creating(one.filename):
@@ -258,7 +258,7 @@ def unpack(data: bytes, home: Path, worker: str) -> str:
                     place.chmod(0o755)
     except UNREADABLE as error:
         raise BadFunctions(f"the job home of the pack is not a readable zip: {error}") from None
-    # The name of a file, or else that of a file and its arguments.
+    # `worker` is the name of a file, or else such a name followed by arguments.
     for name, _, arguments in ((worker, "", ""), worker.strip().partition(" ")):
         program = Path(os.path.normpath(home / name))
         if program.is_relative_to(home) and os.path.isfile(program):

@@ -33,9 +33,10 @@ class WorkerUser(NamedTuple):
         return {VARIABLE: " ".join(map(str, (self.user, self.group, *self.extra_groups)))}
 
     def grant_access(self, home: Path, inputs: Path) -> None:
-        """Give this user the files of a task, whose directory was closed while they were written.
+        """Make this user the owner of a task's files, and open the directories above them.
 
-        Otherwise another worker of this user could have replaced one with a link meanwhile.
+        These stay closed while the files are written, or another worker of this user could replace
+        a file with a link.
         """
         for directory, names, files in os.walk(home):
             for name in (*names, *files):

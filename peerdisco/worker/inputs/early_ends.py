@@ -26,7 +26,7 @@ def watched(name: str, warn: Warn, records: Iterable[Any]) -> Iterable[Any]:
 
 
 def all_watched(name: str, warn: Warn, returned: Iterator[Iterable[Any]]) -> Iterator[Any]:
-    """The records of many calls. Lists and generators take no step in Python here."""
+    """Chain the records of many calls, as `watched` does, with no Python step per record."""
     runs = (
         map(partial(watched, name, warn), run) if kind in _PASSING else run
         for kind, run in itertools.groupby(returned, type)

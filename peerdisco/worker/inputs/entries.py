@@ -78,13 +78,12 @@ from peerdisco_common.urls import FILE
 COUNT_MAX = (1 << 63) - 1
 
 DAMAGE_BYTES = 4 * READ_BYTES
-"""Added to the size of a damaged text; it is more than decompression reads ahead."""
+"""Added to the reported size of a damaged text, so that its reader reaches the damage."""
 
 TINY_BYTES = 16 << 10
-"""Unlisted outputs of this average size are read as one: errors do not name them anyway."""
+"""A bundled stage's outputs below this average size are read as one; errors do not name them."""
 
 WARNINGS_MAX = 20
-"""The maximum number of warnings per task."""
 
 if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
@@ -101,11 +100,10 @@ class EntryCounter:
 
     @property
     def count(self) -> int:
-        """Items that passed so far."""
         return COUNT_MAX - length_hint(self._left)
 
     def add(self, count: int) -> None:
-        """Count items that passed elsewhere; those of earlier iterators no longer count."""
+        """Count items that passed elsewhere; iterators made earlier stop counting."""
         self._left = repeat(True, length_hint(self._left) - count)
 
     def through(self, items: Iterator[Any]) -> Iterator[Any]:
@@ -119,8 +117,8 @@ class Entries:
     Attributes:
         stream: All entries, counted.
         url: The input being read; empty before the first and after the last.
-        shuffled: The formats in which the stage before has written what was read so far.
-        gauge: If it is set before the first entry, it follows how far the input has been read.
+        shuffled: The formats of the previous stage's outputs that were read so far.
+        gauge: Follows how far the input has been read; it must be set before the first entry.
     """
 
     def __init__(
@@ -159,7 +157,6 @@ class Entries:
 
     @property
     def count(self) -> int:
-        """Entries that were handed out."""
         return self._counter.count
 
     @property
@@ -169,7 +166,7 @@ class Entries:
 
     @property
     def rows(self) -> str:
-        """Which rows of its file the last entry has, if that is split; else empty."""
+        """Describe the last entry's rows in a split Parquet file; empty for other inputs."""
         return self._split_rows.described() if self.url and self._split_rows else ""
 
     @property
@@ -178,7 +175,7 @@ class Entries:
         return all(local.kind is InputKind.RECORDS and not local.name for local in self._inputs)
 
     def are_tables(self) -> bool:
-        """Whether the stage before has written tables; `tables` or else `batches` reads on."""
+        """Peek whether the previous stage wrote tables. Continue with `tables` or `batches`."""
         self._opening = self._opened(self._stored)
         stored = chain.from_iterable(self._opening)
         first = list(islice(stored, 1))
@@ -186,16 +183,15 @@ class Entries:
         return bool(first) and not isinstance(first[0], Batch)
 
     def holding(self, tables: Sequence[Columns]) -> Entries:
-        """Give entries that have no inputs the rows of tables in memory, and return them."""
+        """Use tables in memory in place of inputs, and return `self`."""
         self._begun = iter(tables)
         return self
 
     def counted(self, records: Iterator[Any]) -> Iterator[Any]:
-        """Count records in place of the entries, such as sorted ones."""
+        """Pass on records, such as sorted ones, and count them in place of the entries."""
         return self._counter.through(records)
 
     def close(self) -> None:
-        """Close the input being read."""
         self._opening.close()
 
     def batches(self) -> Iterator[Batch]:
@@ -208,7 +204,7 @@ class Entries:
         return chain.from_iterable(self._opening)
 
     def tables(self, *, counted: bool = True) -> Iterator[Columns]:
-        """All inputs as tables, whose rows are counted unless they are only stored anew."""
+        """Yield all inputs as tables. `counted` adds their rows to `count`."""
         if self._begun is None:
             self._opening = self._opened(self._tables)
         for one in self._begun or chain.from_iterable(self._opening):
@@ -261,7 +257,7 @@ class Entries:
             self._reader = self._named.readers.get(local.name, self._reader)
             self._named.enter([local])
             if local.split and local.split.number and not self._reads_row_groups:
-                continue  # the first split stands for the whole file
+                continue  # a reader that cannot split reads the whole file in split 0
             with (
                 open_input(self._files, local, self._remote) as raw,
                 _one_version(local, raw, self._remote.versions) as file,
@@ -425,7 +421,7 @@ def open_input(files: Files, local: LocalInput, remote: RemoteInputs | None = No
 
 @contextmanager
 def _one_version(local: LocalInput, file: BinaryIO, versions: InputVersions) -> Iterator[BinaryIO]:
-    """The file to read. Raises InputError, also after the block, if it has changed."""
+    """Give the file to read. Raises InputError if it has changed, before or during the block."""
     try:
         if is_local := local.url.startswith(FILE):
             versions.note_file(local.url, file)
@@ -461,12 +457,11 @@ def _length(file: BinaryIO) -> int:
 
 
 def _name(local: LocalInput) -> str:
-    """The display name of an input."""
     return local.origin or local.url
 
 
 def _measured(text: BinaryIO) -> int:
-    """The size of a text; of a damaged one, enough for its reader to meet the damage."""
+    """Measure a text. A damaged one gets a size that makes its reader reach the damage."""
     try:
         return measured(text)
     except Exception as error:
@@ -497,6 +492,6 @@ def _read_decompressed(
 
 
 def _returning(value: Any) -> Generator[Any, None, Any]:
-    """A reader without entries; see `tables_of` for what it may return."""
+    """Yield no entries and return `value`, which `tables_of` may need from a reader."""
     yield from ()
     return value

@@ -15,18 +15,17 @@ class Gauge:
 
     @property
     def share(self) -> float:
-        """The share that was read, with the block that is read ahead; 0 if it is unknown."""
+        """The share of the input that was read, including read-ahead; 0 if it is unknown."""
         try:
             return min(1.0, self._position() / self._size) if self._size else 0.0
         except (OSError, ValueError):  # a reader may have closed the file
             return 0.0
 
     def follow_file(self, file: BinaryIO, size: int) -> None:
-        """This file is read from now on."""
         self._position, self._size = file.tell, size
 
     def follow_rows(self, file: Any, splits: int, batches: Iterator[Any]) -> Iterator[Any]:
-        """The batches of one of the splits of a Parquet file, of which none was read yet."""
+        """Pass on the batches of one of a Parquet file's `splits`, and measure progress in rows."""
         from peerdisco.dataflow.columns.parquet import row_count
 
         rows = ahead = 0

@@ -28,7 +28,7 @@ AHEAD_BYTES = 256 << 10
 """Outputs below this size are read together with those after them."""
 
 Ask = Callable[[ExtentWanted], Extent]
-"""Waits for the node's response."""
+"""Asks the node for a range of a stream, and waits for its response."""
 
 
 class InputStreams:
@@ -51,7 +51,7 @@ class InputStreams:
     def add(
         self, streams: Iterable[Stream], inputs: Sequence[LocalInput]
     ) -> tuple[LocalInput, ...]:
-        """Take new streams and inputs; returns these inputs, and those in the streams' tables."""
+        """Register streams and inputs; return these inputs and those that the streams list."""
         bundled: list[tuple[int, LocalInput]] = []
         for stream in streams:
             self._streams[stream.number] = _StreamReader(stream, self._files, self._ask)
@@ -79,7 +79,7 @@ class InputStreams:
         return every
 
     def wait_for_all(self) -> Generator[ExtentWanted, Extent, None]:
-        """Without `ask`, the node must have all bytes before the task's code reads any."""
+        """Wait until the node has all streams, if reads cannot wait later for lack of `ask`."""
         for reader in self._streams.values() if self._ask is None else ():
             yield from reader.locate_all()
 
@@ -133,7 +133,7 @@ class _StreamReader:
         self._starts = [0, *accumulate(extent.size for extent in stream.extents)]
         self._held, self._held_at = stream.data, 0
         self.within = 0, 0
-        """The input that is being read."""
+        """The range of the stream that holds the input being read."""
 
     def locate_all(self) -> Generator[ExtentWanted, Extent, None]:
         while not self.stream.data and self._starts[-1] < self.stream.size:

@@ -1,4 +1,4 @@
-"""Notices a join whose keys cannot meet, such as "7" and 7, which go to different partitions.
+"""Notices a join whose keys can never match, such as "7" and 7, which get different partitions.
 
 Every partition has every table, even without rows, so each task that reads them can tell.
 """
@@ -24,8 +24,8 @@ class KeyKinds:
     """The kinds of the keys that one task has read from the stage before.
 
     Args:
-        is_strict: Whether such tables fail the task. Other jobs get a warning: earlier releases
-            ran them, and their tables may be unrelated.
+        is_strict: Whether tables with mismatched keys fail the task. Otherwise they cause a
+            warning: earlier releases ran such jobs, and their tables may be unrelated.
     """
 
     def __init__(self, warn: Callable[[str], None], *, is_strict: bool) -> None:
@@ -35,7 +35,7 @@ class KeyKinds:
         self._of_pairs: set[str] = set()
 
     def add_table(self, table: Any, keys: Sequence[str], name: str) -> None:
-        """Compare a table with those of other names. Raises BadRecord."""
+        """Check a table's key types against those of tables with other names. Raises BadRecord."""
         kinds = tuple(_column_kind(table[key]) for key in keys)
         if not kinds or (name, kinds) in self._tables:
             return
@@ -51,7 +51,7 @@ class KeyKinds:
         self._tables[name, kinds] = described
 
     def add_pairs(self, keys: Sequence[Any]) -> None:
-        """Look at the ends of a batch. Pairs have no names, so mixed keys may be intended."""
+        """Sample a batch's first and last key. Mixed kinds may be intended, so they only warn."""
         self._of_pairs.update(filter(None, map(_value_kind, [*keys[:1], *keys[-1:]])))
         if len(self._of_pairs) > 1:
             kinds = " and ".join(sorted(self._of_pairs))

@@ -17,7 +17,7 @@ class NamedInputs:
 
     Attributes:
         readers: The reader of each name.
-        current: The name that a function's entries have now; empty if that is not one name.
+        current: The name of the input being read; empty if entries may come from several names.
     """
 
     def __init__(self, readers: Mapping[str, Any]) -> None:
@@ -25,12 +25,12 @@ class NamedInputs:
         self.current = ""
 
     def enter(self, inputs: Sequence[LocalInput]) -> None:
-        """From now on, entries may come from any of these inputs."""
+        """Set `current` for entries that may come from any of these inputs."""
         if self.readers and (names := {local.name for local in inputs if local.name}):
             self.current = names.pop() if len(names) == 1 else ""
 
     def named(self, records: Sequence[Any]) -> Sequence[Any]:
-        """A chunk of records, whose `Columns` get the current name unless they have one."""
+        """Give the unnamed `Columns` in a chunk of records the name of the current input."""
         if not self.current or not isinstance(records[0], ManyRecords):
             return records
         return [

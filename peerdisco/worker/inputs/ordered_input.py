@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.columns.columns import Columns
 
 KEYS_PER_PART = 256
-"""How many keys are sampled for each part."""
 
 
 def unchanged(records: OrderedInput, params: Any) -> Iterator[Any]:
@@ -35,7 +34,6 @@ class OrderedInput(ReduceInput):
 
     @cached_property
     def are_tables(self) -> bool:
-        """Whether the maps have yielded Columns."""
         return self._entries.are_tables()
 
     def tables(self) -> Iterator[Columns]:
@@ -61,7 +59,7 @@ class OrderedInput(ReduceInput):
         from peerdisco.dataflow.columns.collect import RowTarget
         from peerdisco.dataflow.columns.ranges import TableKeys
 
-        # An input is read only once, and its ranges are known only at its end.
+        # Spill the input first: it can be read only once, and its ranges are known only at the end.
         sample = KeySample(TableKeys(), KEYS_PER_PART * count)
         (whole,) = self._stored(self._sampled(sample), RowTarget(), "whole")
         bounds = sample.bounds(count)
@@ -89,7 +87,7 @@ class OrderedInput(ReduceInput):
         return collector.finish()
 
     def _read(self, part: Segment) -> Entries:
-        """The entries of a part. They have no size, so they are not cut again."""
+        """Open a spilled part. Its size is left out, so that it is not split again."""
         return self._reading.entries(
             [LocalInput(f"part {part.label}", InputKind.RECORDS, part.path)]
         )
@@ -102,7 +100,7 @@ class OrderedInput(ReduceInput):
         return chain.from_iterable(self._rows())
 
     def _rows(self) -> Iterator[Iterator[Any]]:
-        """Rows as pairs, in the order of the ranges: Python's differs for nulls and categories."""
+        """Yield rows as pairs in range order; Python sorts nulls and categories differently."""
         from peerdisco.dataflow.columns.tables import rows
 
         order = ColumnOrder()

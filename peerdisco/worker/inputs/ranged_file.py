@@ -1,8 +1,8 @@
 """A remote file that is fetched in ranges while it is read, and that can seek like a local one.
 
 It reads ahead while the reading is sequential, except in Parquet, whose readers ask for just what
-they need. Where ranges will not do, it continues in a whole copy, unnoticed by its reader: when the
-file has grown, when a reader wants a descriptor or a path, and when it keeps coming back.
+they need. It switches to a full local copy, unnoticed by its reader, when the file has grown, when
+the reader wants a descriptor or a path, or when the same bytes are fetched again and again.
 """
 
 from __future__ import annotations
@@ -44,20 +44,20 @@ class RangeSource(Protocol):
     block_bytes: int
 
     def fetch(self, offset: int, size: int, *, goes_on: bool) -> bytes | None:
-        """These bytes, fewer only at the end of the file; None if they need a `copy`.
+        """Fetch a range, shorter only at the end of the file; None if a `copy` is needed.
 
-        `goes_on` says that those after them will probably be wanted next.
+        `goes_on` says that the following bytes will probably be wanted next.
         """
 
     def copy(self) -> BinaryIO:
-        """The whole file on this machine; it may have grown."""
+        """Copy the whole file to this machine and open it; it may have grown."""
 
     def close(self) -> None:
         """Release the file."""
 
 
 def open_ranged(source: RangeSource, url: str) -> BinaryIO:
-    """A file that closes its source. It raises InputError when that fails."""
+    """Open a source as a seekable file, which closes it and raises its failures as InputError."""
     file = _RangedFile(source, url)
     try:
         is_parquet = detect(file.read(HEAD_BYTES)) is PARQUET
@@ -70,7 +70,7 @@ def open_ranged(source: RangeSource, url: str) -> BinaryIO:
 
 
 def check_whole(file: BinaryIO) -> None:
-    """Raises the InputError of a file again: its reader may have taken that for the end."""
+    """Raise a ranged file's read error again, since its reader may have taken it for the end."""
     if isinstance(raw := getattr(file, "raw", file), _RangedFile) and raw.failure is not None:
         raise raw.failure
 
@@ -82,7 +82,7 @@ def failures_naming(url: str) -> Iterator[None]:
         yield
     except Exception as error:
         if isinstance(error, InputError) or getattr(error, "errno", None) in NO_SPACE:
-            raise  # without space, it is the copy that fails
+            raise  # a full disk is the fault of the local copy, not of the input
         reason = f"{type(error).__name__}: {error}"
         if isinstance(error, ImportError):
             reason += f"; install that library {WHERE_NEEDED}"
@@ -109,7 +109,7 @@ class _RangedFile(RangeFile):
         return self.copied().fileno()
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
-        """The copy follows, since a reader may use its descriptor."""
+        """Seek in the local copy too, since a reader may use its descriptor."""
         position = super().seek(offset, whence)
         if self._copy is not None:
             self._copy.seek(position)
@@ -133,7 +133,7 @@ class _RangedFile(RangeFile):
         self._source.close()
 
     def copied(self) -> BinaryIO:
-        """The copy, at this file's position. It must have what was read so far."""
+        """Return the local copy, made at first use and checked against what was read so far."""
         if self._copy is None:
             with self._failing():
                 self._copy = self._source.copy()
@@ -179,7 +179,7 @@ class _RangedFile(RangeFile):
 
 
 class _Path:
-    """The path of a file's copy. Libraries look at `name` in passing, which must not make one."""
+    """A lazy path: the file is copied only when the path is used, not when `name` is read."""
 
     def __init__(self, file: _RangedFile) -> None:
         self._file = file

@@ -45,7 +45,7 @@ class ReadContext:
         ordered: Sorts pairs by key; None if the job does not sort.
         directory: For parts that are spilled.
         memory_bytes_max: The memory limit for the rows of one part.
-        categories: Gives those of the task, which its output needs too.
+        categories: Returns the task's key categories, which its output needs too.
         input_names: The names of the job's named inputs.
     """
 
@@ -68,7 +68,7 @@ class ReduceInput:
         self._keys: dict[str, Sequence[str]] = {}
 
     def __iter__(self) -> Iterator[Any]:
-        """An iterator in C: no step in Python per record."""
+        """Return an iterator that runs in C, with no Python step per record."""
         return self._pairs
 
     def __next__(self) -> Any:

@@ -29,14 +29,14 @@ Schemes = Mapping[str, Callable[[str], BinaryIO]]
 """For each scheme a function that gets a URL and returns an open binary file."""
 
 ENCODED_BYTES_MAX = 64 << 20
-"""An object that its store unpacks has no ranges, and is read into memory."""
+"""The largest object with a Content-Encoding: it has no ranges, so it is read into memory."""
 
 
 class RemoteInputs:
     """The remote inputs of one task, whose copies are in `directory`.
 
     Attributes:
-        versions: Gets those that are read. What the job's own functions open has none.
+        versions: Collects the versions of the files read, except those that `schemes` opens.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class RemoteInputs:
         self._copies = 0
 
     def open(self, url: str, validator: str = "") -> BinaryIO:
-        """What is at a URL, in the version with this validator if there is one.
+        """Open a URL; with a validator, the file must still have that version.
 
         Raises what its opener raises, OSError and ImportError.
         """
@@ -64,7 +64,7 @@ class RemoteInputs:
         return source.copy()
 
     def look_up(self, url: str) -> None:
-        """Note the version that `open` would read now. Raises as that does."""
+        """Note the version that `open` would read now. Raises the same errors as `open`."""
         if url.partition(":")[0] not in self._schemes:
             _Source(url, "", self._files, "", partial(self.versions.note_info, url))
 
@@ -125,7 +125,7 @@ class _Source:
         if info_differs(self._before, now := self._info()):
             if (now.get("size") or 0) <= self.size:
                 raise FileChanged("it", "changed")
-            return None  # whether it has only grown is seen in a copy
+            return None  # only a full copy can show whether the file has merely grown
         if end < min(offset + size, self.size):
             raise OSError(f"it ended after {end} of {self.size} bytes")
         if end > offset + size or (end >= self.size and self._goes_on()):
@@ -159,7 +159,7 @@ class _Source:
     def _goes_on(self) -> bool:
         """Whether a server has a byte after the listed end, although the file has not grown."""
         if self._system.async_impl:
-            with suppress(Exception):  # the usual answer
+            with suppress(Exception):  # a read past the end usually fails
                 more = self._system.cat_file(self._path, start=self.size, end=self.size + 1)
                 return len(more) == 1 and not info_differs(self._before, self._info())
         return False
@@ -190,7 +190,7 @@ def open_exact(system: Any, path: str) -> closing[Any]:
 
 
 def current_info(system: Any, path: str) -> Mapping[str, Any]:
-    """The current metadata of a file; empty if there is none. Opening the file says why."""
+    """Fetch a file's current metadata; empty on any error, which opening the file will show."""
     system.invalidate_cache()
     with suppress(Exception):  # the errors of fsspec's file systems have no common base
         return dict(system.info(path))

@@ -33,7 +33,7 @@ class SplitRows:
         from peerdisco.dataflow.columns.parquet import first_row
 
         if self._start < self._end:
-            with suppress(Exception):  # it must not hide the error that it is for
+            with suppress(Exception):  # a failure here must not hide the error being described
                 first = first_row(self._file, self._split.number, self._split.count)
                 return f"rows {first + self._start + 1} to {first + self._end}"
         return ""

@@ -12,14 +12,14 @@ from pathlib import Path
 from peerdisco.messages import FILES_LEFT
 
 LISTED_MAX = 1000
-"""The most entries that are listed of a working directory, since each task pays for it."""
+"""The most entries of a working directory that are listed, since every task lists it."""
 
 Listing = Callable[[str], set[str]]
 """The files below a directory of the node, as relative paths."""
 
 
 def files_below(root: Path, directory: str) -> set[str]:
-    """The `Listing` of a real process, without what importing a required file leaves."""
+    """List the files below a directory on the real disk, without `__pycache__`."""
     top, found, seen = root / directory, set[str](), 0
     for folder, folders, names in os.walk(top):
         folders[:] = [name for name in folders if name != "__pycache__"]

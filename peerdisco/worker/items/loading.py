@@ -1,8 +1,8 @@
 """Unpickles the items of one job in one process, with the parcels that they refer to.
 
 Functions and classes are loaded once, and `variables.py` decides what becomes of the program's
-variables in them. Each call gets its own copy of all else; arrays are mapped from their files,
-copy-on-write. Next: `task.py`, the task.
+variables in them. Each call gets its own copy of everything else; arrays are mapped from their
+files, copy-on-write. Next: `task.py`.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ CONSTANTS_MAX = 100_000
 """The most functions without state that a process keeps; it has one object of each."""
 
 COPYING_S_MIN, COPYING_S_MAX = 0.002, 2.0
-"""A warning follows when copies that each take the minimum add up to the maximum."""
+"""Copies that each take at least the minimum cause a warning once they add up to the maximum."""
 
 SLOW_COPYING = (
     "seconds have gone into giving each call its own copy of a large {}. If the calls only read "
@@ -73,13 +73,13 @@ SLOW_COPYING = (
 
 @dataclass(slots=True, eq=False)
 class _Loaded(Loaded):
-    """A loaded parcel, with the assignments of the parcels in it.
+    """A loaded parcel, with the variable assignments of itself and of the parcels that it uses.
 
     Attributes:
         stamp: The stamp of the `Variables` when all its assignments were last made.
-        since: When any of its variables had last changed, as it was loaded.
+        since: The number of the last call before its loading in which one of its variables changed.
         aliases: The object of each `Alias` in it, by the label, name and version of its variable.
-        constants: The functions without state that it is the first to have, by their versions.
+        constants: The stateless functions that this parcel was the first to load, by version.
     """
 
     assignments: Assignments = field(default_factory=dict)
@@ -95,7 +95,7 @@ class ItemLoader:
     Attributes:
         sources: The source lines of recently used functions, for tracebacks, by the parcel's key.
         loading_s: Seconds that the current task has spent on loading definitions.
-        warning: For the program, once.
+        warning: A warning about slow copying that has yet to be reported.
         has_left_files: Whether a task has warned of files in the working directory.
     """
 
@@ -128,13 +128,13 @@ class ItemLoader:
     def begin(
         self, request: RunTask, batch: ItemBatch, files: Files
     ) -> Iterator[Entry | KeptResult]:
-        """The items of a task. Raises InputError."""
+        """Start a task, and return an iterator over its items. Raises InputError."""
         self._open = partial(_content_of, files, request)
         self.loading_s = 0.0
         content = self._content(batch.block.data or batch.block.url)
         if (plan := content.plan) is None:
             return content.entries(batch.skip, batch.count)
-        self._blocks.maximum = 2  # with the plan's source
+        self._blocks.maximum = 2  # the plan's block and its source block
         old = OldResults(plan, lambda url: files.open_read(request.blob_paths[url]))
         return old.entries(
             batch.skip,
@@ -158,7 +158,7 @@ class ItemLoader:
         return content
 
     def prepare(self) -> Function | None:
-        """Run the initializer if it has not; the function of a map.
+        """Run the initializer once, and return the function of a map, or None for an Executor.
 
         Raises MissingHere, InputError, and what initializers and constructors raise.
         """
@@ -180,13 +180,13 @@ class ItemLoader:
         self._texts.clear()
 
     def restore(self) -> None:
-        """After a call: give a map's function its variables, which an item may have replaced."""
+        """Restore the variables of a map's function, which the last item may have replaced."""
         self._leader = None
         if self._function is not None:
             self._assign(self._function)
 
     def call_in(self, data: bytes) -> tuple[Function, tuple[Any, ...], dict[str, Any] | None]:
-        """The function, the arguments and the keywords of an item. Raises anything."""
+        """Unpickle an item into function, arguments and keywords. May raise any exception."""
         self._classes = []
         self._variables.now += 1
         outside = partial(Loaded().object_for, load=self._resolved)
@@ -211,7 +211,7 @@ class ItemLoader:
             ) from error
 
     def _resolved(self, reference: Reference) -> _Loaded:
-        """A call gets its own copy, unless it is a definition, or cannot or must not be changed."""
+        """Load a parcel: anew for each call, except for definitions, texts and shared values."""
         key, role, _ = reference
         if reference == self.setup.function and self._function is not None:
             return self._function
@@ -288,7 +288,7 @@ class ItemLoader:
         place = self.setup.table.get(key) or self._table[key]
         content = self._open(place) if isinstance(place, str) else bytearray(place)
         if not self._checked.use(key):
-            # The only check before its use: the node reads its copy only if the task fails.
+            # The only check before use: the node verifies its copy only if the task fails.
             if isinstance(place, str) and key_of([memoryview(content)]) != key:
                 raise InputError(f"this node's copy of {place} is damaged")
             self._checked[key] = True
@@ -317,8 +317,8 @@ class ItemLoader:
         try:
             loaded.named = unpickler.load()
         finally:
-            vars(unpickler).clear()  # it would be in a cycle, and keep mappings for too long
-        for version, function in loaded.constants.items():  # only now are they whole
+            vars(unpickler).clear()  # break a cycle that would keep files mapped for too long
+        for version, function in loaded.constants.items():  # complete only after the load
             self._constants.put(version, function)
         if reference[1] == Role.COMPOSITE:
             loaded.memo = unpickler.memo
@@ -345,7 +345,7 @@ class ItemLoader:
 
 
 def _content_of(files: Files, request: RunTask, url: str) -> mmap.mmap | bytearray:
-    """A private, writable copy of a blob, which costs nothing until it is read if it is a file."""
+    """Map a blob copy-on-write, or read it into a private buffer if it is no real file."""
     try:
         with files.open_read(request.blob_paths[url]) as file:
             try:

@@ -43,7 +43,7 @@ PLAIN_TEXT_MAX = 64 << 10
 PLAIN_TUPLE_MAX = 16
 
 RENEWED_AFTER_BYTES = 4 << 10
-"""After a larger result, a new pickler is faster than clearing the memo for each further one."""
+"""After a larger result the pickler is replaced, since clearing its grown memo is slow."""
 
 
 class ResultWriter:
@@ -72,11 +72,10 @@ class ResultWriter:
 
     @property
     def count(self) -> int:
-        """Items so far."""
         return self._writer.records + len(self.values)
 
     def add(self, value: Any) -> bool:
-        """Add a value; whether the frame is full. Raises what pickling raises, and adds nothing."""
+        """Add a value, and return whether the frame is full. If pickling raises, add nothing."""
         kind = type(value)
         if ((kind is str or kind is bytes) and len(value) < PLAIN_TEXT_MAX) or (
             kind is tuple and len(value) < PLAIN_TUPLE_MAX and SCALARS.issuperset(map(type, value))
@@ -89,7 +88,7 @@ class ResultWriter:
         return self.size - self._flushed_size >= BATCH_BYTES_TARGET
 
     def add_pickled(self, data: bytes, classes: dict[str, bytes]) -> bool:
-        """Add a value from another frame, with the classes of that; returns like `add`."""
+        """Add a pickled value with its classes, and return whether the frame is full."""
         self._pickles[len(self.values)] = data
         self.values.append(None)
         self._classes |= classes
@@ -97,7 +96,7 @@ class ResultWriter:
         return self.size - self._flushed_size >= BATCH_BYTES_TARGET
 
     def mark_failed(self) -> None:
-        """A map that resumes this one is to run the last item again."""
+        """Mark the last item as failed, so that a resuming map runs it again."""
         self._failed += bytes(self.count - 1 - len(self._failed)) + b"\1"
 
     def failed(self) -> bytes:
@@ -105,7 +104,7 @@ class ResultWriter:
         return zlib.compress(self._failed.ljust(self.count, b"\0")) if self._failed else b""
 
     def add_failure(self, error: BaseException, trace: str) -> bool:
-        """Add an exception, with as much of its content as can be pickled; returns like `add`."""
+        """Add as much of an exception as can be pickled; return whether the frame is full."""
         line, pickled = last_line(error), b""
         arguments, _ = _content(error)
         for form in (
@@ -133,11 +132,11 @@ class ResultWriter:
         for held in (self.values, self._pickles, self._raised, self._classes, self._reductions):
             held.clear()
         self._writer.write_framed(*framed(ITEMS, self._compressor.compress(data), count))
-        # Numbers were not counted, and may be long.
+        # `size` has not counted the numbers, which may be long.
         self._flushed_size = self.size = max(self.size, self._flushed_size + len(data))
 
     def finish(self) -> int:
-        """Write the rest; the size of the file."""
+        """Write the last frame, and return the size of the file."""
         self.flush()
         self._writer.finish()
         return self._writer.size
@@ -190,7 +189,7 @@ class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no ty
         if find_loaded(kind.__module__, name) is not kind:
             name = f"<locals>.{kind.__name__}"  # a reader's class of that name is another one
         self._classes[key] = b""
-        with suppress(Exception):  # the program that has submitted the job does not need it
+        with suppress(Exception):  # only programs other than the submitting one need the class
             cloudpickle.dump(kind, whole := LimitedBuffer(CLASS_BYTES_MAX), 5)
             self._classes[key] = whole.getvalue()
         make = internals.function(internals.MAKE_CLASS)

@@ -26,7 +26,7 @@ HELD_BYTES_MAX = 32 << 20
 
 @dataclass(slots=True)
 class KeptResult:
-    """Stands for an item that has a value: a plain one, or a pickle with the classes it needs."""
+    """The earlier result of an item: a plain value, or a pickle with the classes it needs."""
 
     value: Any
     pickled: bytes | None
@@ -46,7 +46,7 @@ class OldResults:
     def entries(
         self, skip: int, count: int, source: Callable[[], Iterator[Entry]]
     ) -> Iterator[Entry | KeptResult]:
-        """Items of the plan; `source` is called only if any of them runs. Raises InputError."""
+        """Yield each item's earlier result, or its entry from `source`. Raises InputError."""
         places = self._plan.places[skip : skip + count]
         entries: Iterator[Entry] = source() if RUN in places else repeat(())
         start = end = 0
@@ -64,7 +64,7 @@ class OldResults:
             yield KeptResult(values[place - start], pickles.get(place - start), classes)
 
     def _frame(self, blob: int, position: int) -> tuple[int, Results]:
-        """The frame that has a position, and its first one."""
+        """Return the first position and the content of the frame that contains a position."""
         if blob not in self._places:
             self._places[blob] = self._read(blob, frame_places)
         firsts, offsets = self._places[blob]

@@ -1,8 +1,8 @@
 """The task for a batch of items: it calls the function for each, until its time is used up.
 
 Whatever goes wrong with an item is its result, from unpickling it to pickling its value. The task
-fails only if the node does, the initializer, or loading or building (`per_process`) the function of
-a map. Next: `loading.py`, `results.py`.
+fails only for a fault of the node, of the initializer, or in loading or building (`per_process`) a
+map's function. Next: `loading.py`, `results.py`.
 """
 
 from __future__ import annotations
@@ -91,12 +91,11 @@ class ItemsTask(Task):
 
     @property
     def records_in(self) -> int:
-        """Items that are done."""
         return self._done
 
     @property
     def sources(self) -> Iterable[bytes]:
-        """The lines of the functions that were used last."""
+        """The source lines of recently used functions, for tracebacks."""
         return self._loader.sources.values()
 
     def run(self) -> Generator[None, None, list[Segment]]:
@@ -106,7 +105,8 @@ class ItemsTask(Task):
         try:
             entries = loader.begin(self._request, batch, self._files)
             try:
-                if batch.block.taken < batch.block.count:  # else a model would be loaded in vain
+                # If all items reuse earlier results, an expensive setup would be wasted.
+                if batch.block.taken < batch.block.count:
                     self._function = loader.prepare()
             except FileNotFoundError as error:
                 add_note(error, missing_note(self._request.node))
@@ -115,7 +115,8 @@ class ItemsTask(Task):
             before = self._files_here()
             with self._files.open_write(path) as file:
                 results = ResultWriter(file, batch.first)
-                # What any batch costs must not count, or one quick item would seem slow.
+                # Exclude the batch's fixed costs from the timing, or one quick item would seem
+                # slow.
                 entries = chain([next(entries)], entries)
                 loader.loading_s, began = 0.0, now()
                 while True:
@@ -146,7 +147,7 @@ class ItemsTask(Task):
         return self._listing(self._request.work_directory)
 
     def _call_some(self, entries: Iterator[Any], results: ResultWriter, until: float) -> None:
-        """Go on until that time, or until a frame of results is full."""
+        """Call the function for items until the time `until`, or until a result frame is full."""
         function: Function = self._function
         append, now = results.values.append, self._clock.now
         for entry in entries:
@@ -186,7 +187,7 @@ class ItemsTask(Task):
             self._loader.restore()
 
     def _add(self, entry: Entry, value: Any, results: ResultWriter) -> bool:
-        """Add any outcome of a call to the results; whether their frame is full."""
+        """Add a call's value or error to the results, and return whether their frame is full."""
         if type(value) is _Raised:
             value = self._retried(entry, value)
         if type(value) is _Raised:
@@ -227,7 +228,7 @@ class ItemsTask(Task):
         where = f"item {self._batch.first + results.count} of job {self._assignment.job}"
         self._note_error(self._batch.first + results.count, last_line(error), trace)
         is_full = results.add_failure(error, f"{trace}  ({where}, on node {self._request.node})\n")
-        BaseException.with_traceback(error, None)  # its frames hold the item, in a cycle
+        BaseException.with_traceback(error, None)  # the traceback holds the item in a cycle
         return is_full
 
     def _note_error(self, item: int, message: str, trace: str = "") -> None:

@@ -1,9 +1,10 @@
 """`Variables`: gives a call the program's globals and class attributes as they were sent with it.
 
-Each parcel of definitions brings the variables that these use, with their versions
-(`program/survey.py`), but a process has only one of each. What a call has assigned to one stays
-until a call comes with another version of it. What it has put into one, as into a cache, may depend
-on all that it has read: so that goes when any variable of a parcel has changed.
+Each parcel of definitions brings the variables that they use, with their versions
+(`program/survey.py`), but a process has only one of each variable. A value that a call assigns
+stays until a call brings another version of that variable. A value that a call mutates, such as a
+cache, may depend on anything the call has read, so it is reset when any variable of its parcel
+changes.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from peerdisco.program.survey import ABSENT, WHOLE
 from peerdisco_common.bounded import BoundedDict
 
 HOLDERS_MAX = 10_000
-"""Modules and classes whose variables it remembers."""
+"""The most modules and classes whose variables a process tracks."""
 
 MISSING: Any = object()
 
@@ -30,8 +31,8 @@ class VariableValue(NamedTuple):
 
     Attributes:
         holder: A module or a class.
-        value: Or `MISSING`. Under the name `WHOLE`, the names that the holder has.
-        version: None equals any: earlier releases sent none.
+        value: The value or `MISSING`; for the name `WHOLE`, all names that the holder has.
+        version: None, as sent by earlier releases, matches any version.
         is_tied: Whether it has objects in common with other parts of its parcel.
         made: The `Variables.now` at which the value was loaded.
     """
@@ -53,7 +54,7 @@ class _Holder:
 
     Attributes:
         assigned, initial: The version and the value, as last assigned and after the initializer.
-        made, changed: When that value was loaded, and when the version was last another.
+        made, changed: The calls in which the value was loaded, and in which the version changed.
     """
 
     holder: Any
@@ -97,14 +98,14 @@ class Variables:
                 self._set(one, since)
 
     def admits(self, one: VariableValue) -> bool:
-        """While a parcel is unpickled: whether that is to assign its value."""
+        """Return whether the unpickler may assign this value; if not, set the one to keep."""
         value = self._wanted(one)
         if value is not one.value:
             _put(one.holder, one.name, value)
         return value is one.value
 
     def last_change(self, variables: Iterable[tuple[Any, str, bytes | None]]) -> int:
-        """When any of these (holder, name, version) has changed; now, if one is about to."""
+        """Return the last call that changed a (holder, name, version); this one if any differs."""
         last = 0
         for holder, name, version in variables:
             if (known := self._holders.get(id(holder))) and name in known.assigned:
@@ -114,14 +115,14 @@ class Variables:
         return last
 
     def sent(self, holder: Any, name: str, version: bytes, since: int = 0) -> Any:
-        """The object that a variable has got with that version, and not earlier; or `MISSING`."""
+        """Return a variable's value of this version, if loaded from `since` on; else `MISSING`."""
         if (known := self._holders.get(id(holder))) is None or known.made.get(name, -1) < since:
             return MISSING
         last, value = known.assigned[name]
         return value if last == version else MISSING
 
     def keep_initial(self, modules: Iterable[ModuleType]) -> None:
-        """After the initializer: what it has left stands for the versions that it began with."""
+        """Keep the values that the initializer has left, in place of the versions it began with."""
         for module in modules:
             self._of(module)
         for known in self._holders.values():
@@ -137,10 +138,10 @@ class Variables:
         _put(one.holder, one.name, self._wanted(one, since))
 
     def _wanted(self, one: VariableValue, since: int = 0) -> Any:
-        """The value that the variable is to have. One that was made before `since` is replaced."""
+        """Choose and record a variable's value; one that was loaded before `since` is replaced."""
         known, name, value = self._of(one.holder), one.name, one.value
         if (initial := known.initial.get(name)) is not None:
-            if initial[0] is None:  # the first call says what the program had then
+            if initial[0] is None:  # an unknown version is taken from the first call
                 initial = known.initial[name] = one.version, initial[1]
             if one.version in (None, initial[0]):
                 value = initial[1]
@@ -153,7 +154,7 @@ class Variables:
                 one.is_tied or one.version is None or known.made.get(name, 0) < since
             ):
                 return current
-        elif value is MISSING and current is not MISSING:  # a call has made it, by a computed name
+        elif value is MISSING and current is not MISSING:  # set by a call, under a computed name
             known.assigned[name] = one.version, MISSING
             return current
         if last is None or last[1] is not value:
@@ -171,7 +172,7 @@ class Variables:
 def absences(
     versions: Mapping[str, Mapping[str, bytes]], holder_of: Callable[[str], Any]
 ) -> Assignments:
-    """What a parcel with these versions says is not there."""
+    """Return assignments that delete the variables which a parcel lists as absent."""
     found: Assignments = {}
     for label, names in versions.items():
         if (holder := holder_of(label)) is not None:

@@ -30,7 +30,6 @@ class CommitTask(Task):
     """One attempt at the only task of the stage `COMMIT`."""
 
     def steps(self) -> Generator[None, None, list[Segment]]:
-        """Pauses between parts."""
         assert self.parts is not None
         try:
             return (yield from self._commit(self.parts))
@@ -63,7 +62,7 @@ class CommitTask(Task):
         return [self._listing(names, [count for _, count in parts]), *outputs]
 
     def _common_shape(self, manifests: Sequence[PartsManifest]) -> tuple[Any, set[str]]:
-        """The shape of the whole table, and the parts that have another; None if none has."""
+        """Return the shape of the whole table, or None if all parts agree, and the parts to fix."""
         from peerdisco.dataflow.writing.parquet import check_keys, common_shape, decoded, encoded
 
         first = {one.shape: one for one in reversed(manifests)}
@@ -106,7 +105,7 @@ class CommitTask(Task):
 
 
 def _empty_part(own: Parts, manifests: Sequence[PartsManifest]) -> list[tuple[str, int]]:
-    """A part without records, so that readers find the columns."""
+    """Write a part without records, so that readers still find the columns."""
     if data := next((one.shape for one in manifests if one.shape), b""):
         from peerdisco.dataflow.writing.parquet import decoded
 

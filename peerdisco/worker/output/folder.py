@@ -37,13 +37,13 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 BATCH_PARTS = 256
-"""How many are moved or removed between two pauses of a commit."""
+"""How many parts are moved or removed between two pauses of a commit."""
 
 
 class Folder:
-    """The folder as one job sees it. As `Files` it has the job's temporary files.
+    """A job's output folder. Its `Files` methods work on that job's temporary files.
 
-    Errors of the file system are raised as WorkerFailed, which is retried, and have no credentials.
+    Errors of the file system are raised as WorkerFailed, which is retried, without credentials.
     """
 
     def __init__(self, url: str, job: str) -> None:
@@ -59,7 +59,7 @@ class Folder:
 
     @contextmanager
     def reading(self, path: str) -> Iterator[BinaryIO]:
-        """A temporary file."""
+        """Open one of the job's temporary files."""
         with self._explained(), self._store.open(f"{self._own}/{path}") as file:
             yield cast("BinaryIO", file)
 
@@ -82,11 +82,11 @@ class Folder:
             self._store.abort_uploads(self._own)
 
     def discard(self) -> None:
-        """Remove what this job has left."""
+        """Remove this job's temporary files."""
         self._discard(self._own)
 
     def discard_others(self, spared: Sequence[str]) -> None:
-        """Remove what other jobs have left, except those that are named."""
+        """Remove the temporary files of all other jobs except the `spared` ones."""
         kept = {self._own, *(f"{TEMPORARY}/{mark_of(job)}" for job in spared)}
         for mark in filter(is_mark, self._names(TEMPORARY)):
             if f"{TEMPORARY}/{mark}" not in kept:
@@ -99,7 +99,7 @@ class Folder:
             self._store.remove_empty(folder)
 
     def check(self) -> list[str]:
-        """The parts that it has. Raises BadFunctions if it has other files, which are not ours."""
+        """Return the folder's parts. Raises BadFunctions if it has files that no job wrote."""
         names = [name for name in self._names("") if not name.startswith(".")]
         known = (name == TEMPORARY or is_part(name) or is_marker(name) for name in names)
         others = [name for name, is_known in zip(names, known, strict=True) if not is_known]
@@ -119,12 +119,13 @@ class Folder:
         attempt: int,
         warn: Callable[[str], None] = lambda _: None,
     ) -> Iterator[None]:
-        """Make temporary files the only parts, with pauses.
+        """Replace the folder's parts with temporary files, yielding between steps.
 
-        `parts` has the temporary file of each by its name, and `prepared` returns the one to take
-        in its place. `warn` hears of temporary files that stay.
+        `parts` maps each part's name to its temporary file, and `prepared` returns the file to move
+        in place of that one. `warn` is told about temporary files that cannot be removed.
         """
-        before, staged = self.check(), self._names(TEMPORARY)  # later, the next job may be there
+        # List now: later, the folder may have the next job's files.
+        before, staged = self.check(), self._names(TEMPORARY)
         listing = "".join(f"{name}\n" for name in parts).encode()
         try:
             if not self._lists(listing):
@@ -149,12 +150,13 @@ class Folder:
         self._store.remove_empty(TEMPORARY)
 
     def _move_in(self, parts: Mapping[str, str], prepared: Callable[[str], str]) -> Iterator[None]:
-        staged = self._names(self._own)  # first, since another attempt may move them meanwhile
+        # Listed first, since another attempt may move the parts meanwhile.
+        staged = self._names(self._own)
         moved = set(self._names(""))
         waiting = {name: path for name, path in parts.items() if name not in moved}
         self._require(list(waiting.values()), staged)
         ready = {}
-        for name, path in waiting.items():  # before any is visible, since this may take long
+        for name, path in waiting.items():  # slow, so done before any part is visible
             try:
                 ready[f"{self._own}/{prepared(path)}"] = name
             except WorkerFailed:
@@ -166,7 +168,7 @@ class Folder:
             yield
 
     def _move(self, paths: Mapping[str, str]) -> None:
-        """A failure is none if another attempt has moved the part."""
+        """Move parts, ignoring failures for those that another attempt has already moved."""
         with self._explained():
             while errors := self._store.move(paths):
                 moved, first = set(self._names("")), next(iter(errors))
@@ -224,7 +226,7 @@ def _batches(names: list[str]) -> Iterator[list[str]]:
 
 
 class _Written(io.RawIOBase):
-    """A file whose errors are explained."""
+    """A file being written, whose errors are converted by `Folder._explained`."""
 
     def __init__(self, file: NewFile, explained: Callable[[], Any]) -> None:
         self._file = file

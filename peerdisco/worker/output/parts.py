@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from peerdisco.dataflow.writing.parquet import ParquetWriter
 
 PART_BYTES = 128 << 20
-"""A task begins another part at this size, since each is a task of the next job."""
+"""A task begins another part at this size, since each part becomes one task of a later job."""
 FULL_STORE = re.compile(r"quota ?exceeded|StorageFull|minimum free drive", re.IGNORECASE)
 """How object stores say that they have no space."""
 FORMULAS = (
@@ -52,10 +52,10 @@ class PartsManifest(Message, frozen=True, array_like=True):
     """What a task has written.
 
     Attributes:
-        parts: The temporary name of each, and its number of records. None has no records.
+        parts: The temporary name and the number of records of each part; no part is empty.
         columns: The column names that the functions have yielded; none if they yielded nothing.
         shape: The shape of all its Parquet files; see `dataflow/writing/parquet.py`.
-        job: Among whose temporary files the parts are, if they are in a folder.
+        job: The job whose temporary files hold the parts, if the output is a folder.
         sizes: The size of each part.
     """
 
@@ -67,7 +67,7 @@ class PartsManifest(Message, frozen=True, array_like=True):
 
 
 class Parts:
-    """The parts of one attempt, and a `Collector` of pairs. Labels make no difference to it."""
+    """Writes the parts of one attempt. It is also a `Collector` of pairs, which ignores labels."""
 
     def __init__(
         self, request: RunTask, options: WorkerOptions, files: Files, warn: Callable[[str], None]
@@ -83,7 +83,7 @@ class Parts:
         place = "" if self.folder is None else shown_url(options.output)
         settings = blake2b(encode([place, self.form, self.columns]), digest_size=16).hexdigest()
         self.settings = (IN_FOLDER if place else "") + settings
-        """Parts can stand for those of another job only if this is equal."""
+        """A hash of the output's settings; another job's parts are reused only if it is equal."""
         self._formulas = Formulas(as_text=False)
         self._order = ColumnOrder()
         self._yielded: tuple[str, ...] = ()
@@ -93,7 +93,7 @@ class Parts:
 
     @cached_property
     def writer(self) -> TextWriter | ParquetWriter:
-        """Writes the files. Raises MissingHere."""
+        """The writer for the output's format. Raises MissingHere without pyarrow."""
         if self.form != PARQUET:
             return TextWriter(self.form, self._next_file, self._formulas, PART_BYTES)
         try:
@@ -122,7 +122,7 @@ class Parts:
         self.writer.add_table(with_columns(table, self.columns))
 
     def finish(self) -> list[Segment]:
-        """Nothing: the files are those of `written`."""
+        """Return no segments: `written` returns the task's outputs."""
         return []
 
     def begin(self) -> None:
@@ -152,7 +152,7 @@ class Parts:
         return [self._saved(manifest), *self.blobs(manifest.parts, label)]
 
     def take_over(self, stored: bytes) -> list[Segment]:
-        """Move the parts that a task of a failed job has left in the folder; the task's outputs."""
+        """Take over the parts that a failed job's task has left, and return this task's outputs."""
         assert self.folder is not None
         self.begin()
         manifest = decode(stored, PartsManifest)
@@ -171,20 +171,20 @@ class Parts:
         return f"{self._assignment.task}-{self._assignment.attempt}-{number}"
 
     def blobs(self, parts: Sequence[tuple[str, int]], label: int) -> list[Segment]:
-        """Complete files as outputs of the task; none if they are in a folder."""
+        """Return finished parts as outputs of the task; none if they are in a folder."""
         return [
             Segment(label, f"{self._directory}/{name}", self._made[name].size, count)
             for name, count in (() if self.folder else parts)
         ]
 
     def completed(self) -> list[tuple[str, int]]:
-        """End the writer's last file; the name and the number of records of each."""
+        """Close the last file, and return the name and the number of records of each file."""
         self.writer.finish()
         self._close()
         return list(zip(self._made, self.writer.counts, strict=True))
 
     def rewritten(self, opened: Callable[[], AbstractContextManager[Any]], shape: Any) -> str:
-        """Copy a Parquet file with another shape; the name of the copy."""
+        """Copy a Parquet file into another shape, and return the name of the copy."""
         from peerdisco.dataflow.writing.parquet import rewrite
 
         rewrite([opened], self._next_file(), shape)
@@ -204,7 +204,7 @@ class Parts:
     def make_room(self, error: BaseException, spec: JobSpec | None) -> None:
         """If the folder was full, remove what other jobs have left there, for the next attempt.
 
-        Until then it stays, since they may be resumed. What this job resumes stays in any case.
+        Otherwise their files stay, for resuming. Those of jobs that this one resumes always stay.
         """
         if self.folder is None or spec is None or not isinstance(error, WorkerFailed):
             return
@@ -285,7 +285,7 @@ class TableParts:
         self._widened = widened
 
     def aim(self, target: object) -> None:
-        """Labels make no difference."""
+        """Ignore the target, since parts have no labels."""
 
     def add(self, pairs: Sequence[Any]) -> int:
         for one in pairs:
@@ -306,7 +306,7 @@ def check_same_columns(manifests: Sequence[PartsManifest], form: str, named: Seq
         first = manifests[0].columns
         if sorted(one.columns) != sorted(first):
             raise other_columns(first, one.columns)
-        # Text and CSV are read by the places of fields, and columns are renamed by them.
+        # Text and CSV fields are read by position, and columns are renamed by position too.
         by_place = not selects(named, first) or (form in ("text", "csv") and named == COLUMNS)
         if by_place and one.columns != first:
             raise other_columns(

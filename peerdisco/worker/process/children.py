@@ -94,7 +94,7 @@ class Children:
                 return
 
     def fork(self, status: int | None) -> int | None:
-        """Start a child; its PID, or None in the child. Its end is reported to `status`."""
+        """Fork, and return the child's PID, or None in the child. `status` is told of its end."""
         sys.stdout.flush()
         sys.stderr.flush()
         parent = os.getpid()
@@ -130,7 +130,7 @@ class Children:
                 os.close(descriptor)
         os.setsid()
         die_with_parent()
-        if os.getppid() != parent:  # it ended before we asked
+        if os.getppid() != parent:  # the parent ended before `die_with_parent`
             os._exit(0)
 
     def _reap(self) -> None:
@@ -152,7 +152,7 @@ class Children:
 
 
 def _kill(pid: int) -> bool:
-    """Whether the signal was sent; a task that ran `sudo` may leave a process of another user."""
+    """Kill a process, and return False if it is gone or another user's, as after `sudo`."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.kill(pid, signal.SIGKILL)
         return True

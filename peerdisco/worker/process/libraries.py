@@ -34,12 +34,14 @@ MODULES = {
         ("parquet", "parquet_reader", "arrow_reader", "to_arrow", "to_pandas"), _TABLES
     ),
 }
-"""What is loaded for a job whose pickles have that name."""
+"""The modules to preload for a job whose pickles contain the name that is the key."""
 
 UNSHARED = ENVIRONMENT_NAMES | {"isolated", "required_files", "runpy", "addsitedir", "exec_module"}
-"""A job with one of these names loads its libraries by itself: it may set a variable that they read
-when they are loaded, such as a number of threads, or run code that is not in its pickles, or it has
-asked for that."""
+"""A job whose pickles contain one of these names does not share preloaded libraries.
+
+It may set a variable that they read on import, such as a number of threads, or run code that is not
+in its pickles, or it has asked for isolation.
+"""
 
 HARMLESS = frozenset(
     {
@@ -53,7 +55,7 @@ HARMLESS = frozenset(
         "pytz",
     }
 )
-"""Modules whose import changes no setting of a shared library. That of any other might."""
+"""Modules whose import is known to change no setting of a shared library."""
 
 SEARCHED_BYTES = 4 << 20
 """How much of a job's pickles is searched; most are much smaller."""
@@ -68,7 +70,7 @@ _NAMES = re.compile(
 _WORDS = re.compile(rb"\x8c.([A-Za-z_]\w*)[\w.]*\x94", re.DOTALL)
 
 Versions = dict[str, tuple[int, ...]]
-"""Numbers that change with a file or folder, by its path."""
+"""The inode, size and change time of each file or folder, by its path."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +98,7 @@ def libraries_of(pack: Path) -> Libraries:
 def _runs_other_code(data: bytes) -> bool:
     """Whether a job may import a module that is neither in its pickles nor harmless.
 
-    Any word in the pickles may be the name of one: to be wrong here only costs time.
+    Any word in the pickles counts as a possible module name: a false alarm only costs time.
     """
     try:
         payload = decode(data, jobpack.Payload)
@@ -122,8 +124,8 @@ def _is_code(path: Path) -> bool:
 
 
 def load(modules: Iterable[str]) -> Versions:
-    """Import modules; the versions of what has been read, and of where libraries are installed."""
-    folders = _versions([*sys.path, *site_folders()])  # first: an installer may be at work
+    """Import modules, and return the versions of the loaded files and of the search path."""
+    folders = _versions([*sys.path, *site_folders()])  # first: an install may be running
     known = set(sys.modules)
     import_all(modules)
     loaded = [module for name, module in sys.modules.items() if name not in known]
@@ -133,7 +135,7 @@ def load(modules: Iterable[str]) -> Versions:
 
 
 def are_current(versions: Versions) -> bool:
-    """Whether a new process would load the same."""
+    """Whether none of these files and folders has changed."""
     return _versions(versions) == versions
 
 

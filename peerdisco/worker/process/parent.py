@@ -54,7 +54,7 @@ class Parent:
         self._children = Children(control)
         self._templates = Templates(root, self._children, shares=True)
         self._started_jobs: dict[str, None] = {}
-        """Jobs that have had a process, by their packs."""
+        """The packs of the jobs that have already had a process."""
 
     def run(self) -> None:
         """Serve until the node is gone, then kill all descendants."""
@@ -106,7 +106,8 @@ class Parent:
         os.set_inheritable(descriptors.output, True)
         numbers = (str(descriptors.frames), str(descriptors.output))
         os.environ.update(request.variables)
-        reason = "" if request.variables else request.fresh  # it has asked for threads or a GPU
+        # No notice for a job that has asked for threads or a GPU.
+        reason = "" if request.variables else request.fresh
         command = [sys.executable, "-m", "peerdisco.worker", TASK_ROLE, *numbers, reason]
         os.execv(sys.executable, command)  # noqa: S606 - our own interpreter, without a shell
 

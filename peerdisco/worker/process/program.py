@@ -48,7 +48,7 @@ def _installed(home: Path, package: Package) -> Path:
 
 
 def _unpacked(package: Package, home: Path) -> Path:
-    """The folder of a package on this node. It appears whole, since tasks run side by side."""
+    """Unpack a package once, and return its folder; atomically, since tasks run side by side."""
     if not package.compressed:
         return Path(package.folder)
     folder = home / package.name

@@ -31,7 +31,7 @@ class SearchPath:
         self._hooks = set(self._current_hooks())
 
     def refresh(self) -> None:
-        """Add what a new interpreter would have."""
+        """Add the folders and `.pth` files that a new interpreter would have to `sys.path`."""
         if (stamps := self._current_stamps()) == self._stamps:
             return
         self._stamps = stamps

@@ -20,7 +20,7 @@ LIMITS = ("RLIMIT_AS", "RLIMIT_CPU", "RLIMIT_DATA", "RLIMIT_FSIZE", "RLIMIT_NOFI
 
 
 def process_settings() -> tuple[object, ...]:
-    """A value that differs after any of them has changed."""
+    """Return a snapshot of the process's settings, to compare with a later one."""
     os.umask(mask := os.umask(0o077))  # it can only be read by setting it
     decimals = decimal.getcontext()
     return (

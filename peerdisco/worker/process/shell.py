@@ -30,7 +30,7 @@ from peerdisco_common.units import format_size
 SIGNALLED = 128
 """Shells add this to the number of the signal that has ended a command."""
 OWN_GROUP = sys.platform == "linux"
-"""Whether a command has a process group. Elsewhere it would then outlive a task that is killed."""
+"""Whether a command gets its own process group. Outside Linux it would outlive a killed task."""
 WAIT_S_MAX = 3600.0
 """The longest single wait for output, since the system refuses an infinite timeout."""
 
@@ -56,12 +56,11 @@ class Shell:
     """The function of a map over command lines.
 
     Attributes:
-        directory: Where they run; None for the task's own directory.
-        variables: Changes of their environment; None removes a variable.
-        inherits: Whether they get the node's whole environment, as on an embedded node.
+        directory: Where the commands run; None for the task's own directory.
+        variables: Changes to the commands' environment; None removes a variable.
+        inherits: Whether commands get the node's whole environment, as on an embedded node.
         output_bytes_max: The most output of one command, for both streams together.
-        timeout_s: The time limit of one command. A task's limit would repeat the others of its
-            batch.
+        timeout_s: The limit for one command. A limit for the task would rerun its whole batch.
     """
 
     directory: str | None
@@ -74,7 +73,7 @@ class Shell:
     """The user has asked for a temporary directory, so files left there cause no warning."""
 
     uncompared_arguments: ClassVar = 1
-    """The command may have been fixed, so a resumed map compares only what was put into it."""
+    """A resumed map ignores the command, which may have been fixed, and compares its arguments."""
 
     @staticmethod
     def is_failed_outcome(outcome: Outcome) -> bool:
@@ -117,7 +116,7 @@ class Shell:
         return {name: value for name, value in found.items() if value is not None}
 
     def _wait(self, process: subprocess.Popen[bytes], stdout: bytearray, stderr: bytearray) -> str:
-        """Collect a command's output until it ends; or return why it must be stopped."""
+        """Collect a command's output until it ends. Return why it must be stopped, or nothing."""
         assert process.stdin
         assert process.stdout
         assert process.stderr
@@ -151,5 +150,5 @@ class Shell:
 def _stop(process: subprocess.Popen[bytes]) -> None:
     """Kill a command with the programs that it has started, unless it has ended by itself."""
     if process.returncode is None:
-        with suppress(ProcessLookupError, PermissionError):  # it may have run `sudo`
+        with suppress(ProcessLookupError, PermissionError):  # the command may have run `sudo`
             (os.killpg if OWN_GROUP else os.kill)(process.pid, signal.SIGKILL)

@@ -33,7 +33,7 @@ INPUT_CHARACTERS_MAX = 4096
 FIRST_LINE_BYTES_MAX = 256
 """Linux reads no more of a `#!` line."""
 INHERITED = ("PATH", "TZ", "LD_LIBRARY_PATH", OWNER_VARIABLE)
-"""The only variables that programs get from the node. The last one lets it find and end them."""
+"""The only variables that programs inherit. The node finds and ends them by OWNER_VARIABLE."""
 
 given_variables: dict[str, str] = {}
 """The variables for the `cpus` and `gpus` of this process's tasks; programs get them too."""
@@ -57,7 +57,7 @@ def basic_environment() -> dict[str, str]:
 
 
 def environment(line: str, extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The environment of a program of the current task, which that command line starts."""
+    """Note that the current task runs this command line, and return the command's environment."""
     task = Task.unasked
     assert task is not None
     task.programs[line] = None
@@ -109,7 +109,7 @@ def start_shell(
 def pipe(
     line: str, source: Iterator[bytes], ok_exit: Sequence[int], variables: Mapping[str, str]
 ) -> Iterator[bytes]:
-    """What a shell command writes to its standard output while it reads the source.
+    """Feed `source` to a shell command, and yield its standard output.
 
     Raises ProgramFailed.
     """
@@ -209,7 +209,6 @@ def interpreter_problem(program: str) -> str:
 
 
 def _failure_message(name: str, status: int, stderr_tail: bytes) -> str:
-    """Describes how a program ended."""
     how = f"exited with status {status}" if status >= 0 else f"was killed by {_signal(-status)}"
     detail = stderr_tail.decode(errors="backslashreplace").strip()
     if not detail:

@@ -1,8 +1,8 @@
-"""A task process: it runs one task, several short ones of a job, or as a persistent one a stage's.
+"""A task process: it runs one task, several short ones of a job, or a whole stage's.
 
-It leads its own session, has the ordinary standard streams, and unless it lasts (`persistent.py`)
-has a working directory for each task. The node ends it when it is no longer needed; everything that
-it started ends with it.
+It leads its own session and has the ordinary standard streams. Each task gets its own working
+directory, unless the process is persistent (`persistent.py`). The node ends the process when it is
+no longer needed, and everything that it started ends with it.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ FRAME_BYTES_MAX = 64 << 20
 
 SHORT_TASK_S = 0.05
 """After a task that took less than this, its process may run another one of the job.
-A new process costs about a fifth of it."""
+Starting a new process costs about a fifth of this time.
+"""
 
 RANDOM_STATES = {"numpy.random": "seed", "torch": "seed"}
 """The function that reseeds each library's random state, by module."""
@@ -71,7 +72,7 @@ CLUSTER_VARIABLE = "PEERDISCO"
 """Names the cluster for clients: those in a task use the node that runs it."""
 
 OOM_SCORE = "500"
-"""The kernel then treats a task as if it used an additional half of the machine's memory."""
+"""Makes the kernel's OOM killer add half of the machine's memory to a task's usage."""
 
 _LENGTH = struct.Struct(">I")
 _uncounted_bytes: list[int] = []
@@ -124,7 +125,7 @@ def _stream(descriptor: int) -> io.TextIOWrapper:
 
 
 def _reseed_random_states() -> None:
-    """A forked process inherits its parent's random states, so all tasks would draw the same."""
+    """Reseed after a fork, or all tasks would draw the same random numbers."""
     random.seed()
     for module, function in RANDOM_STATES.items():
         if module in sys.modules:
@@ -181,7 +182,7 @@ class _TaskProcess:
             listing=partial(files_below, root),
         )
         self._talking = threading.RLock()
-        """Libraries read inputs in threads of their own."""
+        """Guards the socket, since libraries read inputs in threads of their own."""
 
     def run(self) -> None:
         ready.Task.ask = self._ask
@@ -197,7 +198,7 @@ class _TaskProcess:
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
             responses = self._service.run(request)
-            # A process that has just done a task works; a persistent one may have waited.
+            # Skip the first progress frame, which only shows that an idle process is still alive.
             if not is_fresh and self._service.persistent is None:
                 next(responses)
                 _reseed_random_states()  # the last task may have set a seed
@@ -228,7 +229,7 @@ class _TaskProcess:
             self._connection.sendall(_LENGTH.pack(len(frame)) + frame)
 
     def _call(self, request: Response) -> bytes | None:
-        """The node's response; None when it has closed the socket."""
+        """Send a request and return the node's response; None if it has closed the socket."""
         with self._talking:
             self._send(request)
             return _read_frame(self._source)
@@ -282,7 +283,6 @@ class _ActiveClock:
             self._file = os.open("/proc/self/schedstat", os.O_RDONLY | os.O_CLOEXEC)
 
     def now(self) -> float:
-        """Seconds since an arbitrary time."""
         try:
             waited_ns = int(os.pread(self._file, 64, 0).split()[1])
         except (OSError, IndexError, ValueError):  # the task may have closed the file
@@ -291,7 +291,7 @@ class _ActiveClock:
 
 
 def _note_fork() -> None:
-    """What a child asks about its task goes unnoticed, so it counts like another program."""
+    """Count a fork as another program, since its reads of `Task` attributes go unnoticed."""
     if (task := ready.Task.unasked) is not None:
         task.programs[""] = None
 

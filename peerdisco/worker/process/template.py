@@ -45,7 +45,7 @@ IMPORTED_AT_FIRST_USE = {"pyarrow.compute": "pyarrow.acero"}
 
 
 def run_template(root: Path, control: socket.socket, request: ProcessRequest) -> NoReturn:
-    """Load the functions of the request's job and fork a task process for each that comes."""
+    """Load a job's functions, and fork a task process for each request."""
     first = receive(control)
     if first is None or first[1] is None:
         os._exit(0)

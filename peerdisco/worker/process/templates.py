@@ -1,10 +1,9 @@
 """The templates that a process has forked, and which of them gets the requests of which job.
 
-A *library template* has loaded libraries such as pandas, and never anything of a job. It forks the
-templates of all jobs that name the same ones. These have its interpreter and environment, which
-are the parent's and never change. So tasks with variables of their own, for `cpus` or `gpus`, have
-a template for each set of values, which loads the libraries itself. Next: `libraries.py`, and
-`template.py` for that of a job.
+A *library template* has loaded libraries such as pandas, and nothing of a job. It forks the
+templates of all jobs that name the same libraries. They inherit the parent's environment, so tasks
+with variables for `cpus` or `gpus` get a template for each set of values, which loads the libraries
+itself. Next: `libraries.py`, and `template.py` for the template of a job.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ class _Template:
         written = os.pread(self.versions, os.fstat(self.versions).st_size, 0)
         try:
             return are_current(marshal.loads(written))  # noqa: S302 - no job's code has written it
-        except EOFError:  # it is loading them now
+        except EOFError:  # the template is still loading its libraries
             return True
 
 
@@ -77,7 +76,7 @@ class Templates:
         self._shares = shares
         self._of_jobs: dict[str, dict[Variables, _Template]] = {}
         self._kept: dict[tuple[str, ...], _Template] = {}
-        """Library templates by their modules; the last was used last."""
+        """Library templates by their modules, the most recently used last."""
 
     def __contains__(self, pack: str) -> bool:
         return pack in self._of_jobs
@@ -106,7 +105,7 @@ class Templates:
     def _end(self, pack: str, variables: Variables) -> None:
         template = self._of_jobs[pack].pop(variables)
         if template.versions is not None:
-            with suppress(OSError):  # it has ended, and with it the job's
+            with suppress(OSError):  # the library template has ended, and the job's with it
                 send(template.control, ProcessRequest(pack))
         self._release(template)
 
@@ -115,7 +114,7 @@ class Templates:
         return {*of_jobs, *self._kept.values()}
 
     def close(self) -> None:
-        """Close the sockets in a new child, which must hold no end of another's."""
+        """Close all templates' sockets in a new child, which must not keep them open."""
         for template in self._all():
             template.close()
 
@@ -164,7 +163,7 @@ class Templates:
 
 
 def _nameless_file(root: Path) -> int:
-    """Open a file in memory if possible, since the disk may be full; conda's Python cannot."""
+    """Open an anonymous file, in memory since the disk may be full; conda's Python lacks that."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create("versions")
     with tempfile.TemporaryFile(dir=root, prefix="versions-") as file:
@@ -179,7 +178,7 @@ def _run_library(
     if first is None or first[1] is None:
         os._exit(0)
     redirect_output(os.dup(first[1].output))  # what the imports print is for the first task
-    # It may load more than a job would have, which must not make that run out of memory.
+    # Preloaded libraries that a job does not use must not count against its memory limit.
     with beyond_memory_limits(), open(versions, "wb") as file:
         marshal.dump(load(modules), file)
     redirect_output(os.open(os.devnull, os.O_WRONLY))

@@ -28,7 +28,7 @@ class ClassHooks:
     """The hooks for the classes of one pickle.
 
     Attributes:
-        shared: The ids of the objects that it names, which belong to libraries.
+        shared: The ids of the objects that the pickle imports by name, which belong to libraries.
     """
 
     def __init__(self, own: frozenset[str]) -> None:
@@ -37,7 +37,7 @@ class ClassHooks:
         self.shared: set[int] = set()
 
     def make(self, make: Callable[..., type], arguments: tuple[Any, ...]) -> type:
-        """Make a class from arguments among which are its metaclass and its bases."""
+        """Call cloudpickle's `make`, whose arguments include the metaclass and the bases."""
         metaclasses = [one for one in arguments if isinstance(one, type)]
         listed: Iterator[Any] = (
             get_origin(x) or x for some in arguments if isinstance(some, tuple) for x in some
@@ -52,7 +52,7 @@ class ClassHooks:
         return kind
 
     def fill(self, fill: Callable[..., type], kind: type, state: Any) -> type:
-        """Give a class its pickled attributes, and none that a hook gave it for lack of these."""
+        """Give a class its pickled attributes, and remove any others that a hook has added."""
         _, hooks = self._made.get(id(kind), (kind, {}))
         if hooks and not issubclass(kind, Enum):
             for name, value in list(vars(kind).items()):
@@ -91,7 +91,7 @@ class ClassHooks:
     def _with_hooks(
         self, make: Callable[[], type], bases: list[type], hooks: _Hooks
     ) -> type | None:
-        """The class; None if a hook fails."""
+        """Make a class with its hooks enabled; return None if a hook fails."""
         parent = bases[0] if bases else object
         before: list[type] = type.__subclasses__(parent)
         roots = [*bases, *(owner for owner, _ in hooks)]
@@ -120,7 +120,7 @@ class ClassHooks:
 
 
 def _hooks(bases: Iterable[type], metaclasses: Iterable[type]) -> _Hooks:
-    """The Python code that runs when a class is made with these."""
+    """Find the Python hooks that run when a class with these bases and metaclasses is made."""
     return {
         (owner, name): hook
         for kinds, names in ((bases, [SUBCLASS]), (metaclasses, [NEW, INIT]))
@@ -132,7 +132,7 @@ def _hooks(bases: Iterable[type], metaclasses: Iterable[type]) -> _Hooks:
 
 
 def _nothing(*_: object, **__: object) -> None:
-    """Stands in for a hook that has run."""
+    """Stand in for a hook that has already run."""
 
 
 @contextmanager
@@ -151,7 +151,7 @@ def _replaced(hooks: _Hooks, substitute: Callable[..., None] | None) -> Iterator
 
 
 def _disown(kind: type) -> bool:
-    """Give a class another base, if its layout allows that."""
+    """Remove a class from its bases' subclasses; return False if its layout forbids that."""
     with suppress(TypeError):
         type.__setattr__(kind, "__bases__", (type("Discarded", (), {}),))
         return True

@@ -46,18 +46,17 @@ class Definitions:
         self._folders: dict[str, Path] = {}
         self._last: bytes | None = None
         self.functions: list[FunctionType] = []
-        """The functions of the last `load` only, since a persistent process loads without end."""
+        """The functions of the last `load` only, or a persistent process would leak them."""
 
     def load(self, data: bytes, modules: Sequence[str] = (), /) -> Any:
-        """Unpickle; `modules` names the program's own ones beside `__main__`."""
-        if data is self._last:  # `params` for a persistent process, whose variables must stay
+        """Unpickle; `modules` names the program's own modules other than `__main__`."""
+        if data is self._last:  # a persistent process reloads `params`; keep its variables
             return ProgramUnpickler(io.BytesIO(data), self, modules, admits=_is_unset).load()
         self._last = data
         return ProgramUnpickler(io.BytesIO(data), self, modules).load()
 
     @property
     def modules(self) -> list[ModuleType]:
-        """The program's modules so far."""
         return list(self._modules.values())
 
     def add_packages(self, packages: Iterable[Package]) -> None:
@@ -85,7 +84,7 @@ class Definitions:
         return self._modules.get(label)
 
     def labelled(self, name: str, label: str | None) -> ModuleType:
-        """The module of that name; with a label, a namesake that `sys.modules` does not hold."""
+        """Return the named module, or for a label, a same-named one outside `sys.modules`."""
         return self._modules.setdefault(label, ModuleType(name)) if label else self.module(name)
 
     def module(self, name: str) -> ModuleType:
@@ -109,7 +108,6 @@ class Definitions:
         return package
 
     def defined(self, module: str, one: Any) -> None:
-        """Remember a function or class for its module."""
         self._defined.append((module, one))
 
 
@@ -168,7 +166,7 @@ class ProgramUnpickler(submodules.Unpickler):
         return loaded
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """What the pickle names; in place of cloudpickle's helpers, those of this class."""
+        """Find what the pickle names, but wrap cloudpickle's helpers with this class's methods."""
         found = super().find_class(module, name)
         if module != internals.MODULE:
             self._hooks.shared.add(id(found))
@@ -207,7 +205,7 @@ class ProgramUnpickler(submodules.Unpickler):
 
     def _fill_class(self, fill: Callable[..., type], kind: type, state: Any) -> type:
         attributes = self._admitted(kind, state[0])
-        if "_abc_impl" in state[0]:  # its registry of virtual subclasses, which only grows
+        if "_abc_impl" in state[0]:  # the registry of virtual subclasses only grows
             attributes["_abc_impl"] = state[0]["_abc_impl"]
         return self._hooks.fill(fill, kind, (attributes, *state[1:]))
 

@@ -38,7 +38,7 @@ def restored(
 
 
 class _Snapshot:
-    """Shallow copies. Attributes of classes and modules are followed only if code names them."""
+    """Shallow copies of reachable objects; of classes and modules only what some code names."""
 
     def __init__(self, own: Container[str], shared: Container[int]) -> None:
         self._own = own
@@ -132,7 +132,7 @@ class _Snapshot:
 
 
 def _spare(value: object, assign: Callable[[object], None]) -> None:
-    """A counter cannot be set back, so a copy takes its place meanwhile."""
+    """Replace an `itertools.count` with a copy for now, since it cannot be set back."""
     if type(value) is count:
         assign(copy.copy(value))
 
