@@ -41,7 +41,7 @@ BLOCK_BYTES_MAX = 2 << 20
 
 BLOCK_BLOBS_MAX = 64
 BLOCK_BLOB_BYTES_MAX = 32 << 20
-"""The blobs of a block, beyond those of its first item: a node fetches all for any batch of it."""
+"""The most blob bytes of a block beyond its first item's: a node fetches all for any batch."""
 
 LOGGED_BYTES_MAX = 1 << 20
 """The most bytes of a submission's blocks in the log; further blocks are blobs, however small."""
@@ -51,13 +51,13 @@ BLOBS_MAX = 20_000
 """The most blobs of one map. The job's spec lists each once per block that needs it."""
 
 PLAIN_PAUSE_MAX = 256
-"""Items that are not tried as plain data, after some were none."""
+"""The most items that skip the fast pickler for plain data after it has failed repeatedly."""
 
 NAMED_BYTES_MAX = 16 << 10
 """How much of the first block's parcels is repeated in the pack."""
 
 RUN = -1
-"""In a `Plan`, the place of an item that takes over no value."""
+"""In a `Plan`, marks an item that must run, since it has no earlier value."""
 
 _NUMPY_SCALAR = b"core.multiarray\x94\x8c\x06scalar"
 """Bytes that occur in the pickle of a group that has numbers of numpy."""
@@ -82,19 +82,18 @@ _WRAPPERS = (zip, enumerate, islice, cycle)
 Function = Callable[..., Any]
 Entry = tuple[Any, ...] | bytearray | bytes
 Store = Callable[[Sequence[Part]], str]
-"""Makes a blob of these bytes, which are valid only until it returns; its URL."""
+"""Stores bytes, which are valid only until it returns, as a blob, and returns its URL."""
 
 
 class ItemSetup(NamedTuple):
-    """What a pack has for all items, as a plain tuple under the name `items`.
+    """What all items of a job share; the pack has it as a plain tuple under the name `items`.
 
     Attributes:
         function: The function of a map; None for the calls of an Executor.
-        preparation: The pickled (initializer, its arguments), which a process loads and calls
-            first.
-        table: The parcels of these. Each block lists their blobs, too.
+        preparation: The pickled (initializer, arguments), which a process calls first.
+        table: The parcels of the function and the preparation. Each block lists their blobs too.
         retries: How often an item is retried; None if the job's options do not say.
-        named: Only for nodes, which load the libraries that a pack names for all its processes.
+        named: Pickles in which nodes look for the names of libraries to preload.
     """
 
     function: Reference | None
@@ -108,7 +107,7 @@ class Call(NamedTuple):
     """A call of an Executor, as it was at `submit`.
 
     Attributes:
-        preparation: What its process loads and calls first.
+        preparation: The initializer with its arguments, which the call's process runs first.
         function: The display name of the function.
         generation: Calls from before and after a function was redefined get different processes.
     """
@@ -133,7 +132,7 @@ class CallMaker:
         self.sharer = sharer
         self._prepare = partial(_preparation, sharer, values, initializer, tuple(arguments))
         self._last = Call(b"", (), None, -1)
-        """The last call. Its parcels stay, so that they are not copied again for the next one."""
+        """The last call, kept so that its parcels are not copied again for the next one."""
 
     def pickled(
         self,
@@ -142,7 +141,7 @@ class CallMaker:
         keywords: Mapping[str, Any],
         name: str = "",
     ) -> Call:
-        """Raises Unpicklable for the initializer, and else what pickling raises."""
+        """Pickle a call. Raises Unpicklable for the initializer, else what pickling raises."""
         try:
             data, parcels = self.sharer.pickled(function, arguments, keywords)
         except Exception as error:
@@ -151,7 +150,7 @@ class CallMaker:
             raise
         preparation = self._last.preparation
         if self._last.generation != self.sharer.by_value.redefinitions:
-            # Else the initializer would seem to come after the program's changes, and undo them.
+            # Keep the old preparation unless its code changed: a new one would undo later changes.
             new = self._prepare()
             preparation = (
                 preparation if preparation and new and new.codes == preparation.codes else new
@@ -176,7 +175,7 @@ class Plan(NamedTuple):
 
 
 def located(place: int) -> tuple[int, int]:
-    """The number of a blob of results, and a position in it."""
+    """Split a `Plan`'s place into the number of a result blob and a position in that blob."""
     return divmod(place, jobpack.BLOCK_ITEMS_MAX)
 
 
@@ -189,7 +188,7 @@ class BlockContent(NamedTuple):
 
     @classmethod
     def of(cls, data: bytes, loads: Callable[[bytes], Any] = pickle.loads) -> BlockContent:
-        """Decode a block's bytes; by default as a worker. Raises ZstdError if they are damaged."""
+        """Decode a block with `loads`. Raises ZstdError if its bytes are damaged."""
         table, groups, *plan = loads(zstandard.decompress(data))
         return cls(table, groups, Plan(*plan) if plan else None)
 
@@ -214,7 +213,7 @@ class BlockMaker:
         values: The job's checked options.
 
     Attributes:
-        count: The items that it has taken.
+        count: The number of items taken so far.
     """
 
     def __init__(
@@ -259,7 +258,7 @@ class BlockMaker:
         return merged(required, of_items, self._pinned_imports)
 
     def of_items(self, function: Function, items: Iterable[tuple[Any, ...]]) -> list[Block]:
-        """All blocks of a map. Raises Unpicklable, OverLimit and what `items` raises."""
+        """Pickle a map's items into blocks. Raises Unpicklable, OverLimit, what `items` raises."""
         self._preparation = self._for_all(_preparation(self.sharer, self.values))
         pinned = _pinned(self.sharer, "function", function, function)
         self._function = self._for_all(pinned)
@@ -287,7 +286,7 @@ class BlockMaker:
                 sharer.next_epoch()
 
     def of_calls(self, calls: Sequence[Call], alone: Container[int] = ()) -> list[Block]:
-        """The blocks of further calls, which have one generation.
+        """Put further calls, all of one generation, into blocks.
 
         The calls at the positions in `alone` get a block each, and so a task of their own.
         """
@@ -323,7 +322,6 @@ class BlockMaker:
 
     @property
     def setup(self) -> ItemSetup:
-        """What all items of the job need."""
         retries = self.values.get("retries")
         return ItemSetup(self._function, self._preparation, self._common, retries, self._named)
 
@@ -373,7 +371,7 @@ class BlockMaker:
         if any(not (self._has(one) and one.is_copied) for one in parcels):
             needed = list(with_needs(parcels))
             self._add_parcels([one for one in needed if one.key not in self._common])
-            for one in needed:  # also one that equals another lets go of the program's memory
+            for one in needed:  # also a duplicate must release the program's memory
                 self._place(one)
         self._group.append(data)
         self._group_bytes += len(data)
@@ -471,7 +469,7 @@ class _PlainItems:
         return self._data
 
     def write(self, data: Any) -> None:
-        """A small pickle comes in one piece; of any other, one piece is large."""
+        """Keep a small pickle, which comes in one piece; refuse any large piece."""
         if memoryview(data).nbytes >= SHARED_BYTES_MIN:
             raise ValueError("items may share a part of it")
         self._data = bytearray(data)
@@ -511,7 +509,7 @@ def _number_types() -> frozenset[type]:
 
 
 def runs_code(items: object) -> bool:
-    """Whether the program's own code may run while they are read."""
+    """Whether iterating over `items` may run the program's own code."""
     if type(items) in _WRAPPERS:  # only the garbage collector can see into all of them
         sources = gc.get_referents(items)
         inner = chain.from_iterable(one if type(one) is tuple else (one,) for one in sources)

@@ -39,15 +39,17 @@ Reference = tuple[bytes, int, int]
 """The parcel's key, its `Role`, and a number that tells apart equal objects."""
 
 Member = tuple[tuple[Reference, ...], int]
-"""An object within a parcel: the way to that parcel, and its index in the pickle's memo."""
+"""An object within a parcel: the references that lead to it, and its index in the memo."""
 
 ROOT = -1
 """The index that stands for a parcel's value itself."""
 
 Alias = list[Any]
-"""A persistent id for an object that is also a variable of the program, as a default may be: the
-object, and the (label, name, version) of each such variable. A process that has one uses that.
-Or for a function without state: itself and its version. A process uses the first that it loads."""
+"""A persistent id that tells a process to use an object that it already has.
+
+It is [object, (label, name, version), ...] for an object that is also a variable of the program, as
+a default may be, or [function, version] for a function without state.
+"""
 
 Table = dict[bytes, bytes | str]
 """Parcels by their keys: the bytes of a small one, and the URL of a blob."""
@@ -67,16 +69,18 @@ class Role(enum.IntFlag):
     SHARED = 8
     """The snapshot of `peerdisco.shared`; its pickle is no dictionary."""
     ARGUMENT = 16
-    """With DEFINITION: a function of which a call gets its own copy, or a class whose attributes
-    count for the call, whatever its function was sent with."""
+    """With DEFINITION, marks a function or class that is an argument of the call.
+
+    The call gets its own copy of such a function; such a class's attributes take precedence.
+    """
 
 
 class Trailer(Message, frozen=True, array_like=True):
     """The end of a parcel. Its first three fields are those of `jobpack.Payload`.
 
     Attributes:
-        buffers: The offset and the size of each.
-        versions, tied: Of the program's variables in it; see `program/survey.py`.
+        buffers: The offset and the size of each buffer.
+        versions, tied: The `Findings` about the program's variables; see `program/survey.py`.
     """
 
     modules: tuple[str, ...] = ()
@@ -88,7 +92,6 @@ class Trailer(Message, frozen=True, array_like=True):
     tied: tuple[tuple[str, str], ...] = ()
 
     def views(self, content: memoryview) -> list[memoryview]:
-        """The buffers in its parcel's bytes."""
         return [content[offset : offset + size] for offset, size in self.buffers]
 
 
@@ -130,7 +133,7 @@ class Parcel:
         return parcel.copied() if parcel.size < BLOB_BYTES_MIN else parcel
 
     def copied(self) -> Parcel:
-        """Itself, once the program can no longer change it."""
+        """Copy the bytes, so that the program can no longer change them, and return `self`."""
         if not self.is_copied:
             self.parts, self.is_copied = [b"".join(self.parts)], True
         return self
@@ -151,7 +154,7 @@ class Loaded:
     memo: Any = None
 
     def object_for(self, given: Any, load: Callable[[Reference], Loaded]) -> Any:
-        """What a `Reference` or a `Member` in its pickle stands for. A parcel is loaded once."""
+        """Resolve a `Reference` or a `Member` in this pickle, loading each parcel only once."""
         (reference, *way), index = ((given,), ROOT) if len(given) == 3 else given
         if (parcel := self.inner.get(reference)) is None:
             parcel = self.inner[reference] = load(reference)

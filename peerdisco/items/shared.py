@@ -28,7 +28,7 @@ def shared(value: T) -> T:
 
 
 class Shared:
-    """What `shared` returns. Functions and classes in the value travel beside it, as any others."""
+    """The handle that `shared` returns. Functions and classes in the value are sent separately."""
 
     def __init__(self, value: object) -> None:
         numbers: dict[int, int] = {}
@@ -74,7 +74,7 @@ class Mapped:
 
 
 def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
-    """Objects of different classes may have the same snapshot."""
+    """Load a snapshot once, and again if it comes with other classes or functions."""
     if snapshot.loaded is None or not all(map(operator.is_, snapshot.loaded[0], definitions)):
         view = memoryview(snapshot.content).toreadonly()
         trailer = trailer_of(view)
@@ -86,7 +86,7 @@ def _value(snapshot: Mapped, definitions: tuple[object, ...]) -> Any:
         array = getattr(sys.modules.get("numpy"), "ndarray", ())
         for one in unpickler.memo.copy().values() if array else ():
             if isinstance(one, array) and not one.dtype.hasobject:
-                one.flags.writeable = False  # strided ones are copies
+                one.flags.writeable = False  # strided arrays are copies, so writable
     return snapshot.loaded[1]
 
 

@@ -1,9 +1,9 @@
 """Pickles an item as it is now, and decides which of its values become parcels.
 
-These are functions and classes, large arrays and collections, and any object that a large item has
-had before. That decides only how much is sent: an item comes back as from a single pickle, and a
-parcel is named by its content. An object is taken for unchanged only within an *epoch*, in which no
-code of the program runs. Next: `splitting.py`, then `blocks.py`.
+Parcels are made of functions and classes, of large arrays and collections, and of any object that
+an earlier large item also had. The choice affects only how much is sent: an item comes back as from
+a single pickle, and a parcel is named by its content. An object counts as unchanged only within an
+*epoch*, in which no code of the program runs. Next: `splitting.py`, then `blocks.py`.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from peerdisco.program.survey import DEFINITIONS, Findings, Survey, code_digest,
 from peerdisco_common.bounded import BoundedDict
 
 GUESSES_MAX = 64
-"""How many objects of earlier items may turn out to be small, for each item."""
+"""The most recurring objects of one item that are pickled on trial and turn out to be small."""
 
 GUESS_DEPTH_MAX = 3
-"""Parcels within each other, below which nothing is guessed: each link of a chain would be one."""
+"""The nesting of parcels at which trials stop, or each link of a chain would become a parcel."""
 
 KNOWN_MAX = 4096
-"""Objects that are recognised in an epoch without being pickled again."""
+"""The most objects that are recognised within an epoch without being pickled again."""
 
 SEEN_BYTES_MAX = 16 << 20
-"""Whenever items with this much have been pickled, the objects of earlier ones are forgotten."""
+"""After this many pickled bytes, the objects of earlier items are forgotten."""
 
 COMPARING_S_MIN, COMPARING_S_MAX = 0.002, 2.0
-"""A warning follows when comparisons that each take the minimum add up to the maximum."""
+"""Comparisons that each take at least the minimum cause a warning once they total the maximum."""
 
 SLOW_COMPARING = (
     "peerdisco: seconds have gone into comparing {} with what was sent before. If it does not "
@@ -53,7 +53,7 @@ class _Definition:
 
     Attributes:
         others: The definitions that are sent with it, although it may not refer to them.
-        epoch: When it was last compared.
+        epoch: The epoch in which the definition was last compared with its parcel.
     """
 
     parcel: Parcel
@@ -69,7 +69,7 @@ class Sharer:
     """Pickles the items of one map, or the calls of one Executor; in one thread at a time.
 
     Args:
-        copies: Whether parcels must stay as they are while the program goes on.
+        copies: Whether parcels are copied, so that later changes by the program do not reach them.
         tell: Gets advice for the program's user.
 
     Attributes:
@@ -94,10 +94,10 @@ class Sharer:
         self._known: BoundedDict[int, Taken] = BoundedDict(KNOWN_MAX)
         self._new: dict[int, Taken] = {}
         self._previous: dict[int, Taken] = {}
-        """Values of this item and the last. They may be temporary, so only recurring ones stay."""
+        """The last item's parcel values. They may be temporary, so only recurring ones stay."""
         self._seen: dict[int, object] = {}
         self._small: set[int] = set()
-        """The parts of this item's wrong guesses. In a graph, each would have all of it again."""
+        """Ids within this item's too small trial parcels; in a graph each would pickle it again."""
         self._open: set[int] = set()
         self._splitter: Splitter | None = None
         self._epoch = self._since = self._guesses = self._seen_bytes = 0
@@ -113,7 +113,7 @@ class Sharer:
         self._survey.forget()
 
     def pinned(self, value: object, required_modules: Sequence[str] | None = None) -> Taken:
-        """A parcel of a value as it is now, for any number of items. Raises what pickling raises.
+        """Pickle a value now into a parcel for any number of items. Raises what pickling raises.
 
         With `required_modules` it is one pickle with all its functions, and with these modules.
         """
@@ -156,7 +156,7 @@ class Sharer:
         return data, dumped.parcels()
 
     def definition(self, value: Any, *, is_argument: bool, is_copied: bool) -> Taken:
-        """What stands for a function, a class or a module."""
+        """Return the parcel of a function, a class or a module, pickling it anew if it changed."""
         known = self._definitions.get(id(value))
         since = self._epoch if is_argument else self._since
         if known is None or not (known.is_library or known.epoch >= since):
@@ -165,16 +165,15 @@ class Sharer:
         taken = Taken(value, Role.DEFINITION | Role.ARGUMENT * is_marked, known.parcel)
         if is_copied:
             taken.closure = known.findings.objects
-        elif has_data(value):  # a process keeps it, and must not take an equal one for it
+        elif has_data(value):  # a process caches it, and must not confuse it with an equal one
             taken.number = known.serial
         return taken
 
     def constant(self, value: object) -> bytes | None:
-        """See `Survey.constant`."""
         return self._survey.constant(value) if type(value) is FunctionType else None
 
     def value(self, value: object, role: Role, *, is_large: bool) -> Taken | None:
-        """What stands for any other object, if it is worth a parcel."""
+        """Return the parcel of an object that is no definition, or None if it is not worth one."""
         key = id(value)
         if key in self._open:
             return None
@@ -251,7 +250,7 @@ class Sharer:
     def _whole(
         self, value: object, role: Role, required: Sequence[str] = ()
     ) -> tuple[Taken, Findings, list[object]]:
-        """A parcel that has its definitions in it; its survey; and what else that has begun at."""
+        """Pickle a value with its definitions; return the parcel, its survey and further roots."""
         named = {VALUE: value, "required_modules": required} if required else {VALUE: value}
         self._open.add(id(value))
         try:
@@ -299,7 +298,7 @@ class Sharer:
         return Splitter(self, self.by_value.contents(of_data=True), is_item=is_item)
 
     def _note(self, dumped: Dumped, size: int) -> None:
-        """Remember the objects of a large pickle. A map holds them, or their ids would recur."""
+        """Remember a large pickle's objects. A map keeps them alive, or their ids could recur."""
         if size >= SHARED_BYTES_MIN:
             self._seen_bytes += size + sum(one.parcel.size for one in self._new.values())
             if self._seen_bytes > SEEN_BYTES_MAX:

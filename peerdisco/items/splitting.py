@@ -31,7 +31,7 @@ SHARED_BYTES_MIN = 16 << 10
 
 LARGE_BYTES = 1 << 20
 ELEMENT_BYTES = 105
-"""A value that looks larger is taken out at first sight. An element counts as the second."""
+"""The assumed size of a collection's element, for comparing it with `LARGE_BYTES`."""
 
 BUFFER_BYTES_MIN = 4 << 10
 """A smaller array stays within the pickle of its parcel."""
@@ -52,12 +52,11 @@ class Taken:
     """A value that is taken out as a parcel. In a pickle, this object stands for it.
 
     Attributes:
-        number: The number of its `Reference`; by default equal ones are counted in each pickle.
-        members: The objects in it that have an identity, by id: the path to each, its index,
-            itself.
-        closure: The ids of those in a function's own variables.
-        has_definitions: Whether it refers to the parcel of any.
-        epoch, imports: When it was pinned, and what that has added to the imports.
+        number: The number in its `Reference`; if None, equal parcels are numbered in each pickle.
+        members: The path, memo index and object of each object with an identity, by its id.
+        closure: The ids of the mutable objects in a function's closure and defaults.
+        has_definitions: Whether the value refers to the parcel of a function, class or module.
+        epoch, imports: The epoch in which the value was pinned, and the imports that this added.
         codes: The digests of the program's code in its own pickle.
     """
 
@@ -79,11 +78,11 @@ class Taken:
 
 
 class Dumped:
-    """A pickle.
+    """One pickle that a `Splitter` has written, with the objects and parcels that it has met.
 
     Attributes:
         buffers: The out-of-band buffers.
-        used: What it refers to, by the id of the object.
+        used: The parcels that the pickle refers to, by the id of their object.
         objects: The objects in it that have an identity, and such arrays that it refers to.
         others: The other objects in it, which might be worth sharing, too.
         closures: The `Taken.closure` of the functions that it refers to.
@@ -111,7 +110,7 @@ class Dumped:
         return self.objects | self.others | {id(one.value): one.value for one in taken}
 
     def refer_to(self, key: int, one: Taken) -> Reference:
-        """The reference for the object with that id."""
+        """Note a parcel as used for the object with that id, and return its reference."""
         if (known := self.used.get(key)) is None:
             if (number := one.number) is None:
                 number = self.equals[one.parcel.key] = self.equals.get(one.parcel.key, -1) + 1
@@ -144,12 +143,12 @@ class Dumped:
         return len(ids) < sum(map(len, self.closures)) or any(some & ids for some in others)
 
     def has_mutable_cells(self) -> bool:
-        """Whether it has an array of objects that the program may hold beside it, too."""
+        """Whether the pickle has an object array whose elements the program may hold elsewhere."""
         arrays = (one for one in self.objects.values() if _has_cells(one))
         return any(has_identity(kind) for one in arrays for kind in set(map(type, one.flat)))  # type: ignore[attr-defined]
 
     def taken(self, value: object, role: Role, parcel: Parcel) -> Taken:
-        """What stands for the value of which it is the parcel."""
+        """Return the `Taken` for the value whose parcel was made from this pickle."""
         taken = Taken(value, role, parcel)
         taken.has_definitions = any(
             one.role & Role.DEFINITION or one.has_definitions for _, one in self.used.values()
@@ -162,7 +161,7 @@ class Dumped:
                 for key, (way, index, held) in one.members.items():
                     members[key] = (reference, *way), index, held
             for key, (index, held) in self.memo.items():
-                if index and has_identity(type(held)):  # the first is the dictionary around it
+                if index and has_identity(type(held)):  # index 0 is the wrapping dictionary
                     members[key] = (), ROOT if held is value else index, held
         return taken
 
@@ -206,7 +205,7 @@ class Splitter:
         self._pickler = new_pickler(self, contents, self._reference, buffers)
 
     def dump(self, value: Any, holder: Taken | None = None) -> Dumped:
-        """`holder` is taken out in any case."""
+        """Pickle a value with references to parcels; `holder` is always among them."""
         dumped = self._dump(value, [holder] if holder else ())
         found = dumped.holders() if dumped.used and not holder else None
         if found and any(map(dumped.touches, found)):
@@ -233,7 +232,7 @@ class Splitter:
         return dumped
 
     def write(self, part: Any) -> None:
-        """The pickler passes large texts as they are, so nothing is copied."""
+        """Keep a piece without copying it; the pickler passes large texts as they are."""
         self._dumped.parts.append(_as_part(part))
 
     def _is_in_band(self, buffer: pickle.PickleBuffer) -> bool:
@@ -285,11 +284,11 @@ class Splitter:
             return None
         taken = self._sharer.value(value, role, is_large=size >= LARGE_BYTES)
         aliased = (key for key in self.aliases if key != id(value))
-        # Its own pickle has no aliases, so it would have other objects than the rest.
+        # A value with an aliased member stays inline, since its own parcel would duplicate that.
         return None if taken and any(key in taken.members for key in aliased) else taken
 
     def _definition(self, value: Any, previous: type | None) -> Reference:
-        """The pickle of an object names its class first; any other class is an argument."""
+        """Refer to a definition; it is an argument unless it is the callee or an object's class."""
         is_argument = value is not previous and value is not self._function
         key = -id(value) if is_argument else id(value)
         if key in self._dumped.used:
@@ -312,7 +311,7 @@ class Splitter:
         elif kind is array.array or any("__array__" in vars(one) for one in kind.__mro__):
             size_of = _array_bytes
             if installed_among([str(kind.__module__).partition(".")[0]]):
-                role = Role.ARRAY  # the parts of the program's own may be arguments, too
+                role = Role.ARRAY  # not the program's types, whose parts may be arguments too
         elif kind in _COLLECTIONS:
             size_of = _collection_bytes
         elif base := next((one for one in _COLLECTIONS if issubclass(kind, one)), None):
@@ -322,7 +321,7 @@ class Splitter:
 
 
 def plain_dump(value: object) -> Dumped | None:
-    """The pickle of lists, dictionaries and the like, without a Python call for each object."""
+    """Pickle plain data without a Python call for each object; None for any other value."""
     dumped = Dumped()
     pickler = PlainPickler(SimpleNamespace(write=lambda part: dumped.parts.append(_as_part(part))))
     with suppress(Exception):
@@ -339,12 +338,11 @@ class PlainPickler(pickle.Pickler):
         super().__init__(file, 5)
 
     def reducer_override(self, _: object, /) -> Any:
-        """Only objects that are not plain data get here."""
         raise TypeError("no plain data")
 
 
 def _has_own_variables(value: object) -> bool:
-    """Whether a call could change a function. A decorated one of a module is the program's."""
+    """Whether a function has a closure or mutable defaults; module-level decorated ones do not."""
     if type(value) is not FunctionType:
         return False
     if value.__closure__:

@@ -19,7 +19,7 @@ from peerdisco_common.bounded import BoundedDict
 T = TypeVar("T")
 
 FUNCTIONS_MAX = 10_000
-"""Names whose earlier definitions are remembered."""
+"""The most function names whose earlier definitions are remembered."""
 
 
 class ByValue:
@@ -27,13 +27,13 @@ class ByValue:
 
     Args:
         lock: Held while the program's modules are registered with cloudpickle.
-        resumes: Whether the job has values of an earlier run, which are to be of today's classes.
+        resumes: Whether the job reuses values of an earlier run, which must get this run's classes.
         provided: The top-level modules of the job's packages, which are not sent.
 
     Attributes:
         warnings: Texts about what will differ in the tasks, for the client to show and remove.
         recent_imports: The modules that definitions have needed since this was last emptied.
-        redefinitions: How often it has met new code under a name that it had pickled before.
+        redefinitions: How often new code was found under a name that had been pickled before.
     """
 
     def __init__(
@@ -57,21 +57,21 @@ class ByValue:
         self.is_active = False
 
     def imports(self) -> Imports:
-        """The modules needed by all that was pickled. Any thread may ask."""
+        """Return the modules that everything pickled so far needs. Safe in any thread."""
         return merged(self._imports, named_imports(self._named.copy()))
 
     def contents(self, *, of_data: bool = False) -> Contents:
-        """Empty `Contents` for a new pickler; `of_data` for one that takes out all definitions."""
+        """Return empty `Contents` for a pickler; `of_data` if that leaves out all definitions."""
         imports = self._named if of_data else {}
         return Contents(imports=imports, claims_classes=self._resumes, namespaces=self.namespaces)
 
     @contextmanager
     def active(self) -> Iterator[None]:
-        """Never while the program's iterable runs, which may submit a job itself."""
+        """Pickle own modules by value. Must not span the program's iterable: it may submit jobs."""
         if self.is_active:
             yield
             return
-        if (loaded := list(sys.modules.values())) != self._loaded:  # finding them takes long
+        if (loaded := list(sys.modules.values())) != self._loaded:  # finding own modules is slow
             with as_libraries(self._provided):
                 self._loaded, self._own = loaded, find_own_modules()
         with self._lock, as_libraries(self._provided), own_modules_by_value(self._own):

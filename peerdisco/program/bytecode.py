@@ -14,7 +14,7 @@ from types import CodeType, FunctionType, TracebackType
 from typing import Literal
 
 INCIDENTAL = frozenset({"__firstlineno__", "__static_attributes__"})
-"""What Python 3.13 adds to a class: its line, and names in the order of a set."""
+"""The attributes that Python 3.13 adds to a class: its first line, and names in set order."""
 
 _GLOBAL_OPCODES = frozenset(
     {"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
@@ -42,7 +42,7 @@ def code_texts(function: FunctionType) -> list[str]:
 
 
 def code_parts(code: CodeType) -> tuple[object, ...]:
-    """All that a code object does, without its file and its lines."""
+    """Return the parts that define a code object's behaviour, without file and line numbers."""
     is_class = "__firstlineno__" in code.co_names
     return (
         (code.co_name, code.co_qualname, code.co_flags),
@@ -160,7 +160,7 @@ def compares_with_none(code: CodeType, variable: str) -> bool:
 
 
 def _use(step: dis.Instruction, following: dis.Instruction) -> Literal["none", "truth", "other"]:
-    """What the two instructions after the loading of a variable test."""
+    """Classify what the two instructions after the load of a variable test."""
     if step.opname.endswith("_NONE"):  # a jump
         return "none"
     if step.argrepr == "None" and following.opname in ("IS_OP", "COMPARE_OP"):
@@ -176,7 +176,7 @@ def loop_variables(call: TracebackType) -> Iterator[str]:
     for number, step in enumerate(steps):
         if step.opname == "FOR_ITER" and step.offset < call.tb_lasti < step.argval:
             for store in takewhile(_assigns, steps[number + 1 :]):
-                if store.offset >= call.tb_lasti:  # it still has the value of the round before
+                if store.offset >= call.tb_lasti:  # the variable still has the last round's value
                     return
                 yield from map(str, _operands(store)[: store.opname.count("STORE_")])
 

@@ -3,9 +3,9 @@
 cloudpickle sends such a class by value, with a random id, and makes a class for each id. So keys
 from cached or resumed tasks would never equal those from new ones. Here the id of a class that a
 client sends begins with a hash of its name and fields, and a job with `cache` or `resume` *claims*
-that name. If either id has a claim, a reader takes the class that it has for that beginning, as
-plain `pickle` would by the name. Without one, and in other releases, it is just another id: a
-record keeps the methods that it was written with.
+that prefix. If either id has a claim, a reader uses its own class with that prefix, as plain
+`pickle` would by name. Without a claim, and in other releases, it is an ordinary id: a record keeps
+the methods that it was written with.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from peerdisco.program import submodules
 from peerdisco.program.bytecode import attributes_assigned
 
 MARK = "n"
-"""Begins such an id, but none of cloudpickle's, as of a class that a task has defined."""
+"""Begins every id that a client gives. cloudpickle's random ids never begin with it."""
 NAME_CHARACTERS = 16
 CLAIM = "+"
 """Ends the id of a class that a job with `cache` or `resume` has sent."""
@@ -36,9 +36,9 @@ _FIELDS = ("_fields", "__match_args__", "__slots__")
 
 
 def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool) -> bool:
-    """Replace the id that cloudpickle has chosen for a class; whether it has changed.
+    """Replace the id that cloudpickle has chosen for a class, and return whether it changed.
 
-    `named` has the classes of one job so far: a further one of the same name keeps its id.
+    `named` has the job's classes so far; a second class of the same name keeps its id.
     """
     name = pickled_id[:NAME_CHARACTERS] if pickled_id.startswith(MARK) else name_of(kind)
     if named.setdefault(name, kind) is not kind:
@@ -53,7 +53,7 @@ def give_id(kind: type, pickled_id: str, named: dict[str, type], *, claims: bool
 
 
 def name_of(kind: type) -> str:
-    """The beginning of a class's id."""
+    """Hash a class's name and fields into the prefix of its id."""
     is_global = False
     with suppress(KeyError, AttributeError):
         is_global = attrgetter(kind.__qualname__)(sys.modules[kind.__module__]) is kind
@@ -91,7 +91,7 @@ def id_of(kind: type) -> str:
 
 
 def _supersede(name: str, kind: type) -> None:
-    """Let a class stand for its earlier definitions in this process, as of a notebook's cell."""
+    """Forget earlier definitions of a class, such as those from rerunning a notebook's cell."""
     classes = internals.classes()
     for key, earlier in list(classes.items()):
         if key.startswith(name) and earlier is not kind:
@@ -114,9 +114,9 @@ class RecordUnpickler(submodules.Unpickler):
         self._taken: set[int] = set()
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """What the pickle names; in place of cloudpickle's makers of classes, ours."""
+        """Find what the pickle names, but wrap cloudpickle's functions that rebuild classes."""
         found = super().find_class(module, name)
-        # The unpickler remembers what this returns: a method would make a cycle with all records.
+        # The memo keeps the result: a bound method would put all records into a cycle.
         if module == internals.MODULE and name in internals.MAKE_TYPES:
             return partial(_class, self._taken, found)
         if module == internals.MODULE and name == internals.FILL_CLASS:
@@ -137,7 +137,7 @@ def _class(taken: set[int], make: Callable[..., type], *arguments: Any) -> Any:
 
 
 def _fill(taken: set[int], fill: Callable[..., type], kind: type, state: Any) -> type:
-    """The methods of the other run must not replace those that may have been fixed since."""
+    """Fill a new class, but not one of this run, whose methods may have been fixed since."""
     return kind if id(kind) in taken else fill(kind, state)
 
 
@@ -149,7 +149,7 @@ def _assigned(kind: type) -> list[str]:
 
 
 def _made_with(kind: type) -> Iterator[object]:
-    """What tells apart the classes that one function makes."""
+    """Yield the values that distinguish the classes that one factory function makes."""
     yield from kind.__bases__
     for name, value in sorted(vars(kind).items()):
         if not name.startswith("_"):

@@ -13,10 +13,10 @@ from types import ModuleType
 from typing import Any
 
 MODULE = "cloudpickle.cloudpickle"
-"""Pickles name the following functions of it."""
+"""The module of the private cloudpickle functions that pickles name."""
 
 MAKE_FUNCTION = "_make_function"
-"""Takes the code, and then a dictionary that all functions of one module share as globals."""
+"""Takes a function's code, and the globals that all functions of its module share."""
 FILL_FUNCTION = "_function_setstate"
 MAKE_CLASS = "_make_skeleton_class"
 MAKE_ENUM = "_make_skeleton_enum"
@@ -40,7 +40,7 @@ _ALL = (
 
 @cache
 def load() -> ModuleType:
-    """The module. Raises ImportError if it lacks any of the names here."""
+    """Import cloudpickle's inner module. Raises ImportError if it lacks a name that we need."""
     module = import_module(MODULE)
     if missing := [name for name in _ALL if not hasattr(module, name)]:
         raise ImportError(

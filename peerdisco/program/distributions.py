@@ -1,9 +1,8 @@
-"""Which installed distribution has a module, in which version, and what that one requires.
+"""Which installed distribution provides a module, in which version, and what it requires.
 
-Nothing is imported for it, and only folders that have the module are read. Clients call it; nodes
-run this file as a script in their workers' environment (`host/processes/installation.py`), so it
-imports only the standard library, and not `importlib.metadata`, which takes longer to load than a
-small job.
+Nothing is imported, and only folders that have the module are read. Clients call this file; nodes
+run it as a script in their workers' environment (`host/processes/installation.py`). So it imports
+only the standard library, and not `importlib.metadata`, which loads slower than a small job runs.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class Found(NamedTuple):
 
     Attributes:
         module: The top-level package; within a namespace package, the first real one.
-        folder: The entry of `sys.path` that has it; empty if it has no file, as a namespace.
+        folder: The entry of `sys.path` that has the module; empty if it has no file.
     """
 
     module: str
@@ -76,9 +75,9 @@ def find(module: str) -> Found | None:
 
 
 def versions_with_requirements(modules: Iterable[str]) -> dict[str, str]:
-    """The versions of all distributions that these modules need, without extras, by sorted names.
+    """Map each distribution that these modules need, without extras, to its version.
 
-    A module without metadata stands for itself, with a checksum of its first file.
+    A module without metadata is listed by its own name, with a checksum of its first file.
     """
     versions: dict[str, str] = {}
     pending: list[Distribution] = []
@@ -104,7 +103,7 @@ def named(name: str) -> Distribution:
 
 
 def local_build(name: str) -> str:
-    """The files of a distribution that no index has supplied, with their hashes; else empty.
+    """Return the file hashes of a distribution that was not installed from an index, or "".
 
     What is installed from a folder or a repository often changes under the same version.
     """
@@ -121,7 +120,7 @@ def local_build(name: str) -> str:
 
 
 def normalised(name: str) -> str:
-    """The one spelling of a distribution's name."""
+    """Normalise a distribution's name, as PEP 503 does."""
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
@@ -160,7 +159,7 @@ def _owner(module: str, file: str, folder: str, stamp: int) -> Distribution:
 
 @functools.lru_cache(LOOKUPS_REMEMBERED_MAX)
 def _entries(folder: str, stamp: int) -> dict[str, list[str]]:
-    """The metadata in a folder, by the names of the distributions; the newest of each last."""
+    """List a folder's metadata entries by distribution name, the newest last."""
     del stamp
     entries: dict[str, list[str]] = {}
     with suppress(OSError, ValueError):
@@ -199,10 +198,10 @@ def _report(question: str, *modules: str) -> None:
     import json
     import site
 
-    folders = [*sys.path, *filter(None, [site.USER_SITE])]  # that one may not exist yet
-    stamps = {folder: stamp_of(folder) for folder in folders}  # first: an installer may be at work
+    folders = [*sys.path, *filter(None, [site.USER_SITE])]  # the site folder may not exist yet
+    stamps = {folder: stamp_of(folder) for folder in folders}  # first: an install may be running
     for module in modules:
-        for end in re.finditer(r"\.", module):  # what is added to a namespace package
+        for end in re.finditer(r"\.", module):  # namespace packages may grow too
             inner = module[: end.start()].replace(".", os.sep)
             stamps |= {path: stamp_of(path) for path in (f"{one}/{inner}" for one in folders)}
     if question == "requirements":

@@ -35,10 +35,10 @@ STAGES = "stages"
 """The pickled key of a pipeline's functions, which are mapped by the names of its stages."""
 
 EXTRAS = "hinted"
-"""The pickled key of the extras."""
+"""The pickled key of what functions need but do not refer to."""
 
 UNLESS_PERSISTENT = "unless lasting"
-"""A value of `isolated`: no process may load the functions twice; a persistent one never does."""
+"""A value of `isolated`: only a persistent process, which loads once, may run several tasks."""
 
 IDENTIFIER = re.compile(r"[^\W\d]\w*")
 
@@ -46,9 +46,9 @@ IDENTIFIER = re.compile(r"[^\W\d]\w*")
 def pickled_with_extras(
     functions: Mapping[str, Any], contents: Contents, warn: Callable[[str], None]
 ) -> bytes:
-    """The pickle of a job's functions and options by name. Raises Unpicklable.
+    """Pickle a job's functions and options by name. Raises Unpicklable.
 
-    `contents` has those of the job's parameters, whose methods may need extras, too.
+    `contents` already has what the job's parameters contain, whose methods may need extras too.
     """
     try:
         return dumped_with_extras(functions, contents, warn, partial(dumps, contents=contents))
@@ -78,7 +78,7 @@ def dumped_with_extras(
             *map(_WholeModule, imported_modules(definitions, required)),
             *_registrations(definitions),
             *sent,
-            # Setting its bases makes a class the last of their subclasses.
+            # Assigning `__bases__` moves a class to the end of each base's subclasses.
             *(CallOnLoad(setattr, (one, "__bases__", one.__bases__)) for one in sent),
         ]
         if wanted == extras:
@@ -131,7 +131,7 @@ def hinted_classes(definitions: Iterable[object]) -> Iterator[object]:
 def own_subclasses(contents: Contents) -> list[type]:
     """The program's subclasses of the pickled classes, if a function looks for subclasses.
 
-    They are in an order that agrees with that of each `__subclasses__()`.
+    Their order agrees with that of each `__subclasses__()`.
     """
     if not any("__subclasses__" in code_names(one) for one in contents.own_functions()):
         return []
@@ -152,7 +152,7 @@ def own_subclasses(contents: Contents) -> list[type]:
 
 
 def _registrations(definitions: Iterable[Any]) -> Iterator[CallOnLoad]:
-    """Calls that register the program's functions with the libraries' dispatchers among these."""
+    """Yield calls that register the program's functions with libraries' `singledispatch`."""
     own = own_names()
     for dispatcher in definitions:
         if is_dispatcher(dispatcher) and dispatcher.__module__ not in own:

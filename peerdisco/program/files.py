@@ -23,7 +23,7 @@ SOURCE_CHARACTERS_MAX = 256 << 10
 
 PACKAGE_BYTES_MAX = 16 << 20
 PACKAGE_FILES_MAX = 2000
-"""The files of a larger package are not sent. Folders count, too."""
+"""A package with more files and folders than this is sent without its files."""
 
 RESOURCE_READERS = ("importlib.resources", "importlib_resources", "pkgutil", "pkg_resources")
 """Modules that read the files of a package, given its name."""
@@ -33,15 +33,15 @@ LOCATIONS = frozenset({"__file__", "__path__"})
 _LOGIN = re.compile(r"""(?<=://)[^/\s'"]+(?=@)""")
 
 _Sources = dict[str, dict[int, bytes]]
-"""Lines by their numbers, by the name of their file."""
+"""Source lines by file name, and then by line number."""
 
 
 class Package(Message, frozen=True, array_like=True):
     """A top-level package of the program.
 
     Attributes:
-        folder: Where the program has it.
-        compressed: The files, compressed; empty if they are too large.
+        folder: The package's folder on the submitting machine.
+        compressed: The package's files; empty if they are too large.
     """
 
     name: str
@@ -49,12 +49,11 @@ class Package(Message, frozen=True, array_like=True):
     compressed: bytes
 
     def files(self) -> dict[str, bytes]:
-        """The contents by their paths in the package."""
         return decode(zlib.decompress(self.compressed), dict[str, bytes])
 
 
 def source_lines(functions: Iterable[FunctionType]) -> bytes:
-    """The lines of these functions, also of those in the cells of a notebook."""
+    """Compress the source lines of these functions, also of those in a notebook's cells."""
     sources: _Sources = {}
     left = SOURCE_CHARACTERS_MAX
     for function in functions:
@@ -73,7 +72,7 @@ def source_lines(functions: Iterable[FunctionType]) -> bytes:
 
 
 def _without_logins(line: str) -> str:
-    """A lambda shares its lines with other arguments, such as an index. Columns stay in place."""
+    """Mask logins in URLs, keeping the width: a lambda may share its line with an index URL."""
     return _LOGIN.sub(lambda found: "*" * len(found[0]), line) if "://" in line else line
 
 
@@ -87,7 +86,7 @@ def sources_shown(*compressed: bytes) -> Iterator[None]:
     before = dict(linecache.cache)
     for name, known in sources.items():
         lines = [known.get(number, b"\n").decode() for number in range(1, max(known) + 1)]
-        linecache.cache[name] = (0, None, lines, name)  # without a time it is never reloaded
+        linecache.cache[name] = (0, None, lines, name)  # an entry without mtime is never reloaded
     try:
         yield
     finally:
@@ -103,7 +102,7 @@ def needed_packages(
 ) -> tuple[Package, ...]:
     """The program's packages whose files these functions may read. For most jobs there are none.
 
-    `known` has those that were read before, by name, and gets the others.
+    `known` caches the packages that were read, by name.
     """
     known = {} if known is None else known
     if any(map(_reads_resources, functions)):

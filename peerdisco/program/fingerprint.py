@@ -49,7 +49,7 @@ _OF_CLASSES = INCIDENTAL | {
     *("__slotnames__", "__classdictcell__"),
     *("__annotations__", "__annotations_cache__", "__annotate__"),
 }
-"""Attributes of classes that do not count; some appear on use. Annotations count by value."""
+"""Class attributes that are not hashed; some appear on use. Annotations are hashed by value."""
 _OF_MODULES = LOCATIONS | {
     *("__builtins__", "__cached__", "__loader__", "__spec__", "__warningregistry__"),
     *("__annotations__", "__annotate__", "__conditional_annotations__"),
@@ -70,11 +70,11 @@ _FIELD = re.compile(r"\.(\w+)")
 
 
 class Unkeyable(TypeError):
-    """A value has no fingerprint. The message says which, and why."""
+    """A value cannot be fingerprinted. The message says which value, and why."""
 
 
 class Spare(NamedTuple):
-    """Attributes of an object and of its classes that count only if some code may read them."""
+    """Attributes of an object and its classes that are hashed only if some code may read them."""
 
     holder: object = None
     names: Collection[str] = ()
@@ -87,14 +87,14 @@ class Fingerprint(ValueHash):
         with_code: If false, the program's functions, classes and modules count by their names.
             What a function was made with, its defaults and its closure, still counts, and so does
             the code of a lambda, which has no name.
-        sought: Paths to look for in its texts and paths.
+        sought: Paths to look for in the value's strings and paths.
 
     Attributes:
-        contents: The functions and classes that it reaches.
-        modules: The dotted names of what it may import, its own modules among them.
-        unloaded: The program's modules that it imports, and whose import fails here.
-        is_open: Whether its code looks up other code by computed names, so that it may find
-            whatever else the process has loaded.
+        contents: The functions and classes that the value reaches.
+        modules: The dotted names of the modules that the value may import, own ones included.
+        unloaded: The program's modules that the value imports, but whose import fails here.
+        is_open: Whether the value's code looks up code by computed names, and so may find anything
+            that the process has loaded.
         globals: The variables of modules that its code reads, by the names that it uses.
     """
 
@@ -128,12 +128,12 @@ class Fingerprint(ValueHash):
         self.digest: bytes = blake3(b"".join(digests)).digest()
 
     def unread(self) -> Spare:
-        """The spare attributes that none of its code may read."""
+        """Return the spare attributes that none of the hashed code may read."""
         reads_any = self.is_open or not self._names.isdisjoint(_FINDS_ATTRIBUTES)
         return Spare(self._spare.holder, () if reads_any else set(self._spare.names) - self._names)
 
     def _extras(self) -> list[object]:
-        """What the code so far finds without referring to it; see `extras.py`."""
+        """Return what the hashed code can find without referring to it; see `extras.py`."""
         unread = self.unread().names
         is_located = not self._names.isdisjoint(LOCATIONS)
         return [
@@ -174,7 +174,7 @@ class Fingerprint(ValueHash):
             return code_parts(value)
         if issubclass(kind, type | ModuleType):
             return str(getattr(value, "__module__", "")), value.__name__
-        with suppress(Exception):  # the walk reports it
+        with suppress(Exception):  # the hashing itself reports the error
             return list(self._object(value))
         return ()
 
@@ -199,7 +199,7 @@ class Fingerprint(ValueHash):
             return *self._named(module, reduced), *own
         make, arguments, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
         if kind is WeakSet or kind.__reduce__ in _REDUCERS_OF_SETS:
-            arguments = (set(value),)  # they are a list in the order of hashes
+            arguments = (set(value),)  # pickled as a list in hash order
         if value is self._spare.holder and type(state) is dict:
             state = self._without_spare(state)
         if has_schema(kind):
@@ -207,7 +207,7 @@ class Fingerprint(ValueHash):
         return "object", make, arguments, state, tuple(items or ()), tuple(pairs or ()), setter
 
     def _named(self, module: str, name: str) -> Parts:
-        """What nodes import. A compiled module of the program has no version but its content."""
+        """Hash an imported name. A compiled module of the program counts by its file's content."""
         self.modules.add(module)
         self.is_open |= name == "import_module"
         file = getattr(sys.modules.get(module), "__file__", None) or ""
@@ -239,7 +239,7 @@ class Fingerprint(ValueHash):
 
     def _globals(self, function: FunctionType) -> Iterator[Any]:
         space = function.__globals__
-        yield self._number(-id(space))  # shared, but not walked
+        yield self._number(-id(space))  # identifies the globals without hashing them
         uses = global_uses(function.__code__)
         for name, *attributes in uses:
             if name in space:
@@ -253,7 +253,7 @@ class Fingerprint(ValueHash):
     def _imports(self, function: FunctionType) -> Iterator[Any]:
         """What a function gets by its own `import` statements."""
         if list(imported_modules([function], ())):
-            self._pickler = _pickler()  # it has to know that these are the program's
+            self._pickler = _pickler()  # a new pickler sees the newly registered modules
         own = own_names()
         self.unloaded += filter(_cannot_be_loaded, inner_imports(function))
         for written, names in import_statements(function):
@@ -266,7 +266,7 @@ class Fingerprint(ValueHash):
                     yield from self._reached(module, attributes, written)
 
     def _reached(self, value: Any, attributes: Sequence[str], shown: str) -> Iterator[Any]:
-        """What reading the attributes reaches: of a sent module one variable, if it is certain."""
+        """Yield what an attribute chain reads: of an own module only that variable, if certain."""
         if type(value) is ModuleType:
             self.modules.add(".".join([value.__name__, *attributes]))
         for name in attributes:
@@ -315,7 +315,7 @@ class Fingerprint(ValueHash):
 
 
 def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, int, int]]:
-    """Which objects several values share: a change that one function makes, the other sees."""
+    """List the objects that several values share, since one function sees another's changes."""
     return sorted(
         (at, one.numbers[key], earlier_at, earlier.numbers[key])
         for at, one in enumerate(fingerprints)
@@ -327,7 +327,7 @@ def shared_objects(fingerprints: Sequence[Fingerprint]) -> list[tuple[int, int, 
 def _cannot_be_loaded(module: str) -> bool:
     if module in sys.modules or installed_among([module.partition(".")[0]]):
         return False
-    with suppress(Exception):  # it is a variable, or its package is the one that fails
+    with suppress(Exception):  # the name is a variable, or its package cannot be imported
         return find_spec(module) is not None
     return "." in module and _cannot_be_loaded(module.rpartition(".")[0])
 

@@ -1,4 +1,4 @@
-"""What counts of pydantic's models, for `fingerprint.py`.
+"""Makes the schemas of pydantic models hash alike in every process, for `fingerprint.py`.
 
 Their schemas refer to a class by a text with its address, which differs in each process. Only
 these texts are replaced, so an unknown form of schema causes a miss, never a wrong hit.
@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Any
 
 SCHEMA = "__pydantic_core_schema__"
-"""The attribute of a model's class."""
 
 _HOLDERS = ("SchemaValidator", "SchemaSerializer", "TypeAdapter", "Decorator")
 _REFERENCES = ("ref", "schema_ref", "cls_ref")
@@ -18,7 +17,7 @@ _OF_PROGRAM = ("default", "expected", "members", "metadata", "custom_error_conte
 
 
 def has_schema(kind: type) -> bool:
-    """Whether the pickle of such an object has references."""
+    """Whether this is a pydantic class whose pickles contain schema references."""
     package = str(kind.__module__).partition(".")[0]
     return package in ("pydantic", "pydantic_core") and kind.__name__ in _HOLDERS
 

@@ -92,9 +92,9 @@ def libraries_of_schemes(schemes: Collection[str]) -> tuple[Library, ...]:
 
 
 def with_requirements(libraries: Iterable[Library]) -> dict[str, str]:
-    """This program's versions of the libraries and of all that they require. It reads many files.
+    """Map the libraries and all their requirements to the versions here. It reads many files.
 
-    A node's are `Installation.versions`.
+    `Installation.versions` has the same for a node.
     """
     return versions_with_requirements(one.module for one in libraries)
 
@@ -119,9 +119,9 @@ def _imports_of_options(options: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _is_plain(found: Found, options: Mapping[str, Any]) -> bool:
-    """Whether workers can only get it from their node's `sys.path`.
+    """Whether workers can get a module only from their node's `sys.path`.
 
-    They might also from a file of the job, or from a folder that it or another library adds.
+    Otherwise it may come from a file of the job, or a folder that the job or a library adds.
     """
     if getattr(options.get("surroundings"), "adds_folders", False):
         return False

@@ -16,7 +16,7 @@ NOTE = (
 
 
 def reduced_memmap(array: Any) -> tuple[Any, ...] | None:
-    """How to pickle an array through which a file can be written; None for any other."""
+    """Reduce a writable memory-mapped array to a read-only copy; None for any other array."""
     numpy = sys.modules["numpy"]
     owner = array
     while isinstance(owner.base, numpy.ndarray):
@@ -31,5 +31,5 @@ def reduced_memmap(array: Any) -> tuple[Any, ...] | None:
 
 
 def is_refused_write(error: BaseException) -> bool:
-    """Whether numpy may have raised it for such an array."""
+    """Whether an error may come from a write to such a read-only copy."""
     return type(error) is ValueError and "read-only" in str(error)

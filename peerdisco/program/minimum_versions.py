@@ -14,11 +14,11 @@ WORKERS_NEED = ("blake3", "cbor2", "cloudpickle", "lz4", "msgspec", "zstandard")
 
 
 def outdated(version_of: Callable[[str], str | None]) -> list[tuple[str, str, str]]:
-    """Libraries that are older than this package requires, with the least and their own version."""
+    """List (name, minimum, installed version) for libraries older than peerdisco requires."""
     found = []
     try:
         requirements = metadata.requires("peerdisco") or []
-    except metadata.PackageNotFoundError:  # it runs without having been installed
+    except metadata.PackageNotFoundError:  # peerdisco runs from its source folder
         requirements = []
     for match in filter(None, map(_AT_LEAST.fullmatch, requirements)):
         name, least = match.groups()

@@ -122,7 +122,8 @@ def imported_modules(
         except Exception:  # noqa: S112 - no module, or one that can be imported on the nodes only
             continue
         if _is_own(name, module, libraries):
-            for loaded in find_own_modules() if is_new else (module,):  # it may import others
+            # It may import other modules.
+            for loaded in find_own_modules() if is_new else (module,):
                 cloudpickle.register_pickle_by_value(loaded)
             yield module
 
@@ -138,7 +139,7 @@ def _is_own_package(top: str, libraries: tuple[str, ...]) -> bool:
 
 
 def inner_imports(function: FunctionType) -> Iterator[str]:
-    """Names that may be those of modules: of `from a import b`, `a` and `a.b`."""
+    """Yield the modules that a function may import: `a` and `a.b` for `from a import b`."""
     package = function.__globals__.get("__package__") or ""
     for written, names in import_statements(function):
         try:
@@ -150,7 +151,6 @@ def inner_imports(function: FunctionType) -> Iterator[str]:
 
 
 def _is_own(name: str, module: ModuleType, libraries: tuple[str, ...]) -> bool:
-    """Whether a module is the user's own: neither the library's, nor installed, nor ours."""
     top = name.partition(".")[0]
     if name == "__main__" or top in OURS or getattr(module, "__name__", "") != name:
         return False
@@ -210,7 +210,6 @@ def _installed_in(folder: str) -> tuple[tuple[str, ...], bool]:
 
 @functools.cache
 def _standard_directories() -> tuple[str, ...]:
-    """The directories of the standard library and of site-packages, also with links resolved."""
     paths = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
     everywhere = dict.fromkeys([*paths, *map(os.path.realpath, paths)])
     return tuple(path.rstrip(os.sep) + os.sep for path in everywhere)

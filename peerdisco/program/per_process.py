@@ -25,7 +25,7 @@ Function = Callable[..., Any]
 _State = tuple[Function, tuple[Any, ...], Mapping[str, Any], bytes | None]
 
 OBJECTS_MAX = 64
-"""How many objects a process keeps: those that were used last. Each call may name another."""
+"""The most `per_process` objects that a process keeps; the least recently used goes first."""
 
 NAME_BYTES = 32
 """A key begins with a hash of the class and the arguments. If the program has sent it, a hash of
@@ -86,7 +86,7 @@ def built(function: Function) -> Function:
 
 
 class PerProcess:
-    """What `per_process` returns. Calling it builds the object if need be; unpickling does not."""
+    """A function that builds its object at the first call; unpickling does not build it."""
 
     _digest: bytes | None
     _is_copy: bool
@@ -97,7 +97,7 @@ class PerProcess:
         self.__setstate__((kind, arguments, keywords, None))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if Objects.current is None or not self._is_copy:  # what builds it may have changed
+        if Objects.current is None or not self._is_copy:  # the building code may have changed
             self._digest = self._hashed(with_code=False) + self._hashed(with_code=True)
         return copyreg.__newobj__, (type(self),), self.__getstate__()  # type: ignore[attr-defined]
 
@@ -122,7 +122,7 @@ class PerProcess:
         )
 
     def instance(self) -> Function:
-        """The object of the running task's process; outside of tasks, one of its own."""
+        """Return the object of the running task's process, or outside a task this copy's own."""
         objects = Objects.current
         once = self._outside_tasks if objects is None else objects.place(self._key())
         return once.get(self._build)
@@ -149,7 +149,7 @@ class PerProcess:
         return self._digest
 
     def _hashed(self, *, with_code: bool) -> bytes:
-        """A hash of all that may build the object, including the methods which that may call."""
+        """Hash all that building the object may use, including the methods that it may call."""
         from peerdisco.program.fingerprint import Fingerprint, Spare, Unkeyable  # tasks seldom do
 
         kind = self._kind
@@ -192,11 +192,11 @@ class Objects:
         self._lock = _thread.allocate_lock()
 
     def __bool__(self) -> bool:
-        """Whether a task has asked for any."""
+        """Whether a task has asked for any object."""
         return bool(self._places)
 
     def place(self, key: bytes) -> _Once:
-        """Where the object with that key is, or will be; it replaces one that is outdated."""
+        """Return the holder of the object with that key, replacing one that is outdated."""
         name, version = key[:NAME_BYTES], key[NAME_BYTES:]
         with self._lock:
             once = self._places.use(name)
@@ -206,7 +206,7 @@ class Objects:
             return once
 
     def note_change(self) -> None:
-        """The program has changed a variable, of which the keys that tasks make know nothing."""
+        """Mark objects as stale after a variable changed, which keys made in tasks cannot show."""
         with self._lock:
             for once in self._places.values():
                 once.is_recent = False
@@ -232,7 +232,7 @@ class _Once:
         self.is_recent = True
 
     def serves(self, version: bytes) -> bool:
-        """Where either version is unknown, it does until the program changes anything."""
+        """Whether the object is of this version, or if either is unknown, nothing has changed."""
         return version == self.version if version and self.version else self.is_recent
 
     def get(self, build: Callable[[], Function]) -> Function:

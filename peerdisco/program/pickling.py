@@ -1,6 +1,6 @@
-"""Pickles a program's functions and values: as cloudpickle does, and what it cannot or gets wrong.
+"""Pickles a program's functions and values with cloudpickle, and fixes its gaps and mistakes.
 
-Nodes of every release load these pickles, so they name no function of peerdisco for that.
+Nodes of every release load these pickles, so the fixes name no function of peerdisco.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ THREAD_CLASS = "threading.Thread"
 """A thread must be refused explicitly: it consists of locks, which can be pickled here."""
 
 STATELESS_CLASSES = frozenset({"_thread._local", "random.SystemRandom"})
-"""Classes whose state means nothing in another process, which gets new objects."""
+"""Classes whose state means nothing in another process, so they are unpickled as new objects."""
 
 GENERATOR_CLASSES = frozenset(
     {
@@ -56,7 +56,7 @@ CLASSES_MAX = 1024
 """The most classes whose bases a pickler remembers."""
 
 LABEL = "__peerdisco_label__"
-"""Among the pickled globals of a namesake; see `Namespaces`."""
+"""The pickled global that tells apart modules of the same name; see `Namespaces`."""
 
 _MODULE = "builtins.module"
 CachedFunction = type(lru_cache(len))
@@ -79,14 +79,14 @@ class Namespaces:
         self._numbers: dict[int, int] = {}
 
     def label(self, space: dict[str, Any]) -> str:
-        """The name, if `sys.modules` has these globals under it; else with `#` and a number."""
+        """Return a module's name, with `#` and a number unless it is the one in `sys.modules`."""
         name = str(space.get("__name__"))
         if getattr(sys.modules.get(name), "__dict__", None) is space:
             return name
         return f"{name}#{self._numbers.setdefault(id(space), len(self._numbers))}"
 
     def mark(self, space: dict[str, Any], pickled: dict[str, Any]) -> None:
-        """Put the label of a namesake among the globals that are pickled for it."""
+        """Add `LABEL` to the pickled globals of a module that has the name of another."""
         if "#" in (label := self.label(space)) and space.get("__name__") in sys.modules:
             pickled[LABEL] = label
 
@@ -98,7 +98,7 @@ class Contents:
     Attributes:
         definitions: Functions and classes, by their ids.
         generators: Generators of random numbers that were pickled with their state.
-        imports: The modules of their objects, and whether unpickling is sure to import each.
+        imports: The modules of the pickled objects, and whether unpickling surely imports each.
         named: The classes that are sent, by the names in their ids (`class_ids.py`).
         claims_classes: Whether the job may read records of an earlier run as its own.
     """
@@ -117,7 +117,7 @@ class Contents:
         return [one for one in functions if one.__globals__.get("__name__") in own]
 
     def about_generators(self) -> str:
-        """A warning about the generators, which names one of them."""
+        """Return a warning about the pickled random generators, which names one of them."""
         ids = dict.fromkeys(map(id, self.generators))
         names = (
             f"its {label}"
@@ -255,10 +255,10 @@ def _is_skeleton(value: object, reduced: Any) -> bool:
 
 def home_of(value: Any) -> str:
     """The module by whose name something is pickled; empty if there is none."""
-    with suppress(Exception):  # any object may be callable
+    with suppress(Exception):  # a callable object may fail in any way
         if isinstance(value, ModuleType):
             return value.__name__ if value.__name__ in sys.modules else ""
-        if type(value).__name__ == "ufunc":  # those of SciPy do not know theirs
+        if type(value).__name__ == "ufunc":  # SciPy's ufuncs do not know their module
             return str(pickle.whichmodule(value, value.__name__))  # type: ignore[attr-defined]
         if operator.attrgetter(value.__qualname__)(sys.modules[value.__module__]) is value:
             return str(value.__module__)
@@ -317,7 +317,7 @@ def _explain(name: str, value: object, error: Exception) -> str:
 
 
 def culprit_in(function: object) -> str:
-    """Words for a message that name the function's variable that cannot be pickled, if any."""
+    """Name the function's variable that cannot be pickled, for a message; empty if none."""
     function = getattr(function, "__func__", function)
     for label, candidate in variables(function) if isinstance(function, FunctionType) else ():
         try:

@@ -28,7 +28,7 @@ class Unpickler(pickle.Unpickler):
     """Loads pickles that name modules which peerdisco no longer has."""
 
     def find_class(self, module: str, name: str, /) -> Any:
-        """What the pickle names; in place of cloudpickle's way to import, ours."""
+        """Find what the pickle names, but let imports of removed peerdisco modules succeed."""
         if (module, name) == (internals.MODULE, internals.IMPORT_MODULE):
             return _imported
         return super().find_class(module, name)

@@ -34,7 +34,7 @@ from peerdisco_common.bounded import BoundedDict
 
 VERSION_BYTES = 8
 CODES_MAX = 4096
-"""Code objects whose names are remembered."""
+"""The most code objects whose global names are cached."""
 
 BUFFERS_MAX, BUFFER_BYTES_MIN = 64, 1 << 20
 """This many arrays of at least this size are hashed only once until `forget`."""
@@ -46,7 +46,7 @@ ABSENT = b""
 """The version of a global that a function names, and its module lacks."""
 
 WHOLE = ""
-"""Among the names of a module or a class: it has no others."""
+"""A pseudo-name that marks a module's or class's list of variables as complete."""
 
 DEFINITIONS = (type, FunctionType, ModuleType, CachedFunction, TypeVar, PerProcess)
 
@@ -70,10 +70,10 @@ class Findings:
     """What a survey has found.
 
     Attributes:
-        root: The version of the first value itself.
-        objects: The ids of its mutable objects, without those that only its globals have.
-        tied: The variables that have such an object in common with another, or with that value.
-        aliases: The (label, name, version) of those whose value itself is that object, by its id.
+        root: The version of the surveyed value itself.
+        objects: The ids of the value's mutable objects, except those that only its globals hold.
+        tied: The variables that share a mutable object with another variable or with the value.
+        aliases: For each shared object's id, the (label, name, version) of variables that are it.
     """
 
     root: bytes = b""
@@ -84,7 +84,7 @@ class Findings:
 
 
 class Survey:
-    """Makes surveys, one at a time.
+    """Computes the versions of the variables that a value reaches, for one value at a time.
 
     Args:
         version_of: Returns bytes that stand for an object, or None if it has to be pickled.
@@ -107,7 +107,7 @@ class Survey:
         self._seeks_subclasses = False
 
     def of(self, value: object, others: Iterable[object] = (), *, ties: bool = False) -> Findings:
-        """Survey a value, and what else is sent with it. `ties` also finds who shares objects."""
+        """Survey a value and the `others` sent with it. `ties` also finds shared objects."""
         found = Findings()
         self._versions, self._classes, self._seeks_subclasses = found.versions, [], False
         self._due = [*((_ROOT, "others", one) for one in others), (_ROOT, _ROOT, value)]
@@ -139,7 +139,7 @@ class Survey:
         return found
 
     def constant(self, function: FunctionType) -> bytes | None:
-        """The version of a function that a module of the program has, if it has no state."""
+        """Return the version of a stateless module-level function of the program, else None."""
         if not home_of(function) or self._is_named(function) or not _is_constant(function):
             return None
         try:
@@ -151,11 +151,11 @@ class Survey:
         return None if version == _UNKNOWN else version
 
     def forget(self) -> None:
-        """The program may change its arrays from now on."""
+        """Drop the cached hashes of arrays, since the program may change them from now on."""
         self._buffers.clear()
 
     def is_fixed(self, value: Any) -> bool:
-        """Whether a definition has nothing of the program in it."""
+        """Whether a definition is a library's and holds nothing of the program."""
         return (
             not isinstance(value, PerProcess) and self._is_named(value) and not is_dispatcher(value)
         )
@@ -171,7 +171,7 @@ class Survey:
         kind = type(value)
         if kind in _ATOMS:
             return blake3(marshal.dumps(value, 2)).digest(VERSION_BYTES)
-        if kind is FunctionType and not (has_data(value) or vars(value)):  # it is quicker
+        if kind is FunctionType and not (has_data(value) or vars(value)):  # quicker than pickling
             return blake3(self._reduce(value)[1][0]).digest(VERSION_BYTES)
         self._hash = blake3()
         try:
@@ -179,7 +179,7 @@ class Survey:
             if objects is not None:
                 met = (one for _, one in self._pickler.memo.copy().values())
                 objects.update((id(one), one) for one in met if has_identity(type(one)))
-        except Exception:  # a module is sent without it; else pickling says what is wrong
+        except Exception:  # a module is sent without this value; otherwise pickling reports it
             return _UNKNOWN
         finally:
             self._pickler.memo = {}
@@ -198,7 +198,7 @@ class Survey:
         self._hash.update(known[1])
 
     def _reduce(self, value: Any) -> Any:
-        """A stand-in for a definition, whose variables become due. Nothing unpickles it."""
+        """Reduce a definition to a stand-in that is only hashed, and queue its variables."""
         if value is bytes:
             return NotImplemented
         if not isinstance(value, DEFINITIONS) or isinstance(value, TypeVar):
@@ -247,7 +247,7 @@ class Survey:
 
 
 class _Code:
-    """What a survey needs of a code object; it holds that, for the sake of its id."""
+    """What a survey needs of a code object, which is kept alive so that its id stays unique."""
 
     def __init__(self, code: CodeType) -> None:
         self._code = code
@@ -257,7 +257,7 @@ class _Code:
 
 
 def code_digest(code: CodeType) -> bytes:
-    """Equal only for the same steps, at the same lines of the same file."""
+    """Hash a code object, including its file name and line numbers."""
     return blake3(marshal.dumps(code, 2)).digest(VERSION_BYTES)
 
 
@@ -272,7 +272,7 @@ def _is_constant(value: Any, depth: int = CONSTANT_DEPTH) -> bool:
     if type(value) is FunctionType:
         try:
             cells = [one.cell_contents for one in value.__closure__ or ()]
-        except ValueError:  # one is empty
+        except ValueError:  # an empty cell
             return False
         named = (value.__kwdefaults__ or {}) | vars(value)
         value = (*cells, *(value.__defaults__ or ()), *named.values())

@@ -1,7 +1,7 @@
 """`ValueHash`: the one hash by which values of different runs are compared.
 
-It does not depend on addresses, on hash seeds or on which equal texts are one object. It does on
-which mutable objects are. Jobs store such hashes, so their encoding must stay as it is.
+It does not depend on addresses, hash seeds or the identity of equal strings, but on which mutable
+objects are shared. Jobs store such hashes, so their encoding must stay as it is.
 Next: `fingerprint.py` for a program's objects, `client/items/item_keys.py` for pickled ones.
 """
 
@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from blake3 import blake3
 
 DEPTH_MAX = 100_000
-"""Pickling gives up long before. An object may reduce to new objects without end."""
+"""Stops an object that reduces to new objects without end; pickling gives up much earlier."""
 ORDER_DEPTH = 8
 """How deep the members of a set are compared to order them. A tie can only cause a miss."""
 RUN_ITEMS, RUN_DEPTH = 1024, 5
@@ -26,7 +26,7 @@ RUN_ITEMS, RUN_DEPTH = 1024, 5
 ATOMS = frozenset({NoneType, EllipsisType, bool, int, float, complex, str, bytes})
 _PLAIN = ATOMS | {tuple, list, dict}
 _IMMUTABLE = frozenset({tuple, frozenset, slice, CodeType})
-"""Whether two equal ones are the same object is up to the compiler."""
+"""Types whose identity is not hashed, since the compiler decides whether equal ones are shared."""
 
 Parts = Iterable[Any]
 
@@ -48,7 +48,7 @@ class ValueHash(ABC):
 
     Attributes:
         numbers: The mutable objects so far, by their ids, numbered as they were met.
-        count: The number of the next one.
+        count: The number that the next mutable object gets.
         found: The members of `sought` that were met.
         path: After an error, the values that led to it, each a part of the one before.
     """
@@ -64,7 +64,7 @@ class ValueHash(ABC):
         self._alive: list[object] = []  # so that no id is used twice
 
     def of(self, root: object) -> bytes:
-        """What stands for a further value, as a part of another: depth first, without recursion."""
+        """Return the hash token of a value, walking it depth first and without recursion."""
         if token := self._atom(root) or self._token(root):
             return token
         frames = [self._enter(root, 1)]
@@ -79,7 +79,7 @@ class ValueHash(ABC):
                         break
                 else:
                     digest = b"#" + frames.pop().hash.digest()
-                    if frame.numbered == self.count:  # it would be the same again
+                    if frame.numbered == self.count:  # the digest is reusable
                         self._known[id(frame.value)] = digest
                     if not frames:
                         return digest
@@ -90,7 +90,7 @@ class ValueHash(ABC):
 
     @abstractmethod
     def _consists_of(self, value: Any) -> Parts:
-        """The parts of any other object, after a word for its kind."""
+        """Return the parts of an object that is no atom or container, after a word for its kind."""
 
     @abstractmethod
     def _outline(self, value: Any) -> Parts:
@@ -105,7 +105,7 @@ class ValueHash(ABC):
         return atom
 
     def _token(self, value: object) -> bytes | None:
-        """What stands for a value that need not be walked: one met before counts by its number."""
+        """Return the token of an object that was met before, and so need not be walked again."""
         number = self.numbers.get(id(value))
         return self._known.get(id(value)) if number is None else b"@%d;" % number
 
@@ -180,7 +180,7 @@ class ValueHash(ABC):
 
 
 def encoded(plain: Any) -> bytes:
-    """Version 2 is the last that ignores identity. No encoding begins with `#`, `@` or `=`."""
+    """Marshal in version 2, the last that ignores identity. It never starts with #, @ or =."""
     return marshal.dumps(plain, 2)
 
 
