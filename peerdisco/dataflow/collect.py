@@ -34,7 +34,7 @@ ENTRY_BYTES = 200
 """The overhead of a record: a pair, and a slot in a dictionary or in two lists."""
 
 COLD_RECORDS = 3 << 16
-"""From this many records on, they do not fit into the processor's cache."""
+"""From this many buffered records on, they no longer fit into the processor's cache."""
 
 _SAMPLE = 16
 _CONTAINERS = frozenset([list, tuple, set, dict])
@@ -97,7 +97,6 @@ class RunCollector:
             raise kept.with_record(error) from error
 
     def finish(self) -> list[Segment]:
-        """Write what is left and merge."""
         kept = self._kept
         try:
             return self._segments.finish(self._drain())
@@ -158,7 +157,7 @@ class BareCollector:
 
 
 def columns(pairs: Pairs) -> tuple[list[Any], list[Any]]:
-    """Keys and values of records. Raises BadRecord for what is not a pair."""
+    """Split records into keys and values. Raises BadRecord for one that is not a pair."""
     if isinstance(pairs, PairColumns):
         return pairs.keys, pairs.values
     if native.loops is not None and (unzipped := native.loops.unzip(pairs)) is not None:
@@ -194,7 +193,7 @@ def entry_bytes(keys: Sequence[Any], values: Sequence[Any]) -> int:
 
 
 def _pickled_bytes(parts: list[Any]) -> int:
-    """The pickled size. Long containers are sampled: pickling them costs as much as storing."""
+    """Estimate the pickled size; long containers are sampled, as pickling them is costly."""
     short, size = [], 0
     for part in {id(part): part for part in parts}.values():  # what is shared takes memory once
         if is_long(part):
@@ -220,7 +219,7 @@ def _some_items(container: Any) -> Sequence[Any]:
 def labeller(
     partitions: int, partition: PartitionFunction | None, params: Any, wire: int = 1
 ) -> Labels:
-    """How a job of that wire version labels its keys; all are 0 in a job without partitions."""
+    """Return the function that labels a column of keys; without partitions all labels are 0."""
     if partitions > 0 and partition is not None:
 
         def labels(keys: Sequence[Any]) -> Sequence[int]:
@@ -328,7 +327,6 @@ class LabelledRecords:
             self._store(self._segments.hold, [label])
 
     def finish(self) -> list[Segment]:
-        """Write what is left and merge."""
         return self._store(self._segments.finish, list(self._records))
 
     def _store(self, write: Callable[[dict[int, list[Batch]]], T], labels: list[int]) -> T:
@@ -342,12 +340,11 @@ class LabelledRecords:
             raise self.with_record(error, chain.from_iterable(records.values())) from error
 
     def with_record(self, error: BadRecord, records: Iterable[tuple[Any, Any]]) -> BadRecord:
-        """The error, extended by the offending record if that is one of these."""
         return with_record(error, self._source, records)
 
 
 def with_record(error: BadRecord, source: str, records: Iterable[tuple[Any, Any]]) -> BadRecord:
-    """The error, extended by the offending record and its producer, if it is one of these."""
+    """Add the offending record and its producer to an error, if it is among `records`."""
     for record in records:
         if error.part is not None and any(part is error.part for part in record):
             return BadRecord(f"{source}, {shown(record)}: {error}", error.part)

@@ -35,8 +35,8 @@ Combiner = Callable[[Any, Any, dict[Any, Any], bool, Any], Iterable[tuple[Any, A
 class CombiningCollector:
     """The collector of jobs with a combiner.
 
-    With `relabels`, what it returns goes to the label of its own key, which may be a new one.
-    `check` gets the last record of each chunk, and its buffer. What it returns passes `watch`.
+    With `relabels`, each record that the combiner returns goes to the label of its own key.
+    `check` gets each chunk's last record and its buffer. `watch` wraps what the combiner returns.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class SummingCollector:
 
     def add(self, pairs: Pairs) -> int:
         keys, values = columns(pairs)
-        # Sums of other numbers depend on the order, so these end the use of `_integers`.
+        # Float sums depend on the order of adding, so any non-integer ends the use of `_integers`.
         if self._sums or not self._integers.add(keys, [None] * len(keys), values):
             self._move_integers()
             add_up(self._sums, zip(keys, values, strict=True))
@@ -134,7 +134,6 @@ class SummingCollector:
         return size
 
     def finish(self) -> list[Segment]:
-        """Write what is left and merge."""
         self._store()
         return self._segments.finish({})
 
@@ -143,7 +142,7 @@ class SummingCollector:
             add_up(self._sums, zip(keys, sums, strict=True))
 
     def _store(self) -> None:
-        """Hand over all sums, as sorted runs where the keys have an order."""
+        """Pass all sums to the segment writer, as sorted runs if the keys have an order."""
         keys, sums = self._drain()
         with suppress(Exception):  # keys without an order may raise anything, as a Decimal's nan
             keys, sums = sorted_columns(keys, sums)

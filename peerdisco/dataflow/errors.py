@@ -59,7 +59,7 @@ class BadRecord(TypeError):
 TRUST_HINT = (
     "read them with result_iterator(..., trusted=True) if you trust every node of this cluster"
 )
-"""The last resort, in the messages of UnsafeRecord."""
+"""The remedy that messages of UnsafeRecord offer as a last resort."""
 
 SHOWN_CHARACTERS_MAX = 100
 

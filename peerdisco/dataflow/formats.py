@@ -79,7 +79,7 @@ class FileFormat:
         check: A further test of the first bytes and the name, if `magic` is not enough.
         records: Reads what a map function gets: records, or the lines of a text.
         text: Opens the text. Reading it raises NoText if the records are not lines.
-        index: Gives random access to the text of a chunk, from two ways to read it and its size.
+        index: Builds a chunk's `TextIndex` from an opener, a reader of ranges and the size.
         has_records: Whether it stores records rather than a text.
         is_compressed: Whether it stores a compressed text, which readers get decompressed.
     """
@@ -94,7 +94,7 @@ class FileFormat:
 
     @property
     def is_chunk(self) -> bool:
-        """Whether jobs and `ddfs chunk` write it, so that users expect its content, not bytes."""
+        """Whether jobs and `ddfs chunk` write this format, so that users expect its content."""
         return self.index is not None
 
     def matches(self, head: bytes, name: str = "") -> bool:
@@ -117,7 +117,7 @@ def identify(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
 
 
 def unpacked(file: BinaryIO, name: str = "") -> tuple[FileFormat, BinaryIO]:
-    """Like `identify`, but of the content of a compressed file. Raises UnreadableKind."""
+    """Like `identify`, but look inside a compressed file. Raises UnreadableKind."""
     form, file = identify(file, name)
     return _content(file, name) if form is COMPRESSED else (form, file)
 
@@ -137,9 +137,6 @@ def detect_chunk(head: bytes) -> FileFormat:
         if form.is_chunk and form.magic.startswith(head[: len(form.magic)]):
             return form
     return NETSTRINGS if NETSTRINGS.matches(head) else RECORD_STREAM
-
-
-# Streams of records
 
 
 def _stream_records(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
@@ -170,9 +167,6 @@ def _record_index(
 ) -> TextIndex:
     with open_file() as file:
         return RecordTextIndex(batches, header_bytes, file, read_at)
-
-
-# Texts
 
 
 def _lines(text: BinaryIO, options: ReadOptions, *, stored: bool = False) -> Iterator[Any]:
@@ -226,9 +220,6 @@ def _errors_naming(name: str) -> Iterator[None]:
         raise CorruptRecords(f"{name} is damaged or truncated: {error}") from error
 
 
-# Formats that need a reader of their own
-
-
 def _for_reader(what: str, magic: bytes, reader: str) -> FileFormat:
     def refuse(_file: BinaryIO, options: ReadOptions) -> NoReturn:
         raise UnreadableKind(
@@ -238,8 +229,6 @@ def _for_reader(what: str, magic: bytes, reader: str) -> FileFormat:
 
     return FileFormat(refuse, refuse, magic, check=lambda head, _: not compression.is_text(head))
 
-
-# The table
 
 RECORD_STREAM = FileFormat(
     magic=record_stream.MAGIC,
@@ -279,7 +268,7 @@ NETSTRINGS = FileFormat(
     text=lambda file, _: file,
     has_records=True,
 )
-"""Not among FORMATS: it is a valid text too, so only readers of records look for it."""
+"""Not in FORMATS, since netstrings are valid text too: only readers of records try them."""
 PLAIN = FileFormat(records=_lines, text=lambda file, _: file)
 
 FORMATS = (
@@ -292,4 +281,4 @@ FORMATS = (
     ARROW,
     COMPRESSED,
 )
-"""The first match wins: a text chunk is also a valid zstd file."""
+"""The formats in the order of detection, which matters: a text chunk is also a valid zstd file."""

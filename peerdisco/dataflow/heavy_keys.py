@@ -62,7 +62,7 @@ class HeavyKeys:
             self._keep(keys, sum(field.nbytes for field in fields) * len(keys) // len(rows))
 
     def _places(self, count: int) -> range:
-        """Which of the next records are sampled."""
+        """Return which of the next `count` records to sample, and advance past them."""
         places = range(self._skip, count, self._step)
         self._skip += len(places) * self._step - count
         return places

@@ -6,7 +6,7 @@ encoding, whatever its types: 1, 1.0 and Decimal(1), one moment in two time zone
 a tuple. An encoding only says where a key goes, so keys that differ may share one. Text in two
 normal forms differs. What does not even equal itself (nan, NaT) meets in one partition.
 
-A key is made simpler by the rule of its class until it consists of text, bytes, numbers and tuples.
+Each key is simplified by a rule for its class, until it has only text, bytes, numbers and tuples.
 Jobs of wire version 1 have the partitioning of `keys_v1.py`.
 """
 
@@ -79,7 +79,7 @@ def key_bytes(key: Any) -> bytes:
 
 
 class _Unordered(tuple[Any, ...]):
-    """Parts whose order does not count."""
+    """A key's parts whose order does not matter, such as the members of a set."""
 
     __slots__ = ()
 
@@ -110,7 +110,7 @@ class _Encoder:
         try:
             before = self._guessed.setdefault(key, encoded)
         except TypeError:
-            return  # It has no hash to find its equals by.
+            return  # An unhashable key cannot be compared with earlier ones.
         if before != encoded:
             raise BadRecord(
                 f"the key {shown(key)} equals another key with different data, so the two "
@@ -173,7 +173,7 @@ def _rule_of(kind: type) -> _Rule:
 
 
 def _find_rule(kind: type) -> _Rule:
-    """The rule must not reference the class, or the weak cache would keep it alive."""
+    """Find the rule for a class. It must not refer to the class, or the weak cache would leak."""
     comparing = next(base for base in kind.__mro__ if "__eq__" in vars(base))
     if _has_generated_eq(comparing):
         return _Rule(_fields_getter(comparing, kind.__qualname__))
@@ -204,7 +204,7 @@ def _is_standard(kind: type) -> bool:
 
 
 def _fields_getter(kind: type, name: str) -> Callable[[Any], Any]:
-    """Gets what counts when objects of a data class are compared."""
+    """Return a function that gets the name and the compared fields of a data class's object."""
     names = [field.name for field in fields(kind) if field.compare]
     return lambda key: (name, *[getattr(key, one) for one in names])
 
@@ -253,9 +253,9 @@ _EPOCH = _microseconds(719_163, 0, 0)
 
 
 def _reduced(key: Any) -> Any:
-    """What pickle would write of an object."""
+    """Reduce an object to the parts that pickle would write."""
     reduce = copyreg.dispatch_table.get(type(key))
-    # Protocol 5 leaves buffers to its caller.
+    # Protocol 5 would leave buffers out of band.
     reduced: Any = key.__reduce_ex__(4) if reduce is None else reduce(key)
     if isinstance(reduced, str):
         return reduced

@@ -35,7 +35,7 @@ def key_bytes(key: Any) -> bytes:
 
 
 def _value_bytes(key: Any) -> bytes | None:
-    """The encoding of what is compared in a way known here; None for any other object."""
+    """Encode a value whose type has a known equality; None for any other object."""
     if isinstance(key, str):
         return key.encode("utf-8", "surrogatepass")
     if isinstance(key, bytes | bytearray):
@@ -75,7 +75,7 @@ def _compound_bytes(key: Any) -> bytes | None:
 def _has_module(kind: type) -> bool:
     """Whether pickle can find a class by name; not so for the classes of the job's own program."""
     if kind.__module__ in own_modules():
-        return False  # Workers of version 1 do not have these.
+        return False  # Workers of version 1 do not have the program's modules.
     try:
         pickle.dumps(kind, 5)
     except (pickle.PicklingError, AttributeError):
@@ -92,14 +92,14 @@ _PLAIN_MODULES = frozenset({"datetime", "ipaddress", "pathlib", "uuid"})
 
 
 def _plain_bytes(key: Any) -> bytes | None:
-    """The encoding of a plain value, without what does not count when such values are compared."""
+    """Encode a date, path, UUID or the like, without the state that comparisons ignore."""
     module = type(key).__module__.partition(".")[0]
     if module not in _PLAIN_MODULES:
         return None
     if module == "pathlib":
-        return b"\x00p" + key_bytes(str(key))  # pickle may write the pieces that it was joined from
+        return b"\x00p" + key_bytes(str(key))  # its pickle may have the joined pieces
     if isinstance(key, UUID):
-        key = UUID(int=key.int)  # which forgets how safely it was made
+        key = UUID(int=key.int)  # drops `is_safe`
     elif getattr(key, "fold", 0):
         key = key.replace(fold=0)
     return pickle.dumps(key, 5)
@@ -131,8 +131,8 @@ def _find_compared_fields(kind: type) -> tuple[str, ...] | None:
 def _object_bytes(key: object) -> bytes:
     buffer = io.BytesIO()
     pickler = _ObjectPickler(buffer, 5)
-    # A pickle names what it has seen before by a reference: an object that holds one string twice
-    # would differ from its equal that holds two equal strings.
+    # Disable the memo, or an object that holds one string twice would differ from an equal one that
+    # holds two equal strings.
     pickler.fast = True
     pickler.dump(key)
     return buffer.getvalue()

@@ -1,6 +1,6 @@
-"""NaN among keys. It is neither less nor greater than anything, so sorting separates equal keys.
+"""Handles NaN among keys, which has no order, so that sorting would separate equal keys.
 
-NaN here is a number or a time that differs from itself, also within a key.
+NaN here is any number or time that differs from itself, also within a key.
 Next: `dataflow/ordering.py`.
 """
 
@@ -61,7 +61,7 @@ def nan_last(key: Any) -> Any:
 
 @total_ordering
 class _Last:
-    """Greater than anything else."""
+    """A sort key that is greater than any other."""
 
     __array_ufunc__ = None  # numpy's scalars leave the comparison to this class
 
@@ -79,7 +79,7 @@ def check_together(keys: Sequence[Any]) -> None:
     try:
         groups = sorted(key for key, _ in groupby(keys) if not has_nan([key]))
     except TypeError:
-        return  # They cannot have been sorted.
+        return  # Keys without an order cannot have been sorted.
     for key, following in pairwise(groups):
         if key == following:
             raise ValueError(

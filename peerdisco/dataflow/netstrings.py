@@ -18,7 +18,7 @@ _LENGTH = re.compile(rb"(0|[1-9][0-9]{0,9}) ")
 
 
 def is_netstrings(head: bytes) -> bool:
-    """Whether a file starts with such a record, as far as its first HEAD_BYTES bytes show."""
+    """Whether a file starts with a netstring record, as far as its first HEAD_BYTES bytes show."""
     key = _LENGTH.match(head)
     if key is None:
         return False
@@ -42,7 +42,7 @@ def _string(file: BinaryIO, digits: bytes = b"") -> str:
         digits += byte
     if byte == b" " and digits.isdigit():
         data, size = bytearray(), int(digits) + 1
-        # In blocks, since a damaged length must not allocate its memory.
+        # Read in blocks, so that a damaged length cannot cause a huge allocation.
         while len(data) < size and (block := file.read(min(size - len(data), READ_BYTES))):
             data += block
         if len(data) == size:

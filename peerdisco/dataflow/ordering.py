@@ -32,7 +32,7 @@ _ORDERED = frozenset([str, bytes, int, bool])
 _BATCH_ROWS = 2048
 _SAMPLE = 16
 _ROW_BYTES = 96
-"""What a record takes in lists and in the sort, and what the allocator adds to its objects."""
+"""The memory overhead of a record in the sort: list slots, and the allocator's padding."""
 
 RUN_LEVEL = -4
 """The compression level of runs, which are read once and on this node."""
@@ -69,7 +69,7 @@ def sorted_records(
 
 
 def sorted_batch(batch: Batch) -> Batch:
-    """A batch in that order, and stable. Raises BadRecord."""
+    """Sort a batch stably by key, with NaN last. Raises BadRecord."""
     held = _SortBuffer()
     held.extend(batch)
     return held.sorted()
@@ -79,7 +79,7 @@ class _SortBuffer:
     """The records in memory, as columns.
 
     Attributes:
-        bytes: An estimate of the size of those that came by `add`.
+        bytes: The estimated size of the records that were passed to `add`.
         has_nan: Whether NaN was among the keys that this buffer or an earlier one has sorted.
     """
 
@@ -91,12 +91,10 @@ class _SortBuffer:
         self._counts: list[int] | None = None
 
     def add(self, batch: Batch) -> None:
-        """Take more records, and count their size."""
         self.extend(batch)
         self.bytes += len(batch.keys) * _record_bytes(batch) if batch.keys else 0
 
     def extend(self, batch: Batch) -> None:
-        """Take more records."""
         if batch.counts is not None and self._counts is None:
             self._counts = [1] * len(self._keys)
         if self._counts is not None:
@@ -114,8 +112,8 @@ class _SortBuffer:
     def pieces(self) -> Iterator[Batch]:
         """The sorted records in small batches.
 
-        Sorted records lie all over the memory. Each batch is picked when it is needed, so that they
-        are fetched into the processor's cache only once.
+        Sorted records are scattered in memory. Each batch is gathered only when it is needed, so
+        that its records are fetched into the processor's cache only once.
         """
         loops = native.loops
         if loops is None or (order := loops.order(self._keys)) is None:
@@ -142,7 +140,7 @@ class _SortBuffer:
 
 
 def _record_bytes(batch: Batch) -> int:
-    """The memory of one record while it is sorted. `entry_bytes` has to allow for containers."""
+    """Estimate a record's memory during the sort; for plain values, tighter than `entry_bytes`."""
     step = max(1, len(batch.keys) // _SAMPLE)
     parts = [*batch.keys[::step], *batch.values[::step]]
     if not PLAIN.issuperset(map(type, parts)):
@@ -178,7 +176,8 @@ def _merge(runs: Iterable[Iterator[Batch]], key: SortKey) -> Iterator[Batch]:
         except TypeError as error:
             raise _not_comparable(error) from error
         lowest = next(place for place, last in enumerate(lasts) if last is limit)
-        ends[lowest] = len(heads[lowest][0].keys)  # whatever its keys say, or this might not end
+        # Always finish one batch, or keys with an inconsistent order could loop forever.
+        ends[lowest] = len(heads[lowest][0].keys)
         for (batch, start, run), end in zip(heads, ends, strict=True):
             held.extend(_slice(batch, start, end))
             if end < len(batch.keys):
@@ -236,14 +235,14 @@ def _write_run(batches: Iterable[Batch], files: Files, path: str) -> None:
     with files.open_write(path) as file:
         writer, encoder = RecordWriter(file), BatchEncoder(RUN_LEVEL)
         for batch in batches:
-            for piece in _pieces(batch):  # a merge holds one of each run
+            for piece in _pieces(batch):  # a merge holds one piece of each run
                 for frame in encoder.encode(piece):
                     writer.write(frame)
         writer.close()
 
 
 def _read_run(files: Files, path: str) -> Iterator[Batch]:
-    """The batches of a run, which is read once and removed then."""
+    """Yield the batches of a spilled run, and then remove its file."""
     try:
         with files.open_read(path) as file:
             yield from read_batches(file, trusted=True)
@@ -278,7 +277,7 @@ def _gathered_runs(batches: Iterable[Batch], memory_bytes_max: int) -> Iterator[
 
 
 def _keep_heavy(run: Batch, held: Counts) -> Batch:
-    """The run without the repetitions of its heaviest records, which stay for the last run.
+    """Hold back the repetitions of a run's most frequent records in `held`, for the last run.
 
     `sorted` copies the shorter of two runs that it merges, so only one of them should be long.
     """

@@ -1,4 +1,4 @@
-"""Partitions as ranges of keys: samples of keys, the bounds that follow, and labels by these.
+"""Partitions as ranges of keys: samples keys, computes bounds from them, and labels keys.
 
 Bounds ascend, and a key's label is the number of bounds that are not above it. So equal keys have
 one label, and any bounds give a total order: a poor sample costs only balance. The keys of pairs
@@ -35,16 +35,16 @@ class KeyKind(Protocol):
         """The keys of a chunk of records, in one piece or several. Raises BadRecord."""
 
     def key_bytes(self, keys: Any) -> int:
-        """Roughly how much memory one of them takes."""
+        """Estimate the memory of one of these keys."""
 
     def picked(self, keys: Any, positions: Sequence[int]) -> Any:
         """The keys at some positions."""
 
     def joined(self, pieces: Sequence[Any]) -> Any:
-        """Several pieces as one. Raises BadRecord."""
+        """Concatenate several sequences of keys. Raises BadRecord."""
 
     def ranked(self, keys: Any) -> tuple[list[int], list[int]]:
-        """Positions in the order of their keys, and ranks that rise where these keys do.
+        """Return the positions in key order, and ranks that are equal for equal keys.
 
         Keys that cannot be bounds are left out. Raises BadRecord.
         """
@@ -85,8 +85,8 @@ class KeySample:
     """Some keys, each weighted by the number of records that it stands for.
 
     Attributes:
-        keys_max: How many keys `summary` returns. It holds that many, and as many again whenever
-            the number of records has tripled.
+        keys_max: The most keys that `summary` returns. The sample holds that many, and as many
+            again whenever the number of records has tripled.
     """
 
     def __init__(self, kind: KeyKind, keys_max: int) -> None:
@@ -116,7 +116,7 @@ class KeySample:
         self._weights += weights
 
     def is_steady(self) -> bool:
-        """Whether the later keys are like the earlier ones, so that those to come may be too."""
+        """Whether later keys are distributed like earlier ones, so that sampling may stop."""
         order, ranks = self.kind.ranked(self.kind.joined(self._pieces))
         if not order or ranks[0] == ranks[-1]:
             return False
@@ -153,7 +153,7 @@ class KeySample:
 
 
 def _cuts(ranks: list[int], below: list[float], partitions: int) -> Iterable[int]:
-    """Where ranges begin. Each gets its share of what is left, which evens out heavy keys."""
+    """Yield where ranges begin. Each takes its share of the rest, which evens out heavy keys."""
     start = 0
     while partitions > 1 and start < len(ranks):
         goal = below[start] + (below[-1] - below[start]) / partitions

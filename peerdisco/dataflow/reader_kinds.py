@@ -48,7 +48,7 @@ class Dialect:
     """What is known of a CSV table when it is split: options of `csv_reader`.
 
     Attributes:
-        skip: None if the reader is not known yet. Then this and the delimiter are guessed.
+        skip: The lines above the header; if None, they and the delimiter are guessed.
     """
 
     delimiter: str | None = None
@@ -64,7 +64,7 @@ class Header:
 
 
 def has_quoting(option: int | None) -> bool:
-    """What the option `quoting` says; it may also be a constant of `csv`, as in pandas."""
+    """Whether the option `quoting`, a bool or a constant of `csv`, turns quoting on."""
     return option is not False and option != csv.QUOTE_NONE
 
 

@@ -39,7 +39,7 @@ BUFFER_SAMPLE = 8
 class RecordCopier:
     """Copies the parts of one task's records.
 
-    The objects that the functions `observers` name, such as sentinels, are never copied.
+    Objects that the functions in `observers` refer to, such as sentinels, are never copied.
     """
 
     def __init__(self, warn: Callable[[str], None], observers: Iterable[Any] = ()) -> None:
@@ -49,14 +49,14 @@ class RecordCopier:
         self._misses = self._heavy_records = 0
 
     def key(self, part: Any, memo: Memo) -> Any:
-        """Like `value`, but a key that would not equal its copy stays itself, to be grouped."""
+        """Copy a key, unless the copy would differ from it, and so be grouped apart."""
         kind: Any = type(part)
         if kind is tuple:
             return tuple(self.key(field, memo) for field in part)
         if kind.__hash__ is object.__hash__:
             return part
         copy = self.value(part, memo)
-        with suppress(Exception):  # it may have no hash
+        with suppress(Exception):  # the key may be unhashable
             return copy if hash(copy) == hash(part) and copy == part else part
         return copy
 
@@ -79,7 +79,7 @@ class RecordCopier:
         return copy
 
     def check_buffer(self, key: Any, value: Any, buffer: dict[Any, Any]) -> None:
-        """Warn if the combiner that has got this record tells such values apart by identity."""
+        """Warn if a combiner tells values apart by identity, which copying breaks."""
         if (kind := class_without_equality(value)) is None or id(value) in self._constants:
             return
         holders = [buffer.get(key), *islice(buffer.values(), BUFFER_SAMPLE)]
@@ -100,7 +100,7 @@ class RecordCopier:
             self._earlier.was_reused, self._misses = False, 0
             return
         self._misses += 1
-        # Ever more rarely, since the attempt is wasted on records that share nothing.
+        # Try only after 1, 2, 4... misses: it is wasted on records that share nothing.
         self._earlier = _graph_of(part, memo) if self._misses.bit_count() == 1 else None
 
     def _count_heavy(self, memo: Memo) -> None:
@@ -117,7 +117,7 @@ class RecordCopier:
 
 
 class _Graph(dict[int, Any]):
-    """The copies of linked objects by the ids of their originals, and what those held then."""
+    """Copies of linked objects by their originals' ids, with a snapshot to detect changes."""
 
     def __init__(self, originals: list[Any], memo: Memo) -> None:
         super().__init__((id(one), memo[id(one)]) for one in originals if id(one) in memo)
@@ -126,7 +126,7 @@ class _Graph(dict[int, Any]):
         self._containers = [one for one in originals if type(one) in (list, set, dict)]
         self._containers += map(vars, self._objects)
         self._dicts = [one for one in self._containers if type(one) is dict]
-        self._originals = originals  # or other objects could get their ids
+        self._originals = originals  # kept alive, so that their ids stay unique
         self._lengths = list(map(len, self._containers))
         self._contents = list(self._current_contents())
 
@@ -149,7 +149,7 @@ class _Graph(dict[int, Any]):
 
 
 def _graph_of(root: Any, memo: Memo) -> _Graph | None:
-    """All that a part reaches; None if something in it could change unnoticed, as an array can."""
+    """Snapshot all that `root` reaches; None if some of it can change unnoticed, like an array."""
     found, pending = {}, [root]
     while pending:
         part = pending.pop()
@@ -169,7 +169,7 @@ def _graph_of(root: Any, memo: Memo) -> _Graph | None:
 
 
 def _named_objects(functions: Iterable[Any]) -> Iterator[Any]:
-    """The objects without `__eq__` that functions name, or the functions that these name."""
+    """Yield the objects without `__eq__` that functions refer to, also through other functions."""
     seen, pending = set(), list(functions)
     while pending:
         one = pending.pop()
@@ -189,9 +189,9 @@ def _named_by(function: FunctionType) -> Iterator[Any]:
     names = code_names(function)
     named = [function.__globals__.get(name) for name in names]
     for cell in function.__closure__ or ():
-        with suppress(ValueError):  # it is empty
+        with suppress(ValueError):  # an empty cell
             named.append(cell.cell_contents)
     for one in (*named, *(function.__defaults__ or ())):
         yield one
-        if isinstance(one, type | ModuleType):  # as in `Marker.MISSING`
+        if isinstance(one, type | ModuleType):  # for a sentinel like `Marker.MISSING`
             yield from map(vars(one).get, names)

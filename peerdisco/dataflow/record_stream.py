@@ -39,7 +39,7 @@ from peerdisco.dataflow.values.own_modules import own_modules
 from peerdisco.dataflow.values.trust import loads_trusted, loads_untrusted
 
 MAGIC = b"\x89PDREC\n\x01"
-"""A stream's first bytes: no text, damaged by any newline translation, with the version last."""
+"""A stream's first bytes: not valid text, changed by newline translation, the version last."""
 
 TABLES_MAGIC = MAGIC[:-1] + b"\x02"
 """The start of a stream with tables, which readers of version 1 reject."""
@@ -204,7 +204,7 @@ def batch_decoder(*, trusted: bool, placeholders: bool = False) -> Callable[[Fra
 
 
 def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
-    """The results in a stream of items, in order. One that may not be loaded is a Failure, too.
+    """Read the results in a stream of items; one that is unsafe to load becomes a Failure.
 
     Raises CorruptRecords.
     """
@@ -217,7 +217,7 @@ def item_results(file: BinaryIO, *, trusted: bool) -> list[Any]:
 
 
 def frame_places(file: BinaryIO) -> tuple[list[int], list[int]]:
-    """The first record and the offset of each frame, then of the end. Raises CorruptRecords."""
+    """List each frame's first record and offset, and those of the end. Raises CorruptRecords."""
     firsts, offsets = [0], [len(MAGIC)]
     while True:
         file.seek(offsets[-1])
@@ -241,7 +241,7 @@ def frame_at(file: BinaryIO, offset: int) -> bytes:
 def joined_batches(streams: Iterable[bytes]) -> Iterator[Batch]:
     """The batches of small streams of pairs that are trusted and known to be intact.
 
-    Batches without counts are joined, since each costs its readers as much as dozens of records.
+    Batches without counts are joined, since each batch costs as much as dozens of records.
     """
     decompress, start = zstandard.ZstdDecompressor().decompress, len(MAGIC)
     keys: list[Any] = []
@@ -284,7 +284,7 @@ def dumps_columns(batch: Batch) -> bytes:
     else:
         if not any(_named(module) in data for module in own_modules()):
             return data
-    import cloudpickle  # most jobs never need it, and clients that only read need it least
+    import cloudpickle  # imported late: few jobs need it
 
     try:
         return bytes(cloudpickle.dumps(columns, 5))
@@ -390,7 +390,7 @@ def _columns(columns: object, records: int) -> Batch:
 def _countable(batch: Batch) -> bool:
     if batch.counts is None:
         return True
-    has_pairs = isinstance(batch.values, list)  # others have no counts, see `runs.bare`
+    has_pairs = isinstance(batch.values, list)  # `runs.bare` batches have no counts
     return (
         has_pairs and native.types_of(batch.counts) <= {int} and min(batch.counts, default=0) >= 0
     )

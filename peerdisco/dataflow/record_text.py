@@ -20,12 +20,12 @@ ReadBatches = Callable[[BinaryIO], Iterable[Iterator[Any]]]
 
 
 def record_text(batches: ReadBatches, file: BinaryIO) -> BinaryIO:
-    """The text as a stream. Reading it raises NoText and CorruptRecords."""
+    """Open the text of a file's records. Reading it raises NoText and CorruptRecords."""
     return joined(filter(None, _texts(batches(file))))
 
 
 class RecordTextIndex:
-    """Random access to the text. The file has no index of its own, so it is read once in full.
+    """Random access to the text of line records; the file is read once in full to index it.
 
     Args:
         batches: Reads the file's format.
@@ -58,7 +58,7 @@ class RecordTextIndex:
         last = max(first + 1, bisect_left(self._text, min(stop, self.size)))
         offset = self._stored[first]
         data = self._header + self._read_at(offset, self._stored[last] - offset)
-        # The end mark is not in this range, so the reader must stop before it misses it.
+        # The range has no end mark, so stop before the reader looks for one.
         texts = islice(_texts(self._batches(io.BytesIO(data))), last - first)
         return self._text[first], b"".join(texts)
 

@@ -33,7 +33,7 @@ def read_records(
 
 
 def records_in(file: BinaryIO, options: ReadOptions) -> Iterator[Any]:
-    """`read_records`, with any options."""
+    """Like `read_records`, with a `ReadOptions`."""
     head = file.read(HEAD_BYTES)
     # The caller's file may claim to be seekable and not be, as a GzipFile over a socket does.
     return detect_chunk(head).records(prefixed(head, file), options)

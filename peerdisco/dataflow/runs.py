@@ -1,10 +1,10 @@
 """Run-length encoding of equal records while they leave the map function.
 
 `("the", 1)` is then partitioned, sorted, compressed and sent once, with a count, instead of
-thousands of times. Counting uses equality, for which 1, 1.0 and True are the same; a record must
-come out as it went in, so columns are counted only when their types cannot be confused, and apart
-for each combination of types. Everything else is left to the caller, as is everything once counting
-has turned out not to pay.
+thousands of times. Counting uses equality, for which 1, 1.0 and True are the same, but a record
+must come out as it went in. So columns are counted only if their types cannot be confused, and
+separately for each combination of types. Other records are left to the caller, as are all records
+once counting has proved not to pay.
 
 Counting reorders the records of one task, which no reader may rely on. Next: `collect.py`.
 """
@@ -29,7 +29,7 @@ DISTINCT_SHARE_MAX = 0.7
 """Above this share of distinct records the hash table costs more than it saves."""
 
 REPETITIONS_MIN = 4
-"""Records that occur less often, on average, cost more to sort and gather than that saves."""
+"""Records that repeat less often, on average, are not worth sorting and gathering."""
 
 TOTAL_MAX = 1 << 62
 """Counts must fit into a machine word."""
@@ -49,7 +49,6 @@ class RunLengths:
 
     @property
     def entries(self) -> int:
-        """Distinct records held."""
         return len(self._counts)
 
     def add(self, keys: list[Any], values: list[Any]) -> bool:
@@ -73,7 +72,7 @@ class RunLengths:
 
 
 def sorted_runs(counts: native.Counts) -> Iterator[Batch]:
-    """All that was counted, sorted by key and value where these have an order."""
+    """Drain a table of counts into batches, sorted by key and value where these have an order."""
     for keys, values, numbers in counts.drain():
         if values.count(values[0]) < len(values):
             with suppress(TypeError):
@@ -126,7 +125,7 @@ class _Counts:
 
 
 def _signature(column: Sequence[Any]) -> str | None:
-    """A name for the types in a column within which `==` means identity of value, or None."""
+    """Name a column's types if its equal values are indistinguishable; else return None."""
     types = set(map(type, column))
     if types == {tuple}:
         inner = list(chain.from_iterable(column))
@@ -146,7 +145,7 @@ _PLAIN_ORDER = (int, bool, float)
 
 
 def _in_order(keys: list[Any], values: list[Any], counts: list[int]) -> Batch:
-    """Sorted by key, so that later sorts only merge; unchanged if the keys have no order."""
+    """Make a batch sorted by key, so that later sorts only merge; unsorted if that fails."""
     with suppress(TypeError):
         keys, values, counts = sorted_columns(keys, values, counts)
     return Batch(keys, values, counts)

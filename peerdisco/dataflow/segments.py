@@ -3,7 +3,7 @@
 A spill is a single file with the batches of all labels one after the other. At the end every
 label's batches are copied, as they are, from the spills into its stream. Streams that stay on the
 node follow one another in one file (`peerdisco/spec/output_index.py`); results have a file each.
-Next: `collect.py`, which decides when.
+Next: `collect.py`, which decides when to spill.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ _COPY_BYTES = 1 << 20
 class Segment(NamedTuple):
     """One finished record stream: its label, path, size in bytes and number of records.
 
-    `by_url` is that of `Output`. An `opaque` one is in a format of the job's own instead. One
-    with a `checksum` begins at `offset` of a file that it shares with the task's other ones.
+    With `by_url` the worker has named it by a URL. An `opaque` segment is in the job's own format.
+    A segment with a `checksum` begins at `offset` of a file that all of the task's segments share.
     """
 
     label: int
@@ -53,7 +53,7 @@ class _Extent(NamedTuple):
 
 
 class SegmentWriter:
-    """Writes the segments of one task into a directory, with `one_file` into its `data`.
+    """Writes a task's segments into a directory: a file for each, or with `one_file` for all.
 
     Attributes:
         magic: The header of the segments, which depends on whether they hold tables.
@@ -92,7 +92,7 @@ class SegmentWriter:
                 self.held_bytes += sum(len(frame.data) for frame in frames)
 
     def spill(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> None:
-        """Write what is held and these batches out of memory. Raises OSError and BadRecord."""
+        """Write the held batches and these to a new spill file. Raises OSError and BadRecord."""
         batches = self._after_held(batches)
         path = f"{self._directory}/spill-{self.spills}"
         self.spills += 1
@@ -106,7 +106,7 @@ class SegmentWriter:
                         offset += len(framed)
 
     def finish(self, batches: Mapping[int, Iterable[Batch | Framed]]) -> list[Segment]:
-        """Write what is still in memory and merge all; the segments in label order."""
+        """Merge the spills, the held batches and these; return the segments in label order."""
         batches = self._after_held(batches)
         labels = sorted(self._extents.keys() | batches.keys())
         segments: list[Segment] = []
@@ -203,7 +203,7 @@ class _DataFile:
 
 
 def in_one_file(files: Files, directory: str, segments: Sequence[Segment]) -> list[Segment]:
-    """Segments in the `data` of a directory; those with files of their own are moved there."""
+    """Move segments that have their own files into one shared file, and return all segments."""
     if all(segment.checksum for segment in segments):
         return list(segments)
     moved = []

@@ -25,7 +25,7 @@ Memo = dict[int, Any]
 Copier = Callable[[Any, Memo], Any]
 
 EARLIER = 0
-"""In a memo, in place of an id: the copies of an earlier record, which `record_copier.py` keeps."""
+"""The memo key that holds an earlier record's copies, which `record_copier.py` keeps."""
 
 CLASSES_MAX = 256
 """The maximum number of classes whose copier is cached: each task brings classes of its own."""
@@ -121,12 +121,12 @@ def _take(records: Iterator[Any], count: int, copy: Copier, copy_key: Copier | N
 
 
 def snapshot(record: Any, copy: Copier = copy_part, copy_key: Copier | None = None) -> Any:
-    """A record that its function cannot change any more."""
+    """Copy a record, so that its function can no longer change it."""
     if type(record) is not tuple:
         if isinstance(record, tuple | list):
             record = tuple(record)
         elif not hasattr(record, "__getitem__"):
-            return record  # It is no pair: a table, or something to be refused.
+            return record  # Not a pair: either a table, or something that is refused later.
     if copy_key is not None and type(record) is tuple and len(record) == 2:
         return copy_key(record[0], {}), copied(record[1], copy)
     return copied(record, copy)
@@ -140,7 +140,7 @@ def copied(value: Any, copy: Copier = copy_part) -> Any:
 
 
 def class_without_equality(key: Any) -> type | None:
-    """The class in a key, if any, because of which the key equals no copy of itself."""
+    """Return the class in a key that keeps it from equalling a copy of itself, if any."""
     if isinstance(key, tuple):
         return next(filter(None, map(class_without_equality, key)), None)
     kind: Any = type(key)
@@ -165,7 +165,7 @@ def _copier_of(kind: type) -> Copier:
     if _never_changes(kind):
         return _same
     if issubclass(kind, tuple) and hasattr(kind, "_make") and not kind.__dictoffset__:
-        return _copy_tuple  # a named one
+        return _copy_tuple  # a named tuple
     has_hooks = any(name in vars(base) for base in kind.__mro__[:-1] for name in _COPY_HOOKS)
     is_simple = kind.__dictoffset__ and not has_hooks and kind not in copyreg.dispatch_table
     return _copy_attributes if is_simple else copy_object
@@ -177,7 +177,7 @@ def _never_changes(kind: type) -> bool:
         return True
     package = str(kind.__module__).partition(".")[0]
     if package in ("builtins", "itertools") and issubclass(kind, Iterator):
-        return True  # A copy would include all that it reads from.
+        return True  # Copying an iterator would copy all of its source.
     has_value_hash = kind.__hash__ not in (None, object.__hash__)
     is_view = any(base.__name__ == "void" for base in kind.__mro__)  # a row of a numpy array
     return has_value_hash and package in _LIBRARIES and not (is_view or issubclass(kind, tuple))
@@ -229,7 +229,7 @@ _CONTAINERS: dict[type, Copier] = {
 
 
 def _copy_attributes(part: Any, memo: Memo) -> Any:
-    """What `deepcopy` makes of an object of an ordinary class, several times faster."""
+    """Deep-copy an object of an ordinary class, several times faster than `deepcopy`."""
     if not part.__dict__:
         return part  # a sentinel: it has nothing but its identity
     if id(part) in memo.get(EARLIER, ()) and memo.pop(EARLIER).reuse(memo):
@@ -244,12 +244,12 @@ def _copy_attributes(part: Any, memo: Memo) -> Any:
 
 
 def copy_object(part: Any, memo: Memo) -> Any:
-    """A deep copy by the means of its class, or the object itself if there are none."""
+    """Copy an object with `deepcopy`, else by pickling; return it as it is if both fail."""
     known = len(memo)
     with suppress(Exception):  # the code of its class may raise anything
         return deepcopy(part, memo)
     while len(memo) > known:
-        memo.popitem()  # These copies are unfinished.
+        memo.popitem()  # drop the unfinished copies
     import cloudpickle  # most jobs never need it
 
     try:
@@ -257,4 +257,4 @@ def copy_object(part: Any, memo: Memo) -> Any:
     except MemoryError:
         raise
     except Exception:
-        return part  # A combiner may use it; storing it fails, with the number of its record.
+        return part  # A combiner may still use it; otherwise storing it reports the error.

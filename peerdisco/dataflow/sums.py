@@ -1,4 +1,4 @@
-"""How `sum_reduce`, `sum_combiner` and the collector that stands in for it add values up."""
+"""The addition that `sum_reduce`, `sum_combiner` and `SummingCollector` share."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ BOOL_WARNING = (
 def add_up(sums: dict[Any, Any], records: Iterable[tuple[Any, Any]]) -> None:
     """Add each value to the sum of its key."""
     for key, value in records:
-        if type(value) is int or type(value) is float:  # the commonest are spared a call
+        if type(value) is int or type(value) is float:  # saves a call for the commonest types
             sums[key] = sums.get(key, 0) + value
         else:
             add_one(sums, key, value)
 
 
 def add_one(sums: dict[Any, Any], key: Any, value: Any) -> None:
-    """Sums begin at 0, as with `sum`, because + means "or" between booleans of numpy."""
+    """Add a value to a key's sum, which begins at 0 since + is "or" for numpy's booleans."""
     if key in sums:
         total = sums[key]
         sums[key] = (int(total) if type(total) is bool else total) + value

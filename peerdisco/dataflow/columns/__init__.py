@@ -31,7 +31,6 @@ class ManyRecords:
         raise NotImplementedError
 
     def renamed(self, name: str) -> ManyRecords:
-        """A copy with the same rows under another name."""
         raise NotImplementedError
 
 
@@ -67,7 +66,7 @@ class EitherCollector:
 
 
 class ColumnOrder:
-    """Gives tables with the same name, keys and columns the order of columns of the first.
+    """Reorders each table's columns like the first table with the same name, keys and columns.
 
     The fields of a pair have no names, so their places must mean the same in every row.
 

@@ -23,7 +23,7 @@ PANDAS_TYPES = ("pandas.period", "pandas.interval")
 """The names of the types that pandas adds to Arrow."""
 
 _CHECKED_BY_ARROW = ({int, float, bool, Decimal}, {str, float}, {bytes}, {dt.date})
-"""Values of such types need no look at each one."""
+"""Sets of types that Arrow itself converts safely, so their values need no check."""
 _LISTS = (list, tuple, set, np.ndarray)
 _KINDS = (
     (str, "text"),
@@ -37,7 +37,7 @@ _KINDS = (
 
 
 def array_of(values: Sequence[Any]) -> Any:
-    """An array of exactly these values. Raises ValueError if Arrow has no type for them."""
+    """Make an array of exactly these values. Raises ValueError if Arrow has no type for them."""
     values = list(values)
     first = next((value for value in values if value is not None), None)
     try:
@@ -50,7 +50,7 @@ def array_of(values: Sequence[Any]) -> Any:
         if pa.types.is_duration(array.type) and any(map(_has_nanoseconds, values)):
             return pa.array(values, pa.duration("ns"))
     except (pa.ArrowException, OverflowError, TypeError) as error:
-        if set(map(type, values)) - {type(None)} == {bool, int}:  # the sum of one True is True
+        if set(map(type, values)) - {type(None)} == {bool, int}:  # sums of booleans mix both types
             return array_of([None if value is None else int(value) for value in values])
         raise ValueError(str(error)) from error
     return array
@@ -76,7 +76,7 @@ def check_values(values: Sequence[Any], *, nanoseconds: bool = True) -> None:
 
 
 def values_of(column: Any) -> list[Any]:
-    """The values of a column. Arrow alone would return a month of pandas as a number."""
+    """Convert a column to Python values. Arrow alone would return a pandas period as a number."""
     if pa.types.is_dictionary(column.type):
         column = decoded(column)
     if getattr(column.type, "extension_name", "") in PANDAS_TYPES:

@@ -1,4 +1,4 @@
-"""Ordered categories: columns whose values compare by their place in a list, not by themselves.
+"""Ordered categories: columns whose values compare by their position in a list of categories.
 
 Arrow stores that list as the dictionary of a column. It would merge different ones in the order in
 which they arrive, so columns get a common one here before they are joined. Next: `tables.py`.
@@ -98,12 +98,12 @@ def _with_categories(table: Any, name: str, categories: Any) -> Any:
 
 
 def have_own_order(column: Any) -> bool:
-    """Whether the categories of a column are ordered otherwise than their values."""
+    """Whether a column's categories are in another order than that of their values."""
     return not all(_is_ascending(_comparable(array.dictionary)) for array in column.chunks)
 
 
 def decoded(column: Any) -> Any:
-    """The values of a column with a dictionary; `cast` cannot do this for every type."""
+    """Decode a dictionary column into its values; `cast` cannot do this for every type."""
     arrays = [array.dictionary_decode() for array in column.chunks]
     return pa.chunked_array(arrays, column.type.value_type)
 

@@ -30,14 +30,14 @@ GATHERED_BYTES_MAX = 64 << 20
 TABLE_BYTES = 1 << 12
 """The memory overhead of a table."""
 SHAPES_MAX = 32
-"""The most tables of different types that every label is told about, for each name."""
+"""The most table schemas per name that are sent, without rows, to every label."""
 
 _Shape = tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class RowTarget:
-    """Where rows go.
+    """The labels to which the rows of a table go.
 
     Attributes:
         label: The label of all rows if there are fewer than 2 partitions.
@@ -86,7 +86,7 @@ class TableCollector:
         self.aim(target)
 
     def aim(self, target: RowTarget) -> None:
-        """Send the rows of the following tables there. Raises OverLimit."""
+        """Set the target for the rows of the following tables. Raises OverLimit."""
         check_outputs(target.partitions)
         if self._gathered and target != self._target:
             self._cut()
@@ -110,14 +110,13 @@ class TableCollector:
         return CHUNK_BYTES
 
     def finish(self) -> list[Segment]:
-        """Write what is left and merge."""
         self._flush()
         return self._segments.finish(self._frames)
 
     def _flush(self) -> None:
         self._cut()
         for (target, name), empty in self._without_rows.items():
-            # After a table with rows, it would add nothing but types that pandas has guessed.
+            # An empty table would add nothing to one with rows but types that pandas guessed.
             if (target, name) not in self._shapes:
                 self.aim(target)
                 self._announce(empty, ())
@@ -132,11 +131,10 @@ class TableCollector:
         table, size = one.table, one.table.nbytes
         if not table.num_rows:
             self._without_rows.setdefault((self._target, one.name), one)
-        # A large table is taken in pieces.
         step = max(1, table.num_rows * self._gathered_max // max(1, size))
         for start in range(0, table.num_rows, step):
             piece = table if step >= table.num_rows else table.slice(start, step)
-            piece_bytes = size if piece is table else piece.nbytes  # it takes long to find
+            piece_bytes = size if piece is table else piece.nbytes  # `nbytes` is slow
             self._gathered_bytes += max(TABLE_BYTES, piece_bytes)
             is_full = self._gathered_bytes >= self._gathered_max
             self._gathered.append(_with(one, piece if is_full else _compact(piece, piece_bytes)))
@@ -162,11 +160,11 @@ class TableCollector:
             self._announce(_with(first, table.slice(0, 0)), written)
 
     def _announce(self, empty: Columns, written: Container[int]) -> None:
-        """Give a table without rows to the labels that have got none of its rows."""
+        """Send an empty table to each label that got no rows, so that it knows the columns."""
         self._keep(empty, (label for label in self._target.labels() if label not in written))
 
     def _parts(self, keys: Sequence[str], table: Any) -> Iterator[tuple[int, Any]]:
-        """The rows of each label, in their order."""
+        """Split a table by label, keeping the order of its rows."""
         count = self._target.partitions
         if count < 2:
             yield self._target.label, table
@@ -203,7 +201,7 @@ def _with(columns: Columns, table: Any) -> Columns:
 
 
 def _shape(one: Columns) -> _Shape:
-    """What tables have in common if they can be concatenated as they are."""
+    """Return a value that is equal for tables that can be concatenated as they are."""
     schema = one.table.schema
     ordered = (one.table[each.name] for each in schema if is_ordered(each.type))
     categories = [column.chunk(0).dictionary for column in ordered if column.num_chunks]

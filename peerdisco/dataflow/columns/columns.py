@@ -9,7 +9,7 @@ from typing import Any
 from peerdisco.dataflow.columns import ManyRecords, arrow_needed
 
 with suppress(ImportError):
-    # A job's functions are loaded once for many tasks, and with them what they need.
+    # Imported early, so that a template process loads them once for all of a job's tasks.
     from peerdisco.dataflow.columns import hashing, tables  # noqa: F401
 
 
@@ -64,7 +64,7 @@ class Columns(ManyRecords):
 
 
 def uncopied(table: Any, keys: Sequence[str], name: str) -> Columns:
-    """Columns of a table that has passed `as_table`, and whose memory no function can write to."""
+    """Wrap a table in Columns without copying; it must have passed `as_table`, and not change."""
     columns = Columns.__new__(Columns)
     columns._set(table, keys, name)  # noqa: SLF001 - its second constructor
     return columns

@@ -25,7 +25,7 @@ _EXTENSION = b"ARROW:extension:name"
 
 
 def from_frame(frame: Any) -> Any:
-    """A table, which may share the frame's memory. Raises ValueError for values of mixed types.
+    """Convert a DataFrame to a table, maybe sharing memory. Raises ValueError for mixed types.
 
     The index becomes columns, unless it has no name and only numbers the rows or repeats a column.
     """
@@ -62,7 +62,7 @@ def nullable_columns(schema: Any) -> set[str]:
 
 
 def with_pandas_types(table: Any) -> Any:
-    """The table with its periods and intervals, if it was read before Arrow knew these types."""
+    """Restore a table's periods and intervals, if it was read before Arrow knew these types."""
     if not _lacks_pandas_types(table.schema):
         return table
     try:
@@ -91,7 +91,7 @@ def _lacks_pandas_types(schema: Any) -> bool:
 
 
 def batches_of(table: Any) -> list[Any]:
-    """The batches of a table; one without rows if there are none, with columns and categories."""
+    """Split a table into batches; an empty table gives one, which keeps its columns."""
     if table.num_rows:
         return list(table.to_batches())
     arrays = [one.chunk(0) if one.num_chunks else pa.nulls(0, one.type) for one in table.columns]
@@ -111,10 +111,10 @@ def to_frame(table: Any) -> Any:
 
 
 def with_exact_floats(table: Any) -> Any:
-    """The table with floats for integers of which some are missing, as pandas would have them.
+    """Convert integer columns with missing values to floats, as pandas would have them.
 
-    Not if one would be rounded, or the type was a nullable one. This suits only a whole result: in
-    a partition, the rows that happen to be there would decide between 1 and 1.0, NaN and NA.
+    A column stays if a value would be rounded, or its type was a nullable one. Use this only for a
+    whole result: in a partition, its rows would decide between 1 and 1.0, NaN and NA.
     """
     for place, field in enumerate(table.schema):
         is_marked = NULLABLE in (field.metadata or {})
@@ -159,7 +159,7 @@ def _nullable_dtype(field: Any, missing: int) -> str:
 
 
 def _converted(pd: Any, column: Any) -> Any:
-    """A column that Arrow would convert with a loss; None for any other."""
+    """Convert a column that Arrow's `to_pandas` would damage; None for any other column."""
     kind = column.type
     # In a list a time would lose its zone, and in a struct nanoseconds would become a number.
     times = [(path, one) for path, one in leaves(kind) if path and pa.types.is_timestamp(one)]

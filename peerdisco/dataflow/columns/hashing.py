@@ -38,7 +38,7 @@ _MASKS = np.array([(1 << 8 * count) - 1 for count in range(_WORD + 1)], np.uint6
 
 
 ROWS = 1 << 14
-"""Hashed at a time: their words fit into the processor's cache."""
+"""The number of rows that are hashed at a time, so that their words fit into the CPU's cache."""
 
 
 def partitions_of(table: Any, keys: Sequence[str], partitions: int, salt: int = 0) -> Any:
@@ -54,7 +54,7 @@ def partitions_of(table: Any, keys: Sequence[str], partitions: int, salt: int = 
 
 
 def grouped(labels: Any, count: int) -> tuple[Any, list[int]]:
-    """The numbers of the rows in the order of their labels, and where those of each label end."""
+    """Return the row numbers sorted by label, and the end of each label's rows among them."""
     if native.loops is None:
         short = labels.astype(np.min_scalar_type(count - 1))  # numpy sorts these by radix
         ends = np.cumsum(np.bincount(labels, minlength=count))
@@ -105,7 +105,7 @@ def _words(column: Any) -> Any:
     if pa.types.is_null(kind):
         return np.full(len(column), MISSING, np.uint64)
     if pa.types.is_decimal(kind):
-        return _number_words(column.cast(pa.string()))  # the direct way rounds by the scale
+        return _number_words(column.cast(pa.string()))  # a direct cast to float rounds by the scale
     if pa.types.is_temporal(kind):
         return _number_words(_microseconds(column))
     if pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind):
@@ -153,7 +153,7 @@ def _words_between(places: Any, data: Any) -> Any:
     padded = np.zeros(last - first + _WORD, np.uint8)
     if last > first:
         padded[:-_WORD] = np.frombuffer(data, np.uint8)[first:last]
-    # At each byte begins a word.
+    # An overlapping view, in which a word begins at every byte.
     words_at = np.ndarray(len(padded) - _WORD + 1, "<u8", padded, strides=(1,))
     left = np.diff(places)
     words = left.astype(np.uint64)

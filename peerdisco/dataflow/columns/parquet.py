@@ -86,7 +86,7 @@ def row_count(fd: BinaryIO) -> int:
 
 
 def _nested_names(file: Any) -> Iterator[str]:
-    """`address.city` names a field of a struct."""
+    """Yield the dotted names of all columns and struct fields, such as `address.city`."""
     for column in file.schema:
         yield from accumulate(column.path.split("."), "{}.{}".format)
 
@@ -109,7 +109,7 @@ def _row_groups(metadata: Any, number: int, count: int) -> tuple[int, list[int]]
 
 
 def _runs(metadata: Any, groups: Sequence[int]) -> Iterator[list[int]]:
-    """Row groups to read together: Arrow holds all that it has read of them until their end."""
+    """Yield the row groups to read together; Arrow buffers all of them until the last is done."""
     run: list[int] = []
     held = 0
     for group in groups:

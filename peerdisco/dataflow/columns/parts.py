@@ -15,7 +15,7 @@ from peerdisco.dataflow.record_stream import Framed
 from peerdisco.dataflow.segments import Segment, SegmentWriter
 
 STORED_BYTES = 4 << 20
-"""The stored size of a part."""
+"""The target size of a part, in stored bytes."""
 PARTS_MAX = 128
 """Parts get larger rather than exceed this number, unless memory needs more of them."""
 HELD_SHARE = 3 / 4
@@ -23,7 +23,7 @@ HELD_SHARE = 3 / 4
 
 
 class PartCollector(TableCollector):
-    """Cuts tables of that stored size into parts, at least as many as `needed`."""
+    """Splits tables of `stored_bytes` in total into at least `needed` parts."""
 
     def __init__(
         self, segments: SegmentWriter, memory_bytes_max: int, stored_bytes: int, needed: int
@@ -34,7 +34,7 @@ class PartCollector(TableCollector):
         self._held_bytes = 0
 
     def parts(self) -> Iterator[list[Columns] | Segment]:
-        """The tables of each part that has rows, or where they are stored; one if none has."""
+        """Yield each non-empty part as tables or as a segment; one empty part if all are empty."""
         self._flush()
         if self._segments.spills:
             stored = self._segments.finish(self._encoded())
@@ -51,6 +51,6 @@ class PartCollector(TableCollector):
             self._segments.spill(self._encoded())
 
     def _encoded(self) -> dict[int, Iterator[Framed]]:
-        """Takes what is held; each table is encoded when it is written."""
+        """Remove and return the held tables, each to be encoded only when it is written."""
         held, self._held, self._held_bytes = self._held, {}, 0
         return {label: map(encoded, tables) for label, tables in held.items()}

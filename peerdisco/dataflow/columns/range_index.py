@@ -16,14 +16,14 @@ np: Any = import_module("numpy")
 
 
 class RangeIndex(NamedTuple):
-    """The name of such a column, and its values in the whole file."""
+    """The name of a range index, and its values in the whole file."""
 
     name: str
     values: range
 
 
 def range_index(schema: Any, count_rows: Callable[[], int]) -> RangeIndex | None:
-    """A file's range index, if any. One of another length is left over from a larger table."""
+    """Return a file's range index, if any; one of the wrong length is stale, and ignored."""
     match (schema.pandas_metadata or {}).get("index_columns"):
         case [{"kind": "range", "name": name, "start": start, "stop": stop, "step": step}]:
             values = range(start, stop, step)
@@ -33,7 +33,7 @@ def range_index(schema: Any, count_rows: Callable[[], int]) -> RangeIndex | None
 
 
 def with_index(batches: Iterable[Any], index: RangeIndex) -> Iterator[Any]:
-    """All batches of a file, each with its part of the index."""
+    """Append its part of the index to each batch of a file."""
     name, rest = index
     note = {"name": name, "field_name": name, "pandas_type": "int64", "numpy_type": "int64"}
     for batch in batches:

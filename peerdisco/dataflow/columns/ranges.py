@@ -58,7 +58,7 @@ def check_keys(keys: Sequence[str]) -> None:
 
 
 def key_table(table: Any, keys: Sequence[str]) -> Any:
-    """The keys of a table. Raises BadRecord if it has none."""
+    """Select a table's key columns, renamed by position. Raises BadRecord if it has none."""
     check_keys(keys)
     return table.select(keys).rename_columns([f"key {place + 1}" for place in range(len(keys))])
 

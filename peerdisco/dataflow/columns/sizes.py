@@ -31,7 +31,7 @@ def decompressed_bytes(stream: Any) -> int:
 
 
 def _claimed(message: Any) -> int:
-    if message.metadata_version != ipc.MetadataVersion.V5:  # earlier ones compress otherwise
+    if message.metadata_version != ipc.MetadataVersion.V5:  # V4 marks compression differently
         raise ValueError("a table is in an unsupported version of Arrow's format")
     if message.type not in ("record batch", "dictionary"):
         return 0
@@ -44,13 +44,13 @@ def _claimed(message: Any) -> int:
     buffers = _field(data, batch, _BUFFERS_OF_BATCH)
     end = buffers + 4 + _BUFFER.size * _number("<I", data, buffers)
     body = memoryview(message.body or b"")
-    # Each begins with its size, or with -1 if it was left as it is.
+    # Each buffer begins with its decompressed size, or with -1 if it is not compressed.
     places = _BUFFER.iter_unpack(bytes(data[buffers + 4 : end]))  # a view may crash: gh-77894
     return sum(max(0, _number("<q", body, place)) for place, length in places if length)
 
 
 def _field(data: memoryview, table: int, number: int) -> int:
-    """Where the table or vector is to which a field of a flatbuffer refers; 0 without one."""
+    """Return the offset that a flatbuffer's field points to; 0 if the field is absent."""
     fields = table - _number("<i", data, table)
     entry = 4 + 2 * number
     offset = _number("<H", data, fields + entry) if entry < _number("<H", data, fields) else 0

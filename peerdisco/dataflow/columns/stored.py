@@ -32,7 +32,7 @@ EMPTY_TABLES_MAX, EMPTY_BYTES_MAX = 64, 1 << 16
 """How many tables without rows are remembered, of up to which stored size."""
 
 _RATIO_MAX = 256
-"""LZ4 compresses nothing better."""
+"""The highest compression ratio that LZ4 can reach."""
 _WRITING = ipc.IpcWriteOptions(compression="lz4", use_threads=False)
 _READING = ipc.IpcReadOptions(use_threads=False)
 
@@ -64,7 +64,7 @@ def decoded(frame: Frame, *, trusted: bool) -> Columns:
 
 @lru_cache(EMPTY_TABLES_MAX)
 def _empty(stored: bytes) -> Columns:
-    """A reduce may get the same one from every map, for each of its labels."""
+    """Decode an empty table once, since a reduce may get the same one from every map."""
     return _decoded(Frame(TABLE, stored, 0), trusted=True)
 
 

@@ -79,7 +79,7 @@ def _is_plain(schema: Any) -> bool:
 
 
 def copied(table: Any) -> Any:
-    """A table in memory of its own. Arrow shares that of numpy, which a function may write to."""
+    """Copy a table's memory, which Arrow may share with numpy arrays that a function changes."""
     arrays = [pa.chunked_array(list(map(_copy, one.chunks)), one.type) for one in table.columns]
     return pa.Table.from_arrays(arrays, schema=table.schema)
 
@@ -113,7 +113,7 @@ def _converted(data: Any) -> Any:
 
 
 def _plain(name: str, column: Any) -> Any:
-    """A column without the encodings that tables of one job need not share."""
+    """Remove the encodings from a column that may differ between the tables of one job."""
     if pa.types.is_run_end_encoded(column.type):
         parts = [compute.run_end_decode(part) for part in column.chunks]
         column = pa.chunked_array(parts, column.type.value_type)
@@ -155,7 +155,7 @@ def _field_without_views(field: Any) -> Any:
 
 
 def rows(table: Any, keys: Sequence[str]) -> Iterator[Batch]:
-    """The rows as pairs; see Columns."""
+    """Convert a table's rows to batches of pairs, as `Columns` describes."""
     keys = keys or table.column_names[:1]
     values = [name for name in table.column_names if name not in keys]
     for start in range(0, table.num_rows, ROWS):
@@ -215,7 +215,7 @@ def _joined_column(name: str, parts: list[Any], are_read: bool) -> Any:
 
 
 def _promoted(name: str, parts: list[Any]) -> list[Any]:
-    """Columns of different types as one. Raises the exceptions of Arrow."""
+    """Convert columns of different types to one type. Raises the exceptions of Arrow."""
     found: dict[tuple[str, ...], set[str]] = {}
     for one in parts:
         for path, kind in leaves(one.type):
@@ -259,7 +259,7 @@ def sorted_by(table: Any, keys: Sequence[str]) -> Any:
 
 
 def sort_order(table: Any, keys: Sequence[str]) -> Any:
-    """The positions of the rows in that order. It is stable; NaN and then null come last."""
+    """Return the row positions in key order. The sort is stable; NaN and then null come last."""
     parts: list[Any] = []
     for key in keys:
         column = table[key]
@@ -273,7 +273,7 @@ def sort_order(table: Any, keys: Sequence[str]) -> Any:
 
 
 def for_parquet(table: Any) -> Any:
-    """A table from which Parquet makes a file that reads as the same. Raises ValueError."""
+    """Prepare a table so that it reads back unchanged from Parquet. Raises ValueError."""
     for place, field in enumerate(table.schema):
         if is_ordered(field.type) and field.type.value_type not in _TEXTS:
             if have_own_order(table[place]):

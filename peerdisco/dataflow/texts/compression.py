@@ -48,9 +48,9 @@ _ZIP = (b"PK\x03\x04", b"PK\x05\x06")
 _ZLIB = (b"x\x01", b"x\x5e", b"x\x9c", b"x\xda")
 _ZIP_ZSTD = 93
 _ZIP_LZMA_HAS_END = 2
-"""A flag of a member: its data has an end mark."""
+"""The flag of a zip member whose LZMA data has an end mark."""
 _BZIP2_BLOCKS = (b"1AY&SY", b"\x17rE8P\x90")
-"""What follows `BZh9`, which a text may start with too: a block, or the end of an empty file."""
+"""The bytes after `BZh9` that tell bzip2 from text: a block, or the end of an empty file."""
 
 _INPUT_BYTES = 1 << 15
 """Bytes per read. Small, because the unused rest is copied for each following stream."""
@@ -130,7 +130,7 @@ class Zip(zipfile.ZipFile):
             return super().open(name, *arguments, **options)
         stored = copy.copy(name)
         stored.compress_type, stored.file_size = zipfile.ZIP_STORED, name.compress_size
-        del stored.CRC  # it is that of the content
+        del stored.CRC  # that checksum covers the decompressed content
         file = cast("BinaryIO", super().open(stored, *arguments, **options))
         return joined(_member_content(name, file))
 
@@ -198,7 +198,7 @@ class _Text(BlockStream):
                 pass
         target = offset + (0 if whence == io.SEEK_SET else self.position)
         if target < 0:
-            raise OSError(errno.EINVAL, "negative position")  # as of real files: zipfile expects it
+            raise OSError(errno.EINVAL, "negative position")  # zipfile expects this error
         if target < self.position:
             self._file.seek(0)
             super().__init__(self._blocks_of(self._file))
@@ -295,7 +295,7 @@ def _lz4() -> Callable[[], _Decompressor]:
 
 
 def _only_text(file: BinaryIO) -> zipfile.ZipInfo:
-    """The one text that is in a zip archive."""
+    """Find the only text file in a zip archive. Raises UnreadableKind for other archives."""
     try:
         with Zip(file) as archive:
             found = [info for info in archive.infolist() if not _is_metadata(info)]
@@ -327,12 +327,12 @@ def _member(info: zipfile.ZipInfo, file: BinaryIO) -> Iterator[bytes]:
 
 
 def _is_metadata(info: zipfile.ZipInfo) -> bool:
-    """Directories, and the resource forks that macOS adds."""
+    """Whether a member is a directory, or a resource fork that macOS has added."""
     return info.is_dir() or info.filename.startswith("__MACOSX/")
 
 
 def is_text(head: bytes) -> bool:
-    """Whether this may begin a text in any usual encoding."""
+    """Whether these bytes may begin a text in any usual encoding."""
     return not head.translate(None, _TEXT) or head.startswith(_BYTE_ORDER_MARKS)
 
 
@@ -341,7 +341,7 @@ def _is_bzip2(head: bytes) -> bool:
 
 
 def _is_lzma(head: bytes) -> bool:
-    """Legacy LZMA has no magic number, but its header allows only few values."""
+    """Recognise legacy LZMA, which has no magic number, by the few values its header allows."""
     dictionary = int.from_bytes(head[1:5], "little")
     size = int.from_bytes(head[5:13], "little", signed=True)
     is_usual = dictionary >= 1 << 12 and dictionary.bit_count() <= 2
@@ -349,7 +349,7 @@ def _is_lzma(head: bytes) -> bool:
 
 
 def _is_tar(head: bytes) -> bool:
-    """The first block of a tar archive carries its own checksum."""
+    """Recognise a tar archive by the checksum in its first block."""
     if b"\0" not in head or len(head) < 512:
         return False
     with suppress(ValueError):
@@ -358,7 +358,7 @@ def _is_tar(head: bytes) -> bool:
 
 
 def _is_zlib(head: bytes) -> bool:
-    """Texts may have its two bytes too, so the rest must decompress, and be no text."""
+    """Recognise zlib data. A text may begin alike, so the rest must decompress and be binary."""
     if not head.startswith(_ZLIB):
         return False
     stream = zlib.decompressobj()

@@ -30,7 +30,7 @@ OWN_DELIMITERS_MAX = 8
 YEARS = range(1800, 2200)
 
 _ON_ONE_LINE = re.compile(rb'"(?<=[,\n]")[^"\n]*"(?=[,\r\n]|\Z)')
-"""A quoted field without a line end. It begins with the quote, since that is found fast."""
+"""Matches a quoted field without a line end; a leading quote makes the search fast."""
 _NAME = re.compile(r"[\w .()%/-]*")
 
 
@@ -86,13 +86,13 @@ class Layout:
             yield held
 
     def beginning(self, block: bytes) -> bytes:
-        """What later chunks must store for their readers, out of the first block."""
+        """Return the part of the first block that later chunks store for their readers."""
         return block[: max(self.header_end, block.rfind(b"\n", 0, BEGINNING_BYTES) + 1)]
 
     def has_header(self) -> tuple[bool, bool]:
         """Whether the first row is a header, and whether that is certain.
 
-        A name above numbers says so. A number above numbers suggests data, but may be a name too.
+        A name above numbers indicates a header. A number above numbers suggests data, less surely.
         """
         names = numbers = 0
         for name, *values in zip(*self._rows, strict=False):
@@ -113,17 +113,17 @@ class Layout:
             return len(block)
         delimiter = self._table.delimiter.encode()
         fields = block
-        if delimiter != b",":  # no UTF-8 has the byte that stands for other commas
+        if delimiter != b",":  # 0xFF, which UTF-8 never has, replaces the commas that are data
             fields = block.replace(b",", b"\xff").replace(delimiter, b",")
         if 2 * _ON_ONE_LINE.subn(b"", b"\n" + fields)[1] == fields.count(b'"'):
             return len(block)  # all quotes are around fields that end where they began
         lines = block.splitlines(keepends=True)
         text = io.StringIO(block.decode(errors="replace"), newline="")
-        # The line that is added becomes a row of its own, or the end of one that is not whole.
+        # The added empty line becomes a row of its own, or the end of an incomplete row.
         parser = self._table.parser(chain(text, [""]))
         whole = passed = 0
         for _ in parser:
-            if passed and lines[passed - 1].endswith(b"\n"):  # as every chunk does
+            if passed and lines[passed - 1].endswith(b"\n"):  # a chunk must end with a newline
                 whole = passed
             passed = parser.line_num
         return sum(map(len, lines[:whole]))
@@ -161,7 +161,7 @@ def _guessed(text: Sequence[str], dialect: Dialect) -> tuple[str | None, int]:
             continue
         [(usual, count)] = wide.most_common(1)
         notes = next(number for number, width in enumerate(widths) if width >= usual)
-        # Rows may differ in width, but that is believed only of the common delimiters.
+        # Rows of uneven width are accepted only for the common delimiters.
         below = widths[notes:]
         fitting = len(below) - below.count(1) if delimiter in DELIMITERS else count
         score = fitting / len(below), -notes, count

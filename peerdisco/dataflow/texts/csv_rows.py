@@ -24,7 +24,7 @@ from peerdisco.dataflow.texts.lines import FRAME_BYTES_MAX, LinesFile
 from peerdisco.spec.written_output import is_part
 
 DELIMITERS = ",;\t|"
-"""The candidates that are detected in the first row."""
+"""The delimiters that are looked for in the first row."""
 LINES_AHEAD = 20
 """Lines examined to decide whether a first row without a delimiter is the header."""
 
@@ -44,7 +44,7 @@ _MEANINGS = {
 """What the parser's errors mean."""
 
 TASK_WARNINGS: ContextVar[Callable[[str], None] | None] = ContextVar("warnings", default=None)
-"""Takes the reader's warnings while a task runs, so that they become the job's."""
+"""Receives the reader's warnings while a task runs, so that they become the job's."""
 
 
 @reads(ReaderKind.ROWS)
@@ -151,7 +151,7 @@ def unquoted(line: str) -> str:
 
 
 def _outside_quotes(lines: Sequence[str]) -> list[str]:
-    """The lines without their quoted parts; a first field of several lines makes these one."""
+    """Remove the quoted parts from lines; a first field that spans lines joins them into one."""
     field = _FIELD.match("".join(lines))
     joined = 1 + (len(_LINE_END.findall(field[0])) if field else 0)
     return [unquoted(line) for line in ("".join(lines[:joined]), *lines[joined:])]
@@ -164,7 +164,7 @@ class TableParser:
         self._name = name
         self._text = iter(text)
         self._quoting = quoting
-        # What a job has written has commas, and a row of nulls there is a record.
+        # A job's own output always uses commas, and a blank row in it is a record of nulls.
         self._is_output = is_part(origin_of(name)[0].rpartition("/")[2])
         self._begin = self.passed = 0  # `_begin`: lines before the current row
         self.delimiter = ","
@@ -256,7 +256,7 @@ class TableParser:
             raise self._bad(self._meaning(str(error))) from error
 
     def _watched(self, parser: Any) -> Iterator[list[str]]:
-        """The rows of a tab-separated table, which may not be meant to have quoting at all."""
+        """Yield the rows of a tab-separated table, and warn once if a quote joins lines."""
         for number, fields in enumerate(parser, 1):
             if parser.line_num > number:
                 _warn(

@@ -56,10 +56,10 @@ def utf8(
 ) -> BinaryIO:
     r"""The text in a file, from where it stands, as UTF-8 without a byte order mark.
 
-    What is UTF-8 already stays as it is, to the byte; of another encoding, what does not decode
-    becomes `\xNN`, and `warn` gets a warning about the first. `stored` is as in `lines`.
+    UTF-8 passes unchanged. In another encoding, bytes that do not decode become `\xNN`, and `warn`
+    gets a warning about the first. `stored` says that the text comes from a chunk.
     """
-    # What looks like a mark at the start of a later part stood within the text.
+    # A later part of a file has no byte order mark: such bytes are text.
     head = b"" if origin_of(name)[1] else file.read(MARK_BYTES)
     found = encoding_of(head, None if stored else encoding)
     if found != "utf-8":
@@ -91,8 +91,8 @@ def lines(
         encoding: The encoding of the text, unless a byte order mark names another.
         name: The name of the file, for the warning.
         warn: Gets a warning about the first byte that does not decode.
-        stored: Whether the text comes out of a chunk, so is UTF-8. `encoding` is then for such
-            lines in it as are not.
+        stored: Whether the text comes from a chunk, and so is UTF-8. `encoding` then applies only
+            to lines that are not valid UTF-8.
         exact_ends: Whether a carriage return ends a line too, and all ends stay as they are.
         terminated: Whether a last line without an end gets one, as it does in a chunk.
     """
@@ -108,7 +108,7 @@ def lines(
 def line_decoder(
     encoding: str | None = None, *, name: str = "", warn: Warn | None = None
 ) -> Callable[[bytes], str]:
-    """A function for single lines that were stored as bytes; as `lines` of a stored text."""
+    """Return a function that decodes single stored lines, as `lines` does for a chunk."""
     warning = _DecodeWarning(name, "utf-8", warn)
     number = 0
 

@@ -15,7 +15,7 @@ HEAD = struct.Struct("<BBIQ")
 """Version, whether it is compressed, CRC-32 of the uncompressed bytes, stored size."""
 ZLIB_LEVEL = 2
 TEXT_BYTES = 1 << 17
-"""Text in each hunk of `hunks_of_text`: a few milliseconds of work."""
+"""The bytes of text in each hunk of `hunks_of_text`, which take a few milliseconds."""
 
 
 def hunk(pickles: bytes) -> bytes:
@@ -30,7 +30,7 @@ def pickled_line(line: bytes) -> bytes:
 
 
 def hunks_of_text(text: BinaryIO) -> Iterator[bytes]:
-    """The stream whose records are the lines of a text."""
+    """Encode the lines of a text as the hunks of one Disco stream."""
     while lines := text.readlines(TEXT_BYTES):
         yield hunk(b"".join(map(pickled_line, lines)))
     yield hunk(b"")

@@ -35,7 +35,7 @@ MAGIC = struct.pack("<II", SKIPPABLE_HEAD, 8) + b"pdlines\x01"
 FRAME_BYTES = 1 << 20
 """A frame ends with the first line that reaches this size."""
 FRAME_BYTES_MAX = 1 << 30
-"""The longest line, and so the largest frame."""
+"""The maximum size of a frame, and so of a line."""
 FRAMES_MAX = 1 << 22
 START_BYTES_MAX = NOTE_BYTES_MAX
 
@@ -84,7 +84,7 @@ class Frames:
 
     Attributes:
         size: Bytes of text.
-        beginning: As given to LinesWriter.
+        beginning: The start of the CSV file, in a later chunk of one; otherwise empty.
     """
 
     def __init__(self, read_at: ReadAt, end: int) -> None:
@@ -120,7 +120,7 @@ class Frames:
         try:
             if zstandard.frame_content_size(stored) != size:
                 raise CorruptRecords("the compressed text is damaged: its table is invalid")
-            return zstandard.ZstdDecompressor().decompress(stored)  # no thread may share one
+            return zstandard.ZstdDecompressor().decompress(stored)  # not thread-safe
         except zstandard.ZstdError as error:
             raise CorruptRecords(f"the compressed text is damaged: {error}") from None
 
@@ -163,7 +163,6 @@ class LinesFile(RangeFile):
         return memoryview(self._text)[offset - self._begin :][:size]
 
     def close(self) -> None:
-        """Close the chunk too."""
         self._file.close()
         super().close()
 
@@ -191,12 +190,11 @@ class LinesStream(BlockStream):
         self._file = file
 
     def close(self) -> None:
-        """Close the chunk too."""
         self._file.close()
         super().close()
 
     def _read(self, file: BinaryIO) -> Iterator[bytes]:
-        """The text, which ends with the table."""
+        """Yield the text of each frame, and check that the table of frames comes last."""
         ended = False
         for magic, content in read_frames(file):
             if ended:
@@ -213,7 +211,7 @@ class LinesStream(BlockStream):
 
 
 def _read_table(read: ReadAt, end: int) -> tuple[list[int], list[int]]:
-    """Stored sizes and sizes of text of all frames."""
+    """Read each frame's stored size and size of text from the table at the chunk's end."""
     start = end - _FOOTER.size
     frames, flags, magic = _FOOTER.unpack(read(start, _FOOTER.size))
     if magic != SEEKABLE or flags or not 0 < frames <= FRAMES_MAX:

@@ -28,12 +28,12 @@ _CHECKSUM_BYTES = 4
 
 
 def is_zstd(head: bytes) -> bool:
-    """Whether a file begins with a frame, or a skippable one, of which there may be several."""
+    """Whether a file begins with a zstd frame, ordinary or skippable."""
     return head.startswith(MAGIC) or (head[1:4] == b"\x2a\x4d\x18" and head[0] >> 4 == 5)
 
 
 def read_frames(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """The text in all frames: (0, text) for a part of it, (magic, content) for a skippable frame.
+    """Yield (0, text) for each piece of text, and (magic, content) for each skippable frame.
 
     Content of more than NOTE_BYTES_MAX is left out.
 

@@ -72,7 +72,7 @@ CALL_ONLY = frozenset(
         ("time", "struct_time"),
     ]
 )
-"""Classes that any stream may call, but not touch."""
+"""Classes that a pickle may call, but whose attributes it may not reach."""
 
 _LIBRARIES = {
     "dateutil": "dateutil_values",
@@ -102,7 +102,7 @@ class Constructor(NamedTuple):
 
 
 def known_name(module: str, name: str) -> tuple[str, str]:
-    """The key of a name in the tables: its top-level package, since submodules move.
+    """Normalise a pickled name to (top-level package, name), since submodules move.
 
     Old protocols use the names of Python 2.
     """
@@ -166,7 +166,7 @@ _PARTS = (*_COLLECTIONS, int, type(None))
 
 
 def _collector(kind: Any) -> Callable[..., Any]:
-    """Builds a collection of another one, whose elements may be anything."""
+    """Return a constructor that builds a collection only from other plain collections."""
 
     def collect(*parts: Any) -> Any:
         if not all(type(part) in _PARTS for part in parts):
@@ -199,7 +199,7 @@ def _holder(kind: Any, attribute: str) -> Constructor:
 
 
 def _attribute(owner: Any, name: str) -> Constructor:
-    """`getattr`, for what pickles look up so: zones, and members of enums until Python 3.11.3."""
+    """Stand in for `getattr`, by which pickles find time zones and, until 3.11.3, enum members."""
     if isinstance(owner, EnumType):
         if (member := owner.__members__.get(name)) is not None:
             return Constructor(value=member)
@@ -221,7 +221,7 @@ def _zone(key: str, is_shared: int) -> zoneinfo.ZoneInfo:
 
 
 def unknown_zone(key: str) -> UnsafeRecord:
-    """The failure to find a time zone."""
+    """Return the error for a time zone that this machine does not know."""
     return UnsafeRecord(
         f"the records contain times in the zone {key}, which this machine does not know: "
         "install the time zone data, as with `pip install tzdata`"
@@ -235,25 +235,25 @@ def _set_uuid(value: uuid.UUID, state: dict[str, Any]) -> None:
 
 
 def _pattern(pattern: str | bytes, flags: int) -> re.Pattern[Any]:
-    return re.compile(pattern, flags & ~re.DEBUG)  # which would print
+    return re.compile(pattern, flags & ~re.DEBUG)  # DEBUG would print
 
 
 def _encoded(text: str, encoding: str) -> bytes:
-    """Old protocols write bytes as text."""
+    """Rebuild bytes, which old pickle protocols write as Latin-1 text."""
     if encoding != "latin1":
         raise ValueError(f"bytes written as {encoding}")
     return text.encode(encoding)
 
 
 def _generic(owner: Any, parameters: Any) -> Any:
-    """`Box[int]`, which an object keeps that was made of it."""
+    """Rebuild an alias such as `Box[int]`, which the objects made from it refer to."""
     if not isinstance(owner, type):
         raise TypeError(f"{owner!r:.100} has no parameters")
     return types.GenericAlias(owner, parameters)
 
 
 def _union(one: Any, other: Any) -> Any:
-    """Flags that are set together, as they are written until Python 3.11.3."""
+    """Combine enum flags, which Python until 3.11.3 pickles as `one | other`."""
     kind = type(one)
     if not isinstance(one, Flag) or "_missing_" in vars(kind):
         raise UnsafeRecord(

@@ -19,7 +19,7 @@ _KEY = re.compile(r"(?:.*/zoneinfo/)?([A-Za-z0-9_+-]+(?:/[A-Za-z0-9_+-]+)*)")
 
 
 def _zone(*names: Any) -> Any:
-    """Some versions write the name of a zone, all that of its file."""
+    """Look up a zone by its name or, as some versions of dateutil pickle it, its file's path."""
     text = next(name for name in names if type(name) is str)
     key = _KEY.fullmatch(text)
     zone = None if key is None else tz.gettz(key[1])
@@ -29,7 +29,7 @@ def _zone(*names: Any) -> Any:
 
 
 def _offset(*arguments: Any) -> Any:
-    """Some versions write the arguments, others a state."""
+    """Build a `tzoffset`; some versions of dateutil pickle its arguments, others its state."""
     return tz.tzoffset(*arguments) if arguments else tz.tzoffset.__new__(tz.tzoffset)
 
 
@@ -38,7 +38,7 @@ def _set_offset(zone: Any, state: dict[str, Any]) -> None:
 
 
 def _ignore(zone: Any, state: Any) -> None:
-    """Nothing: a zone that was looked up is complete."""
+    """Ignore the pickled state, since a zone that was looked up is complete."""
 
 
 CONSTRUCTORS = {

@@ -25,16 +25,16 @@ _LITERAL = (Number, bytes, bytearray, list, set, frozenset, tuple, Named)
 
 
 def as_line(record: Any) -> str:
-    """A record on a line. Tabs separate its parts, whose trailing newlines are removed."""
+    """Format a record as one line of tab-separated parts, without their trailing newlines."""
     parts = record if isinstance(record, tuple | list | Iterator) else (record,)
     return "\t".join(as_text(part).rstrip("\r\n") for part in parts)
 
 
 def as_text(value: Any) -> str:
-    """A value: text as it is, collections as Python writes them."""
+    """Format a value: a string as it is, collections as Python writes them."""
     try:
         return _format(value, is_part=False)
-    except RecursionError:  # it contains itself
+    except RecursionError:  # the value contains itself
         return str(value)
 
 
@@ -79,7 +79,7 @@ def _joined(values: Iterable[Any]) -> str:
 
 
 def _simpler(value: Any) -> Any:
-    """A value as one of Python's own collections and numbers, or itself."""
+    """Convert a value to one of Python's own collections or numbers, if it has such a form."""
     if isinstance(value, Mapping):
         return dict(value)
     if isinstance(value, deque | UserList | array):
@@ -106,7 +106,7 @@ def _for_json(value: Any) -> Any:
     if isinstance(value, Placeholder):
         return [*value.parts, *value.fields.values()] if value.parts else value.fields
     if _is_missing(value):
-        return None  # as nan
+        return None  # null, like NaN
     simpler = _simpler(value)
     if simpler is not value:
         return simpler

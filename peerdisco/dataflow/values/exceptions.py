@@ -29,13 +29,13 @@ def exception_in(data: bytes) -> Exception | None:
         kind = find_loaded(module, name)
         if isinstance(kind, type) and issubclass(kind, Exception) and not lookup(kind, "__del__"):
             return rebuilt(kind, arguments, attributes)
-    except Exception:  # it may be of any class, whose module may have changed
+    except Exception:  # the class is arbitrary, and its module may have changed
         return None
     return None
 
 
 def rebuilt(kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any]) -> E:
-    """An exception with this content. The results of items name this function."""
+    """Build an exception without its constructor. Pickled results name this function."""
     from peerdisco.dataflow.values.program_values import lookup
 
     base = builtin_base(kind)
@@ -50,5 +50,5 @@ def rebuilt(kind: type[E], arguments: tuple[Any, ...], attributes: dict[str, Any
 
 
 def builtin_base(kind: type) -> Any:
-    """The first of Python's own classes that it derives from."""
+    """Return the nearest built-in base of a class."""
     return next(one for one in kind.__mro__ if one.__module__ == "builtins")

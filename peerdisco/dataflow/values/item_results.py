@@ -1,9 +1,9 @@
 """Loads the results of consecutive items: one frame of a record stream. Each one fails alone.
 
-The frame is a pickle of plain data, `Results`. Numbers and texts are in it as they are, and any
-other value as a pickle of its own. There, a class of the program is only cloudpickle's *skeleton*:
-its name, and the id by which the program that has sent it knows it. The whole class is in the frame
-once, for other programs. The other side is `peerdisco/worker/items/results.py`.
+The frame is a pickle of plain data, `Results`. It holds numbers and texts directly, and any other
+value as a separate pickle. In those, a class of the program is only cloudpickle's *skeleton*: its
+name, and the id by which the submitting program knows it. The whole class is in the frame once, for
+other programs. The other side is `peerdisco/worker/items/results.py`.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ Raised = tuple[str, str, bytes, bytes]
 """An exception: its last line, its traceback, its pickle, and what `exception_in` takes."""
 
 Results = tuple[int, list[Any], dict[int, bytes], dict[int, Raised], dict[str, bytes]]
-"""The first item's number; the values, with None for those that follow by their positions in that
-list; pickled values; exceptions; and whole classes by their ids."""
+"""The content of one frame of results.
+
+(first item's number, values, pickles by position, exceptions by position, whole classes by id).
+A value is None where a pickle or an exception has its position.
+"""
 
 MAP_TRUST_HINT = "open the map with Map(name, trusted=True) if you trust every node of this cluster"
 
@@ -59,9 +62,9 @@ class RemoteTraceback(Exception):
 def load_results(
     data: bytes, *, trusted: bool, placeholders: bool = False, refuses: bool = True
 ) -> tuple[int, list[Any]]:
-    """The number of the first item, and the result of each. Raises CorruptRecords.
+    """Return the number of a frame's first item, and all its results. Raises CorruptRecords.
 
-    A value that needs trust raises UnsafeRecord if it `refuses`, and else is a Failure.
+    A value that needs trust raises UnsafeRecord with `refuses`, and otherwise becomes a Failure.
     """
     try:
         first, values, pickles, raised, classes = msgspec.convert(loads_untrusted(data), Results)
@@ -111,7 +114,7 @@ def _exception(raised: Raised, loads: Callable[[bytes], Any] | None) -> BaseExce
 
 
 class _Classes:
-    """The classes of a trusted frame. Those that this program has are never changed by it."""
+    """Resolves the classes of a trusted frame, without changing those that this program has."""
 
     def __init__(self, whole: dict[str, bytes]) -> None:
         self._whole = whole
@@ -150,7 +153,7 @@ class _ResultUnpickler(class_ids.RecordUnpickler):
 
 
 class _ClassUnpickler(submodules.Unpickler):
-    """cloudpickle would replace the methods of known classes by copies with other globals."""
+    """Loads a whole class, but keeps cloudpickle from replacing the methods of known classes."""
 
     def __init__(self, data: bytes, known: Mapping[str, type]) -> None:
         super().__init__(io.BytesIO(data))

@@ -19,7 +19,7 @@ numpy: Any = import_module("numpy")
 _CODE = re.compile(r"[?bBhHiuIlLqQefdgFDGSUVMmOc]\d*")
 _UNIT = re.compile(rb"[a-zA-Z]{1,7}")
 
-# What numpy itself writes into pickles; it has moved between modules.
+# numpy's own rebuilding functions, found this way since they have moved between modules.
 _make_scalar: Any = numpy.float64(0).__reduce__()[0]
 _make_array: Any = numpy.zeros(2).__reduce_ex__(5)[0]
 _make_empty: Any = numpy.zeros(2).__reduce_ex__(2)[0]
@@ -34,7 +34,7 @@ def _type(code: Any, align: int, copy: int) -> Any:  # noqa: ARG001 - a type of 
 
 
 _UNSET = {"is": "unset"}
-"""Marks a type whose size comes with its state. numpy must not use it before."""
+"""Marks a dtype whose size comes with its state, and which must not be used before that."""
 
 
 def _set_type(dtype: Any, state: tuple[Any, ...]) -> None:
@@ -47,7 +47,7 @@ def _set_type(dtype: Any, state: tuple[Any, ...]) -> None:
 
 
 def _described(dtype: Any, state: tuple[Any, ...]) -> Any:
-    """The type that a state means, made by numpy's own means."""
+    """Build the dtype that a pickled state describes, through numpy's public API."""
     _, order, base, names, fields, size, _, flags, *units = state
     made = dtype
     if dtype.kind in "mM" and units and units[0] is not None:

@@ -17,7 +17,7 @@ from peerdisco.dataflow.values.constructors import Constructor
 pandas: Any = import_module("pandas")
 arrays = pandas.arrays
 
-# What pandas itself writes into pickles; it has moved between modules.
+# pandas' own rebuilding functions, found this way since they have moved between modules.
 _make_timestamp: Any = pandas.Timestamp(0).__reduce__()[0]
 _make_timedelta: Any = pandas.Timedelta(0).__reduce__()[0]
 _make_backed: Any = pandas.Categorical([]).__reduce__()[0]
@@ -56,7 +56,7 @@ _INDEXES = (pandas.Index, pandas.CategoricalIndex, pandas.PeriodIndex)
 
 
 def _backed(kind: Any, checksum: int, _: None) -> Any:
-    """An array that keeps its values in one of numpy's."""
+    """Create an empty pandas array of a kind that keeps its values in a numpy array."""
     if kind not in _BACKED:
         raise ValueError(f"pandas has no array {kind!r:.100}")
     return _make_backed(kind, checksum, None)
@@ -79,7 +79,7 @@ _BACKED: dict[Any, Callable[[Any, Any], bool]] = {
     ),
     arrays.TimedeltaArray: lambda dtype, values: values.dtype == dtype,
 }
-"""The classes of such arrays, and whether values are what a type says."""
+"""For each numpy-backed array class, a test of whether the values fit the dtype."""
 
 
 def _set_backed(array: Any, state: tuple[Any, ...]) -> None:
@@ -91,7 +91,7 @@ def _set_backed(array: Any, state: tuple[Any, ...]) -> None:
 
 
 class _Manager:
-    """What pandas keeps a table in: blocks of columns with their places, and the axes."""
+    """Stands in for pandas' block manager: blocks of columns with their positions, and the axes."""
 
     def __init__(self, blocks: Any = (), axes: Any = ()) -> None:
         self.blocks, self.axes = blocks, axes
@@ -128,7 +128,7 @@ def _copy_state(blank: Any, made: Any, state: dict[str, Any]) -> None:
 def _as_twin(
     kind: Any, make: Callable[[dict[str, Any]], Any], call: Callable[..., Any] | None = None
 ) -> Constructor:
-    """The constructor of objects that have nothing but attributes."""
+    """Return a constructor that copies its attributes from a twin, which `make` builds safely."""
 
     def fill(blank: Any, state: dict[str, Any]) -> None:
         vars(blank).update(vars(make(state)))
@@ -161,11 +161,11 @@ def _from_arrow(state: dict[str, Any]) -> Any:
 
 
 def _ignore(made: Any, state: Any) -> None:
-    """Nothing, for types that keep in their state only what they have computed."""
+    """Ignore a pickled state that holds only cached values."""
 
 
 def _classes(module: Any, base: Any) -> dict[str, Constructor]:
-    """All classes of one kind, made by calling them; what they have cached is left out."""
+    """Return constructors for a module's subclasses of `base`, which ignore pickled state."""
     found = {name: getattr(module, name) for name in dir(module)}
     return {
         name: Constructor(kind, kind, _ignore)

@@ -21,7 +21,7 @@ from peerdisco.dataflow.values.constructors import Constructor
 
 
 def find_loaded(module: str, name: str) -> Any:
-    """What a loaded module has under that name, or None. Runs no `__getattr__` of its own."""
+    """Look up a dotted name in a loaded module without running `__getattr__`; None if absent."""
     found: Any = sys.modules.get(module)
     for part in name.split("."):
         found = getattr(found, "__dict__", {}).get(part)
@@ -52,8 +52,6 @@ def lookup(kind: type, name: str) -> Any:
 
 
 class _Members:
-    """The members of an enum."""
-
     def __init__(self, kind: Any) -> None:
         self._kind = kind
         self._is_flag = issubclass(kind, Flag) and "_missing_" not in vars(kind)
@@ -63,7 +61,7 @@ class _Members:
             if type(member._value_) is type(value) and member._value_ == value:
                 return member
         if self._is_flag and type(value) is int:
-            return self._kind(value)  # some of them together
+            return self._kind(value)  # a combination of flags
         raise UnsafeRecord(
             f"the records contain the {self._kind.__qualname__} {value!r:.100}, which "
             "this program does not define: read them with the version of "
@@ -72,7 +70,7 @@ class _Members:
 
 
 class _Fields:
-    """The fields of a class, and the places of its other attributes."""
+    """Builds objects of a data class or named tuple without running any of its code."""
 
     def __init__(self, kind: type) -> None:
         self._kind = kind
@@ -87,7 +85,6 @@ class _Fields:
         self._simple = None if has_slots or not self._is_plain else set(self._names)
 
     def new(self, *arguments: Any) -> Any:
-        """An object without fields yet."""
         if arguments:
             raise self._refusal("that was pickled in a custom way")
         return object.__new__(self._kind)
@@ -113,7 +110,7 @@ class _Fields:
             self._set(instance, name, value)
 
     def _attributes(self, state: Any) -> dict[str, Any]:
-        if type(state) is list:  # as frozen classes with slots write it
+        if type(state) is list:  # frozen classes with slots pickle a list
             return self._by_order(self._names, state)
         attributes: dict[str, Any] = {}
         for part in state if type(state) is tuple else (state,):
@@ -133,7 +130,7 @@ class _Fields:
             there.__set__(instance, value)
         elif name in self._names or not hasattr(there, "__get__"):
             object.__getattribute__(instance, "__dict__")[name] = value
-        elif not isinstance(there, cached_property):  # which is computed when it is asked for
+        elif not isinstance(there, cached_property):  # a cached property is computed again
             raise self._refusal(f"whose {name} hides a method")
 
     def _refusal(self, what: str) -> UnsafeRecord:

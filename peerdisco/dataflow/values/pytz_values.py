@@ -14,7 +14,7 @@ pytz: Any = import_module("pytz")
 
 
 def _zone(key: str, *offset: Any) -> Any:
-    """A zone has one object for each offset that was ever in force."""
+    """Find pytz's object for a zone and an offset; it has one for each offset ever in force."""
     try:
         zone = pytz.timezone(key)
     except KeyError:

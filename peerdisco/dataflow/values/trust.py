@@ -28,10 +28,10 @@ from peerdisco.program import class_ids
 def loads_trusted(data: bytes) -> object:
     """Rebuild anything, running whatever code the pickle asks for.
 
-    The bytes passed their checksum, so what fails here is a class of the user's: BadRecord.
+    The bytes have passed their checksum, so a failure is due to a user's class: BadRecord.
     """
     try:
-        return class_ids.loads(data)  # only workers come here, which run user code anyway
+        return class_ids.loads(data)
     except Exception as error:
         reason = f"{type(error).__name__}: {error}"
         raise BadRecord(f"cannot unpickle a record ({reason})") from error
@@ -49,7 +49,7 @@ def loads_untrusted(data: bytes, *, placeholders: bool = False) -> object:
 def unpickler(
     file: io.BytesIO, *, trusted: bool, placeholders: bool = False, **options: Any
 ) -> Callable[[], object]:
-    """A function that loads the next pickle in a file, and raises like the two functions above.
+    """Return a function that loads a file's next pickle, as `loads_trusted` or `loads_untrusted`.
 
     The options are those of `pickle.Unpickler` for strings of Python 2.
     """
@@ -95,7 +95,7 @@ class _Unpickler(pickle.Unpickler):
     def load(self) -> Any:
         value = super().load()
         if self._constructors:
-            # One that the value still refers to was not called, and stands for the class itself.
+            # A constructor that the value still refers to was not called, but used as the class.
             self.memo.clear()
             self._constructors.append(object())
             *counts, unused = map(sys.getrefcount, self._constructors)

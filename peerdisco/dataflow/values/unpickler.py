@@ -38,7 +38,7 @@ _OBJECT = Constructor()
 
 
 class _Definition:
-    """One of `_DEFINITIONS` on the stack: what follows, up to its call, is code."""
+    """One of `_DEFINITIONS` on the stack; everything up to its call is a class's code."""
 
     __slots__ = ("name",)
 
@@ -74,7 +74,6 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._from_definitions: dict[int, None] = {}
 
     def load(self) -> Any:
-        """The value in the next pickle."""
         self.read, self.readline = self._file.read, self._file.readline
         self.stack, self.metastack = [], []
         self.append, self.proto, self._uncalled = self.stack.append, 0, 0
@@ -125,8 +124,6 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
     def _allows_placeholders(self) -> bool:
         return self._placeholders or self._open_definitions > 0
 
-    # Calls
-
     def _call(self, function: Any, arguments: Any) -> Any:
         if type(arguments) is not tuple:
             raise pickle.UnpicklingError("the arguments of a call must be a tuple")
@@ -167,7 +164,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         raise UnsafeRecord(f"the records call {name} in a way that may run code: {TRUST_HINT}")
 
     def _member(self, function: Any, arguments: tuple[Any, ...]) -> Any:
-        """What is looked up in a class that is not there: until 3.11.3, members of enums."""
+        """Handle an attribute of an unknown class, as enum members were pickled until 3.11.3."""
         owner, *names = arguments
         if not self._allows_placeholders():
             raise _refusal(owner.module, owner.name)
@@ -176,7 +173,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return Placeholder(function, arguments)
 
     def _is_inert(self, value: Any) -> bool:
-        """Whether a reader of the value will meet no method of the program's."""
+        """Whether a value has none of the program's objects, whose methods a call could run."""
         if type(value) in _COLLECTIONS:
             return all(map(self._is_inert, value)) and (
                 not isinstance(value, dict) or all(map(self._is_inert, value.values()))
@@ -184,7 +181,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return id(type(value)) not in self._program_classes
 
     def _check_structure(self, value: Any) -> None:
-        """Refuse an object of the program in place of what is taken apart, as by its `__iter__`."""
+        """Refuse the program's objects as data to unpack, which would run their `__iter__`."""
         for part in value if type(value) is tuple else (value,):
             if id(type(part)) in self._program_classes:
                 raise pickle.UnpicklingError(f"unexpected {type(part).__qualname__}")
@@ -195,8 +192,6 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
             self._uncalled -= 1
         return self._call(kind, state if base is tuple else ())
 
-    # Definitions of classes
-
     def _opened(self, definition: _Definition) -> _Definition:
         if not self._open_definitions:
             self._before_definition = len(self.memo), self._uncalled
@@ -204,7 +199,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return definition
 
     def _define(self, name: str, arguments: Any) -> Any:
-        """End a definition; what it defined, if anything."""
+        """End a class definition, and return what stands for the class; None after filling one."""
         self._open_definitions -= 1
         if not self._open_definitions:
             start, self._uncalled = self._before_definition
@@ -225,7 +220,6 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         return Named(module, class_name) if constructor is None else self._known(constructor)
 
     def _get(self, index: int) -> None:
-        """Push a value from the memo."""
         value = self.memo[index]
         if type(value) is _Definition:
             self._opened(value)
@@ -243,8 +237,6 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         if type(value) in _COLLECTIONS:
             for part in value.items() if isinstance(value, dict) else value:
                 self._check_rebuilt(part)
-
-    # Opcodes
 
     def _load_reduce(self) -> None:
         arguments = self.stack.pop()
@@ -268,7 +260,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         if type(instance) is Placeholder:
             instance.fill(state)
             return
-        # An object gets its state once: others may rely on what it was, down to its memory.
+        # Each object is filled only once, since other objects may already rely on its memory.
         _, fill = self._unfilled.pop(id(instance), (None, None))
         if fill is not None:
             self._check_structure(state)
@@ -286,7 +278,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         raise pickle.UnpicklingError(f"cannot add items to a {type(target).__qualname__}")
 
     def _popped(self) -> list[Any]:
-        """What the pickle has put on the stack since its last mark."""
+        """Pop everything since the last mark from the stack."""
         items, self.stack = self.stack, self.metastack.pop()
         self.append = self.stack.append
         return items
@@ -321,7 +313,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
         self._get(int(self.readline()))
 
     def _load_bytearray8(self) -> None:
-        """Python's would first fill as many bytes as the pickle claims."""
+        """Read a bytearray; Python's loader would first allocate any size the pickle claims."""
         self.append(bytearray(self.read(struct.unpack("<Q", self.read(8))[0])))
 
     def _load_frame(self) -> None:
@@ -353,7 +345,7 @@ class RestrictedUnpickler(pickle._Unpickler):  # noqa: SLF001 - its attributes a
 
 
 def _enum_placeholder(module: str, name: str, members: dict[str, Any]) -> Constructor:
-    """Members have their names in the placeholder, as in the program."""
+    """Return a constructor that shows an unknown enum's members by their names."""
     enum = Named(module, name)
 
     def member(value: Any) -> Any:

@@ -25,7 +25,7 @@ _SIMPLE = NUMBERS | {str, bytes, type(None)}
 
 
 def chunks_of(records: Iterable[Any]) -> Iterator[list[Any]]:
-    """Records in lists of limited memory."""
+    """Split records into lists of limited memory."""
     rest, count = iter(records), 1
     while chunk := list(islice(rest, count)):
         yield chunk
@@ -62,12 +62,12 @@ def _spread(part: Any) -> Sequence[Any]:
 
 
 def selects(columns: Sequence[str], own: Sequence[str]) -> bool:
-    """Whether `columns` finds those of a table by their names, rather than renaming them."""
+    """Whether `columns` selects a table's `own` columns by name, rather than renaming them."""
     return columns == COLUMNS or set(columns) <= set(own)
 
 
 def with_columns(table: Any, columns: Sequence[str]) -> Any:
-    """A table with the columns that are named, or else with these names. Raises BadRecord."""
+    """Select the named columns of a table, or else rename all its columns. Raises BadRecord."""
     if selects(columns, table.column_names):
         return table if columns == COLUMNS else table.select(list(columns))
     if len(columns) != table.num_columns:
@@ -88,7 +88,7 @@ def with_columns(table: Any, columns: Sequence[str]) -> Any:
 
 
 def texts_of(values: Sequence[Any], missing: str) -> Sequence[str]:
-    """`as_text` of each value, and `missing` for None. Usual columns need no Python call each."""
+    """Format a column with `as_text`, and None as `missing`; common types take a fast path."""
     kinds = set(map(type, values))
     if kinds == {str}:
         return values
@@ -108,9 +108,9 @@ def as_text(value: Any) -> str:
 
 
 def _without_arrays(value: Any) -> Any:
-    """The value with lists for its arrays at any depth, since their text is shortened and rounded.
+    """Replace arrays with lists at any depth, since an array's text is shortened and rounded.
 
-    A value without arrays is returned itself. Raises BadRecord.
+    A value without arrays is returned as it is. Raises BadRecord.
     """
     if type(value) in _SIMPLE:
         return value
@@ -132,7 +132,7 @@ def _fields(value: Any) -> dict[Any, Any] | None:
 
 
 def _is_array(value: Any) -> bool:
-    """Whether it is an array, a column or a table of any library. Numbers of numpy are not."""
+    """Whether a value is an array, column or table of any library; numpy scalars are not."""
     if hasattr(type(value), "to_pylist"):  # arrays of Arrow have no shape
         return True
     shape = getattr(value, "shape", None)
@@ -140,8 +140,8 @@ def _is_array(value: Any) -> bool:
 
 
 def _elements(array: Any) -> Any:
-    """A list, or a dictionary for a Series with labels. Raises BadRecord for a table."""
-    kind = type(array)  # pandas has an attribute for each label, so the class is asked
+    """Convert an array to a list, or a labelled Series to a dict. Raises BadRecord for a table."""
+    kind = type(array)  # pandas objects have an attribute for each label
     method = next((one for one in ("tolist", "to_list", "to_pylist") if hasattr(kind, one)), None)
     if method is None or hasattr(kind, "columns"):
         raise BadRecord(

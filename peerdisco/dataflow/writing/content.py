@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 
 class Content(NamedTuple):
-    """What is to be written.
+    """The records or tables that are to be written to one file.
 
     Attributes:
-        tables: Reads it as tables; there are none if it consists of pairs.
+        tables: Reads the content as tables; it yields none if the content consists of pairs.
     """
 
     columns: Sequence[str]
@@ -27,7 +27,7 @@ class Content(NamedTuple):
 
 
 def write_text(content: Content, writer: TextWriter) -> None:
-    """Tables are read twice: a cell is `1.0` if any of them has floats in its column."""
+    """Write content as text. Tables are read twice, first to find each column's common type."""
     tables = content.tables()
     if (first := next(tables, None)) is None:
         for records in chain([[]], chunks_of(content.records)):
@@ -43,7 +43,7 @@ def write_text(content: Content, writer: TextWriter) -> None:
 
 
 def write_parquet(content: Content, writer: ParquetWriter) -> None:
-    """The writer begins another file whenever the shape widens. Raises BadRecord."""
+    """Write content as Parquet, in a new file whenever the types widen. Raises BadRecord."""
     from peerdisco.dataflow.writing.parquet import check_keys, encoded
 
     order, has_tables = ColumnOrder(), False

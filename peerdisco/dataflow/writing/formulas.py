@@ -1,6 +1,6 @@
 """Cells of a CSV file that a spreadsheet would run as formulas.
 
-Results may hold text of strangers, and a formula can send the rest of its sheet elsewhere.
+Results may hold untrusted text, and a formula can send the rest of its sheet elsewhere.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ _FORMULA = re.compile(
     [=+@-] \s*\S""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""Matches the start of a formula. A number with a sign is none, nor is a sign alone."""
+"""Matches the start of a formula, but neither a signed number nor a sign alone."""
 
 
 class Formulas:

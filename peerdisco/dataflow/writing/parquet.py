@@ -1,7 +1,7 @@
 """`ParquetWriter`: records and tables as Parquet, a row group at a time. It needs pyarrow.
 
 A file has one schema, but later rows may need a wider one: floats after integers, anything after
-nulls. So the writer begins another file then, and its caller has the earlier ones rewritten.
+nulls. The writer then begins another file, and its caller rewrites the earlier ones.
 
 A *shape* is a table without rows. Unlike a schema it has the categories of its columns.
 """
@@ -36,14 +36,14 @@ class ParquetWriter:
     """Writes one table. Its methods raise BadRecord.
 
     Args:
-        next_file: Opens a file, which the caller closes. The one before it is complete.
+        next_file: Opens the next file, which the caller closes; the previous one is then complete.
         bytes_max: A file ends with the row group that reaches this size.
-        shape: The least that the files have.
+        shape: The narrowest shape that the files may have.
 
     Attributes:
         counts: The records in each file.
-        shape: The shape of the last file, which holds the values of all.
-        narrow: How many files, from the first, have another shape.
+        shape: The shape of the last file, which is wide enough for all rows so far.
+        narrow: The number of leading files that have a narrower shape.
     """
 
     def __init__(
@@ -60,7 +60,6 @@ class ParquetWriter:
         self.narrow = 0
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
-        """Take a chunk of records, which may be empty."""
         try:
             table = table_of(records, columns)
         except BadRecord as error:
@@ -88,7 +87,6 @@ class ParquetWriter:
         return widened(tables if self.shape is None else [self.shape, *tables])
 
     def add_table(self, table: Any) -> None:
-        """Take the rows of an Arrow table, which may have none."""
         self._tables.append(table)
         self.buffered_bytes += max(TABLE_BYTES, table.get_total_buffer_size())
         if self.buffered_bytes >= GROUP_BYTES:
@@ -114,12 +112,11 @@ class ParquetWriter:
         self.counts[-1] += table.num_rows
 
     def finish(self) -> None:
-        """Make the last file complete."""
         self.flush()
         self._end()
 
     def abandon(self) -> None:
-        """Let go of the file after a failure, or Arrow would write to it when it is collected."""
+        """Close the writer after a failure, or Arrow would write when it is garbage-collected."""
         with suppress(Exception):
             self._end()
 
@@ -156,7 +153,7 @@ def _array(column: str, values: Sequence[Any]) -> Any:
 
 
 def _repeating(table: Any) -> list[str] | bool:
-    """The columns for which a dictionary is worth trying: on others it doubles the time."""
+    """Choose the columns to dictionary-encode; trying it on distinct values doubles the time."""
     if table.num_rows < SAMPLE_ROWS or any(field.type.num_fields for field in table.schema):
         return True
     sample, names = table.slice(0, SAMPLE_ROWS), []
@@ -169,7 +166,7 @@ def _repeating(table: Any) -> list[str] | bool:
 
 
 def _storable(table: Any) -> Any:
-    """The table as Parquet can hold it, with a mark on the integers of which some are missing."""
+    """Prepare a table for Parquet, and mark integer columns with missing values as nullable."""
     try:
         table = for_parquet(table).replace_schema_metadata()
     except ValueError as error:
@@ -201,7 +198,7 @@ def _conformed(table: Any, shape: Any) -> Any:
 
 
 def shape_of(table: Any) -> Any:
-    """The shape of a table whose chunks have the same categories. It shares no rows with it."""
+    """Return the shape of a table whose chunks have the same categories, holding no row buffers."""
     arrays = [
         pa.DictionaryArray.from_arrays(
             pa.nulls(0, one.type.index_type), one.chunk(0).dictionary, ordered=True
@@ -214,7 +211,7 @@ def shape_of(table: Any) -> Any:
 
 
 def common_shape(tables: Iterable[Any]) -> Any:
-    """The shape that holds the values of all of at least one table. Raises BadRecord."""
+    """Return the narrowest shape that fits all tables; there must be one. Raises BadRecord."""
     shapes: list[Any] = []
     for table in tables:
         shapes = [shape_of(widened([*shapes, table]))]
@@ -236,5 +233,5 @@ def encoded(shape: Any) -> bytes:
 
 
 def decoded(data: bytes) -> Any:
-    """The inverse of `encoded`."""
+    """Decode a shape that `encoded` has written."""
     return shape_of(as_table(pa.ipc.open_stream(data).read_all()))

@@ -33,8 +33,8 @@ class TextWriter:
     """Writes one table. Its methods raise BadRecord.
 
     Args:
-        next_file: Opens a file, which the caller closes. The one before it is complete.
-        bytes_max: A file ends with the chunk that reaches this size. Each has the header of CSV.
+        next_file: Opens the next file, which the caller closes; the previous one is then complete.
+        bytes_max: A file ends with the chunk that reaches this size. Each CSV file has a header.
 
     Attributes:
         counts: The records in each file.
@@ -58,9 +58,8 @@ class TextWriter:
         self.errors = "backslashreplace" if form == "jsonl" else "surrogateescape"
 
     def add_records(self, records: Sequence[Any], columns: Sequence[str]) -> None:
-        """Write a chunk of records, which may be empty."""
         has_lines = not isinstance(records, PairColumns) and str in set(map(type, records))
-        if self._form == "text" and has_lines:  # they stay whole, whatever their fields
+        if self._form == "text" and has_lines:  # lines stay whole, however many fields they have
             rows = ((one,) if isinstance(one, str) else row_of(one, columns) for one in records)
             lines = ["\t".join(map(as_text, row)) for row in rows]
             self._write(_lines(lines, records), len(records), columns)
@@ -68,7 +67,6 @@ class TextWriter:
             self._add(columns_of(records, columns), columns)
 
     def add_table(self, table: Any) -> None:
-        """Write the rows of an Arrow table, which may have none."""
         from peerdisco.dataflow.columns.arrays import values_of
 
         step = max(1, min(ROWS_MAX, table.num_rows * ROWS_BYTES // max(1, table.nbytes)))
@@ -76,10 +74,10 @@ class TextWriter:
             self._add(list(map(values_of, table.slice(start, step).columns)), table.column_names)
 
     def finish(self) -> None:
-        """Nothing is buffered."""
+        """Do nothing, since this writer buffers nothing."""
 
     def abandon(self) -> None:
-        """Nothing is buffered."""
+        """Do nothing, since this writer buffers nothing."""
 
     def _add(self, values: Sequence[Sequence[Any]], columns: Sequence[str]) -> None:
         if self._form == "csv":

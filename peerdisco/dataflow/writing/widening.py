@@ -12,13 +12,13 @@ from typing import Any
 from peerdisco.dataflow.columns.tables import joined, pa
 
 NO_KEYS = "peerdisco: no keys"
-"""Parquet has no dictionaries without keys, so they have this one until others are known."""
+"""The dummy key of dictionaries that have no keys so far, which Parquet could not store."""
 INTEGER_DIGITS = 20
-"""The digits that are allowed for integers whose values are not at hand."""
+"""The decimal precision for integers whose values are not at hand."""
 
 
 def widened(tables: Sequence[Any]) -> Any:
-    """One table with all rows. Raises BadRecord."""
+    """Concatenate tables, widening column types as needed. Raises BadRecord."""
     kinds: dict[str, dict[Any, None]] = {}
     for table in tables:
         for field in table.schema:
@@ -49,7 +49,7 @@ def _table(table: Any, kinds: dict[str, list[Any]]) -> Any:
 
 
 def _type(kind: Any, others: list[Any], values: list[Any]) -> Any:
-    """A type for values of this one that Arrow can join with the others."""
+    """Return a type for these values of type `kind` that Arrow can join with the `others`."""
     types, present = pa.types, [value for value in values if value is not None]
     if types.is_boolean(kind) and any(map(types.is_floating, others)):
         return pa.float64()
