@@ -1,7 +1,7 @@
 """Reads sources as one table or as one text. Next: `downloads.py` and `previews.py`.
 
 Pairs, the lines of commands and `Columns` make the table that `Records.save` writes. Other records
-are looked through first, for the columns that hold them all.
+are scanned first, to find columns that hold them all.
 """
 
 from __future__ import annotations
@@ -42,20 +42,20 @@ def first_format(sources: Sources) -> FileFormat:
 
 
 def is_table(export: Export, sources: Sources, form: FileFormat) -> bool:
-    """Whether sources of this format have a `content`, rather than `text_blocks`."""
+    """Whether the sources are read as a table, by `content`, rather than by `text_blocks`."""
     if not export.name or form is formats.PARQUET:
         return True
     if export.is_text or not form.has_records:
         return False
     if export.form or export.columns or form is not formats.DISCO_STREAM:
         return True
-    # Disco's clients store texts as records, and do not say so.
+    # Disco's clients store the lines of a text as records, without marking them as text.
     first = next(_records(sources.files()), None)
     return not (isinstance(first, str) and first.endswith("\n"))
 
 
 def content(export: Export, sources: Sources, most: int | None = None) -> Content:
-    """The sources as a table, of which only the first `most` rows will be read."""
+    """Open the sources as a table; with `most`, only that many rows will be read."""
     if export.has_items:
         return Content(export.columns or ITEM_COLUMNS, _Again(partial(_items, sources)), _none)
     if _are_tables(sources, most):
@@ -83,7 +83,7 @@ def _none() -> Iterator[Any]:
 
 
 def _are_tables(sources: Sources, most: int | None) -> bool:
-    """If some tasks have yielded pairs, the rows of the others are read as pairs too."""
+    """Whether all sources with records are tables; if any has pairs, all are read as pairs."""
     found = False
     for file in islice(sources.files(), most):
         if identify(file)[0] in (formats.TABLE_STREAM, formats.PARQUET):
@@ -148,7 +148,7 @@ def _pair(record: Any) -> Any:
 
 
 def _layout(records: Iterable[Any]) -> tuple[Sequence[str], Callable[[Any], tuple[Any, ...]]]:
-    """The columns of any records, and a function that makes a row of one."""
+    """Find the columns for arbitrary records, and return them with a function that makes rows."""
     keys: dict[Any, None] = {}
     kinds, width = set[str](), 0
     for record in records:
@@ -170,10 +170,10 @@ def _layout(records: Iterable[Any]) -> tuple[Sequence[str], Callable[[Any], tupl
 
 
 def _field(value: Any) -> Any:
-    """A value with text for what no writer takes, as `peerdisco job results` shows that."""
+    """Replace the parts of a value that no writer takes with their displayed text."""
     try:
         return _plain(value)
-    except RecursionError:  # it contains itself
+    except RecursionError:  # the value contains itself
         return display.as_text(value)
 
 
@@ -194,12 +194,12 @@ def _plain(value: Any) -> Any:
 
 
 def is_written_csv(export: Export) -> bool:
-    """Whether a job's `output` has written it as CSV, so that its dialect is known."""
+    """Whether the export is a CSV part of a job's `output`, so that its dialect is known."""
     return is_part(export.name) and export.name.endswith(".csv")
 
 
 def text_blocks(export: Export, sources: Sources) -> Iterator[bytes]:
-    """The text in chunks, or the bytes of one other source. Parts of CSV have one header."""
+    """Yield the text of the sources, or a single plain file's bytes. CSV keeps only one header."""
     has_headers = is_written_csv(export)
     lacks_newline = False
     for number, file in enumerate(sources.files()):

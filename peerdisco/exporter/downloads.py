@@ -29,7 +29,7 @@ PIECE_BYTES = 1 << 20
 
 
 def download(export: Export, sources: Sources, link: Link) -> None:
-    """Send all pieces. Raises the errors of `dataflow`, and ImportError."""
+    """Write a download, and send it in pieces. Raises the errors of `dataflow`, and ImportError."""
     stored = contents.first_format(sources)
     is_parquet = stored is formats.PARQUET
     is_one_parquet = is_parquet and export.sources == 1 and not (export.form or export.columns)
@@ -75,7 +75,7 @@ def _write_without_formulas(stored: BinaryIO, sink: _Sink) -> None:
 
 
 def _write_parquet(content: Content, file: BinaryIO) -> None:
-    """A trial finds the types that hold all rows, or that none do, before anything is sent."""
+    """Write Parquet after a dry run, which finds the types, or fails, before anything is sent."""
     from peerdisco.dataflow.writing.parquet import ParquetWriter
 
     trial = ParquetWriter(lambda: cast("BinaryIO", _Sink(lambda _: None, "")))
@@ -94,7 +94,7 @@ def _write_parquet(content: Content, file: BinaryIO) -> None:
 
 
 class _Sink(io.RawIOBase):
-    """Only `finish` completes a download, so a writer that cleans up after a failure cannot."""
+    """A file that sends its bytes in pieces; only `finish`, not `close`, completes the download."""
 
     def __init__(self, send: Callable[[ExportPiece], None], form: str) -> None:
         self._send = send

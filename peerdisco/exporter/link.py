@@ -17,14 +17,14 @@ FIRST_READ_BYTES = 256 << 10
 
 
 class Link:
-    """Ends the process when the node has hung up."""
+    """The socket to the node. It ends this process when the node has hung up."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
         self._incoming = connection.makefile("rb")
 
     def send(self, message: FromExporter) -> None:
-        """Blocks while the node's client does not read."""
+        """Send a message, blocking while the node's client does not read."""
         frame = encode(message)
         try:
             self._connection.sendall(LENGTH.pack(len(frame)) + frame)
@@ -32,7 +32,6 @@ class Link:
             os._exit(1)
 
     def receive(self) -> bytes:
-        """The node's next frame."""
         return self._exactly(*LENGTH.unpack(self._exactly(LENGTH.size)))
 
     def _exactly(self, size: int) -> bytes:
@@ -40,13 +39,13 @@ class Link:
             data = self._incoming.read(size)
         except OSError:
             os._exit(1)
-        if len(data) < size:  # never an error that a reader could take for the end of a file
+        if len(data) < size:  # Exit, since a reader could take an exception for the end of a file.
             os._exit(1)
         return data
 
 
 class Sources:
-    """Each source with its content as a seekable file; they can be read again."""
+    """Iterates over an export's sources as seekable files, as often as needed."""
 
     def __init__(self, link: Link, count: int) -> None:
         self._link = link

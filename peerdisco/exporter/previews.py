@@ -1,4 +1,4 @@
-"""Makes the preview of sources, from no more of them than it shows."""
+"""Makes the preview of an export, reading no more of its sources than it shows."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _NUMBER = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?", re.IGNORECASE)
 
 
 def preview(export: Export, sources: Sources) -> Preview:
-    """Raises the errors of `dataflow`, and ImportError."""
+    """Make the preview of an export. Raises the errors of `dataflow`, and ImportError."""
     if contents.is_table(export, sources, contents.first_format(sources)):
         table = _of_content(contents.content(export, sources, ROWS_MAX + 1))
         return replace(table, formats=("csv", "jsonl", *[PARQUET] * bool(find_spec("pyarrow"))))
@@ -86,7 +86,7 @@ def _of_content(content: Content) -> Preview:
 
 
 def _of_rows(name: str, text: str, *, is_cut: bool) -> Preview | None:
-    """The table in a text whose name says that it has one; None if it cannot be read so."""
+    """Preview a text as a table if its name says CSV or JSON lines; None if that fails."""
     if (extension := _EXTENSION.search(name)) is None or re.match(r"lines (?!1 )\d+ to ", name):
         return None
     lines = list(io.StringIO(text, newline=""))[: -1 if is_cut else None]

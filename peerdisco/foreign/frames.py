@@ -58,7 +58,6 @@ class FrameReader:
 
     @property
     def has_partial_frame(self) -> bool:
-        """Whether a frame has been received only in part."""
         return bool(self._data) or self._head is not None
 
     def feed(self, data: bytes) -> None:

@@ -47,7 +47,7 @@ class DiscoPack(NamedTuple):
     """A parsed job pack.
 
     Attributes:
-        prefix: Begins the job's name.
+        prefix: The start of the job's name.
         worker: The path of the program in `home`.
         home: A zip archive of the worker's directory.
         max_cores: Maximum number of tasks at a time; 0 for no limit.
@@ -127,7 +127,7 @@ def parse_disco(data: bytes) -> DiscoPack:
 def _zip_entries(home: bytes) -> int:
     """An upper bound on a zip's entries, without `ZipFile`, which creates an object for each.
 
-    They are counted in its directory, since readers ignore the number that a zip declares.
+    Entries are counted in the zip's directory, since readers ignore the number that it declares.
     """
     end = home.rfind(b"PK\5\6")
     size = home[end + 12 : end + 16]
@@ -148,7 +148,7 @@ def _variables(data: bytes) -> dict[str, str]:
 
 
 def _max_cores(job: _JobDict) -> int:
-    """The only key of `scheduler` that had an effect in Disco."""
+    """Read `max_cores`, the only key of `scheduler` that had an effect in Disco."""
     match job.get("scheduler", default={}):
         case {"max_cores": int(limit)} if 0 < limit < CORES_UNLIMITED:
             return int(limit)

@@ -18,7 +18,7 @@ from peerdisco.spec.limits import OverLimit, check_label, check_outputs
 VERSION = "1.1"
 SHOWN_CHARACTERS = 200
 ERROR_HEAD_CHARACTERS, ERROR_TAIL_CHARACTERS = 120, 300
-"""What is kept of a long error: together less than the node keeps of a task's error."""
+"""The characters kept of a long error; together fewer than a node keeps of a task's error."""
 TEXT_MESSAGES = ("MSG", "ERROR", "FATAL")
 """Messages whose payload is human-readable text."""
 MESSAGES_UNDELAYED_MAX = 5
@@ -54,8 +54,8 @@ class WorkerInputs:
     """The inputs of a task.
 
     Attributes:
-        known: In the order of their ids.
-        complete: Whether no more will come.
+        known: The inputs so far, in the order of their ids.
+        complete: Whether no more inputs will come.
     """
 
     known: list[ForeignInput] = field(default_factory=list)
@@ -100,7 +100,7 @@ class Conversation:
         self._report = report
         self._add_output = add_output
         self._failed: dict[tuple[int, int], int] = {}
-        """When each replica failed last, by the number of the frame."""
+        """The frame number of each replica's last failure, by input id and replica id."""
         self._waiting: set[int] | None = None
         """The input ids that the withheld response must exclude."""
         self._outputs = 0
@@ -112,7 +112,7 @@ class Conversation:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a response is withheld."""
+        """Whether the response to an INPUT is being withheld."""
         return self._waiting is not None
 
     def respond(self, frame: WorkerFrame) -> bytes:
@@ -163,7 +163,7 @@ class Conversation:
         return DELAY_S if len(times) > MESSAGES_UNDELAYED_MAX else 0.0
 
     def release(self) -> bytes:
-        """The withheld response, if there is something to report now."""
+        """Return the withheld response to INPUT if there is news now, and else nothing."""
         return b"" if self._waiting is None else self._respond_with_inputs(self._waiting)
 
     def _on_worker(self, frame: WorkerFrame, payload: Any) -> bytes:
@@ -261,7 +261,7 @@ _OK = encode_frame("OK", "ok")
 
 
 def _shortened(error: str) -> str:
-    """A long error without its middle, since a traceback has its reason in the last line."""
+    """Cut out the middle of a long error, since a traceback has its reason in the last line."""
     head, rest = error[:ERROR_HEAD_CHARACTERS], error[ERROR_HEAD_CHARACTERS:]
     if len(rest) <= ERROR_TAIL_CHARACTERS:
         return error

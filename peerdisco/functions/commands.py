@@ -72,7 +72,7 @@ class MapCommand:
 
 
 class ReduceCommand:
-    """A `reduce` that gives its records, which `sortable_lines` has made, to a command."""
+    """A `reduce` that feeds its records, as `sortable_lines` has made them, to a command."""
 
     _raw = False  # for the packs of earlier releases
 
@@ -81,7 +81,6 @@ class ReduceCommand:
         self._raw = raw
 
     def __call__(self, pairs: Iterable[Any], params: Any) -> Iterator[Record]:
-        """The records that the command writes."""
         del params
         blocks = _blocks(line + b"\n" for line, _ in pairs)
         lines = (block.translate(_FROM_SORTABLE) for block in blocks)
@@ -89,14 +88,14 @@ class ReduceCommand:
 
 
 def sortable_lines(batch: Batch) -> Batch:
-    """Records whose keys are whole lines, in a form that sorts by key and then by the rest."""
+    """Turn a batch's records into whole lines that sort by key and then by the rest."""
     pairs = zip(batch.keys, batch.values, strict=True)
     lines = [_line(pair)[:-1].translate(_TO_SORTABLE) for pair in pairs]
     return Batch(lines, [None] * len(lines), batch.counts)
 
 
 def line_keys(keys: Sequence[Any]) -> list[str]:
-    """The keys of the lines that records with these keys become: 1 and "1" are the same."""
+    """Convert keys to the text that they have in a line, so that 1 and "1" are the same key."""
     return [
         key
         if type(key) is str and key.isprintable()
@@ -137,7 +136,7 @@ def text_reader(file: BinaryIO, size: int, url: str, *, raw: bool = False) -> It
 
 
 def _text(file: BinaryIO, name: str, *, raw: bool) -> Iterator[bytes]:
-    """The lines of an input in blocks: of a text as UTF-8 unless `raw`, or one for each record."""
+    """Read an input as blocks of lines: its text, as UTF-8 unless `raw`, or a line per record."""
     if isinstance(file, io.StringIO):  # a `raw://` input of a job that reads bytes
         file = io.BytesIO(file.getvalue().encode())
     given = file
@@ -208,7 +207,6 @@ class TextStream:
         self._bytes = 0
 
     def add(self, key: Any, value: Any) -> None:
-        """Write a line."""
         line = _line((key, value))
         self._lines.append(line)
         self._bytes += len(line)
@@ -216,7 +214,6 @@ class TextStream:
             self._flush()
 
     def close(self) -> None:
-        """Write what is left."""
         self._flush()
         self._writer.close()
 
@@ -236,7 +233,7 @@ def _record(line: str) -> Record:
 
 
 def _line(pair: tuple[Any, Any]) -> bytes:
-    """A record as a line, whose end it may bring. Raises BadRecord if it would be several."""
+    """Format a record as a line with a newline. Raises BadRecord if it would be several lines."""
     key, value = pair
     line = _bytes(key) if value is None else _bytes(key) + b"\t" + _bytes(value)
     end = line.find(b"\n")

@@ -12,5 +12,4 @@ class Params(SimpleNamespace):
     """
 
     def __bool__(self) -> bool:
-        """Whether there are any."""
         return bool(vars(self))

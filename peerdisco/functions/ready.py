@@ -33,7 +33,7 @@ def sum_combiner(
     del params
     if done:
         return buffer.items()
-    if type(value) is int or type(value) is float:  # as in `add_up`
+    if type(value) is int or type(value) is float:  # saves a call for the commonest types
         buffer[key] = buffer.get(key, 0) + value
     else:
         add_one(buffer, key, value)

@@ -93,7 +93,7 @@ def re_reader(
         at_end = not more
         rest += decode(more, at_end)
         position = 0
-        # A match that ends with what was read might go on.
+        # A match that reaches the end of the buffer might continue in the next block.
         while (match := expression.match(rest, position)) and (at_end or match.end() < len(rest)):
             if match.end() == position:
                 raise ValueError(
@@ -140,13 +140,11 @@ class RecordStream:
         self._records: list[tuple[Any, Any]] = []
 
     def add(self, key: Any, value: Any) -> None:
-        """Write a record."""
         self._records.append(snapshot((key, value)))
         if len(self._records) == BATCH_RECORDS:
             self._flush()
 
     def close(self) -> None:
-        """Write what is left."""
         self._flush()
         self._writer.close()
 
@@ -164,10 +162,8 @@ class PlainStream:
         self._stream = stream
 
     def add(self, key: Any, value: Any) -> None:
-        """Write a record."""
         parts = [p if isinstance(p, bytes) else str(p).encode() for p in (key, value)]
         self._stream.write(b" ".join(b"%d %s" % (len(part), part) for part in parts) + b"\n")
 
     def close(self) -> None:
-        """End the file."""
         self._stream.close()

@@ -70,12 +70,12 @@ class RunningTask:
         """Runs a shell command; see `peerdisco/worker/process/subprocesses.py`."""
 
     def enter(self, facts: TaskFacts) -> None:
-        """From now on, this task runs."""
+        """Make this the running task."""
         self._facts = facts
 
     @contextmanager
     def lent(self, ask: Callable[[str], bytes | None], pipe: Pipe) -> Iterator[None]:
-        """For a task of an inline job, which may run within another task that then continues."""
+        """Set `ask` and `pipe` for an inline job's task, and restore the outer task afterwards."""
         before = self._facts, self.ask, self.pipe
         self.ask, self.pipe = ask, pipe
         try:
