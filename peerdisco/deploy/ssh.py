@@ -69,7 +69,6 @@ class Ssh:
     known_hosts: str = ""
 
     def start(self, host: Host, command: str, errors: IO[bytes]) -> subprocess.Popen[bytes]:
-        """Run a command of the host's shell."""
         return self._start([*self._words(host), command], errors)
 
     def host_key(self, host: Host) -> HostKey:
@@ -95,7 +94,6 @@ class Ssh:
         return HostKey(kind, f"SHA256:{digest.rstrip('=')}", lines[0])
 
     def trust(self, host: Host, key: HostKey) -> None:
-        """Add a confirmed key to the known hosts."""
         name = self.known_hosts or self.setting(host, "userknownhostsfile").split()[0]
         file = Path(name).expanduser()
         file.parent.mkdir(0o700, parents=True, exist_ok=True)

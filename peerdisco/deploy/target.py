@@ -277,7 +277,6 @@ class TargetHost:
         self.done("start", f"runs {RUNS_AS[self._facts['service']]}")
 
     def remove(self, *, with_data: bool) -> None:
-        """Stop the node, and delete its installation."""
         self.begin("remove", "stopping the node")
         self._call("remove", with_data=with_data)
         if self.setup is None:
