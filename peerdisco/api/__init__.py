@@ -63,7 +63,7 @@ from peerdisco_webui.http.routes import Route
 
 
 class Subject(Protocol):
-    """A part of the API."""
+    """A part of the API that has its own routes, such as jobs or tags."""
 
     def routes(self) -> tuple[Route, ...]:
         """The routes of this part."""

@@ -1,7 +1,7 @@
 """`Exporting`: runs the processes that make previews and downloads, within limits.
 
-They are no tasks and take no slots. This module feeds them their sources and passes on what they
-make, without looking into either. Next: `exports.py` for the routes, and `peerdisco/exporter/`.
+These processes are not tasks, and take no slots. This module passes on their input and output
+without looking into either. Next: `exports.py` for the routes, and `peerdisco/exporter/`.
 """
 
 from __future__ import annotations
@@ -45,8 +45,7 @@ CLIENT_CHECK_INTERVAL_S = 0.25
 PREVIEWS_WAITING_MAX = 16
 PREVIEWS_CACHED_MAX = 64
 RETRY_AFTER_S, RETRY_SLOW_AFTER_S = 10.0, 300.0
-"""A preview that failed for a transient reason is not tried again before this time; the second is
-for one that took too long."""
+"""How long until a preview is tried again: after a transient failure, and after a timeout."""
 PENDING = Preview(kind=PreviewKind.PENDING)
 MEDIA_TYPES = {
     "": "application/octet-stream",
@@ -64,15 +63,15 @@ log = logging.getLogger(__name__)
 
 
 class Exported(NamedTuple):
-    """What is exported.
+    """The data that a preview or a download is made of.
 
     Attributes:
         what: A description for error messages.
-        sources: A URL for each; or the number of an item whose worker was lost, with the error.
+        sources: Each is a URL, or the number and error of an item whose worker was lost.
         name: The file name of a download without conversion.
         stem: The file name, without extension, of a download in a format.
-        output: What a job has written, if its sources only list the parts there.
-        recomputes: Whether reading may have lost temporary results recomputed.
+        output: The tag or folder that a job wrote, if the sources only list the parts in it.
+        recomputes: Whether reading may start the recomputation of lost temporary results.
     """
 
     what: str
@@ -119,7 +118,7 @@ class Exporting:
     ) -> Preview:
         """The preview of the content that a key names; pending if it takes longer than `wait_s`.
 
-        It is made once for all who ask, and also when they have stopped waiting.
+        Concurrent callers share one preview, which is completed even if they stop waiting.
         """
         assert self._spawn is not None, "requests come while the application serves"
         cached = self._cached.use(key)
@@ -264,7 +263,7 @@ def _break(request: web.Request) -> None:
     """End a response so that it cannot look complete."""
     if (transport := request.transport) is None:
         return
-    if request.version < HttpVersion11:  # as from proxies: only a reset differs from the end
+    if request.version < HttpVersion11:  # in HTTP/1.0 only a reset marks a failure
         with suppress(OSError, AttributeError):
             linger = struct.pack("ii", 1, 0)
             transport.get_extra_info("socket").setsockopt(

@@ -64,7 +64,7 @@ FILES_DEFAULT, FILES_MAX = 100, 1000
 LISTINGS_CACHED_MAX = 8
 SIZES_CACHED_MAX = 20_000
 SIZE_LOOKUPS_MAX = 200
-"""How many sizes one page of files looks up; later requests find more of them."""
+"""How many blob sizes one request for a page of files looks up; later requests find more."""
 COUNTED_BLOBS_MAX = 100
 PART_COLUMNS = ("part", "records")
 
@@ -75,7 +75,7 @@ class _Listing(NamedTuple):
     Attributes:
         ids: The ids of the files, in their order.
         newest: The id of the first file of each name.
-        whole: The id of all of them together; empty unless they make one text or table.
+        whole: The id of all files together; empty unless they form one text or table.
         blobs: The newest blobs, up to one more than COUNTED_BLOBS_MAX.
     """
 
@@ -123,12 +123,12 @@ class ExportsApi:
         )
 
     async def _preview_results(self, request: web.Request) -> web.Response:
-        """The first rows; 202 if they take longer than `wait_s`."""
+        """Preview the first rows of a job's results; status 202 if that exceeds `wait_s`."""
         job = await self._jobs.status(request.match_info["name"])
         return _preview_response(await self.results_preview(job, wait_s=_wait_s(request)))
 
     async def _download_results(self, request: web.Request) -> web.StreamResponse:
-        """All records in a `format`, with the names of `columns`."""
+        """Download all records of a job's results in a `format`; `columns` names the columns."""
         job = await self._jobs.status(request.match_info["name"])
         _check_ready(job)
         may_write = request[GRANTED] >= Access.WRITE
@@ -136,7 +136,7 @@ class ExportsApi:
         return await self.exporting.download(request, _as_asked(request, subject))
 
     async def _list(self, request: web.Request) -> web.Response:
-        """The files of a tag; `first` and `limit` select."""
+        """List a tag's files, paged by `first` and `limit`."""
         page = await self.files(
             tag_name(request),
             first=query_int(request, "first", 0, most=1 << 53),
@@ -159,7 +159,7 @@ class ExportsApi:
         return _preview_response(preview)
 
     async def _download_file(self, request: web.Request) -> web.StreamResponse:
-        """A file or a whole tag as it was stored; records and Parquet also in a `format`."""
+        """Download a file or a whole tag as stored; records and Parquet also in a `format`."""
         tag, wanted = tag_name(request), request.match_info.get("file", "")
         key, files = await self._chosen(tag, wanted, caller_of(request))
         subject = await offload(len(files) * ENTRY_BYTES, _of_files, tag, files)
@@ -200,7 +200,7 @@ class ExportsApi:
     async def file_preview(
         self, tag: str, file: str = "", *, wait_s: float = 0.0, caller: Caller = ANONYMOUS
     ) -> Preview:
-        """The beginning of the file with this id, or of the whole tag if that `is_whole`."""
+        """Preview the file with this id; without one the whole tag, if it is one text or table."""
         key, files = await self._chosen(tag, file, caller)
 
         async def subject() -> Exported:
@@ -211,7 +211,6 @@ class ExportsApi:
     async def files(
         self, tag: str, *, first: int = 0, limit: int = FILES_DEFAULT, caller: Caller = ANONYMOUS
     ) -> FilePage:
-        """Files of a tag, from number `first` on."""
         listing = await self._listing(tag, caller, stale_ok=True)
         page = [(key, listing.files[key]) for key in listing.ids[first : first + limit]]
         blobs = (blob for _, file in page for blob in _blobs_of(file))
@@ -252,13 +251,13 @@ class ExportsApi:
         if (listing := self._listings.use((name, tag.version, tag.modified))) is None:
             if len(tag.urls) < tag.entries:
                 tag = await self._tags.tag(name, stale_ok=stale_ok, caller=caller)
-            # An entry takes about as long here as a KiB of JSON elsewhere.
+            # Listing one entry costs about as much as decoding a KiB of JSON.
             listing = await offload(len(tag.urls) << 10, _listed, tag.urls, tag.attributes)
             self._listings.put((name, tag.version, tag.modified), listing)
         return listing
 
     async def _chosen(self, tag: str, file: str, caller: Caller) -> tuple[str, list[StoredFile]]:
-        """The file with an id or a name, or else all of the tag; and the id of that content."""
+        """Select a file by id or name, or all if `file` is empty; return content id and files."""
         listing = await self._listing(tag, caller, stale_ok=False)
         if not file:
             if not listing.whole:
@@ -282,7 +281,7 @@ class ExportsApi:
                 batches = sorted(await self._batches(job.name), key=lambda one: one.first)
             sources = [(b.first, b.error.message) if b.error else b.url for b in batches]
         if job.stages and job.stages[-1].name == COMMIT:
-            # A job is ready before it is archived. Its spec has the output without credentials.
+            # The archive may not exist yet, so the output, without credentials, is from the spec.
             output = jobpack.parse(await self._jobs.pack(job.name), python=None).spec.output
         columns = PART_COLUMNS if output else ()
         export = Export(len(sources), columns=columns, has_items=job.items > 0)

@@ -40,7 +40,7 @@ def masked(text: str) -> str:
 
 
 def mask_for(request: web.Request) -> Mask:
-    """The mask for a caller. One who may read the pack sees all, to use failed inputs' URLs."""
+    """Choose a caller's mask: none if it may read the pack, so it can use failed inputs' URLs."""
     return str if may_write(request) else masked
 
 

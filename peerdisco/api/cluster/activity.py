@@ -1,4 +1,4 @@
-"""REST of what nodes do and did: one node, its log, the last hour, the feed, other views."""
+"""REST of nodes' activity: a node's work and log, usage history, events, and agreement of views."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from peerdisco_webui.http.security import Access
 from peerdisco_webui.http.wire import json_response, query_int
 
 WAIT_S = ROUND_TIMEOUT_S + 1.0
-"""How long REST waits for other nodes: unlike a page, until all respond or time out."""
+"""Unlike a page, REST waits until all other nodes have responded or timed out."""
 ABSENT = (MemberState.DEAD, MemberState.LEFT)
 
 
@@ -75,7 +75,7 @@ class ActivityApi:
         return NodeView(member=member, activity=found)
 
     async def log(self, member: MemberView, wait_s: float) -> NodeLog | str:
-        """The latest lines of a member, or why there are none."""
+        """The latest log lines of a member, or the reason why there are none."""
         return _absence(member) or await self._lookout.log(member.id, wait_s)
 
     def events(self, node: str = "") -> Sequence[ClusterEvent]:

@@ -59,10 +59,9 @@ class ClusterApi:
         members: The members of the cluster, and how busy each one is.
         layout: Which nodes store data.
         awaited: Names of unresponsive nodes without which some tags are unavailable.
-        now: The loop's clock.
         name_of: The display name of a node, by its id.
         join_after_s: How long a node must be alive before it stores data.
-        since: When a member got its state.
+        since: Returns when a member entered its current state.
         build: The hash of this node's code.
     """
 
@@ -125,13 +124,12 @@ class ClusterApi:
         return web.Response(body=self.authority_pem, content_type="application/x-pem-file")
 
     async def _status(self, request: web.Request) -> web.Response:
-        """The cluster in one object, with the verdict."""
+        """Respond with a summary of the cluster, including the verdict on its health."""
         del request
         await self.refresh()
         return json_response(summarize(self.status(), self.members()))
 
     async def _list(self, request: web.Request) -> web.Response:
-        """All members that this node knows."""
         del request
         await self.refresh()
         return json_response(MemberList(members=tuple(self.members())))
@@ -144,7 +142,7 @@ class ClusterApi:
         return authority_certificate(self._identity.secret).public_bytes(Encoding.PEM)
 
     def status(self) -> ClusterFacts:
-        """What this node knows, without asking others."""
+        """The cluster's status as this node knows it, without asking others."""
         layout = self._layout()
         ready = layout.epoch > 0
         living = [member for member in self._members() if member.state in LIVING]

@@ -37,7 +37,7 @@ RUNNING_MAX = 4
 KEPT_MAX = 32
 ID_BYTES = 8
 CLIENT_LIFE_S = 3 * 3600.0
-"""The life of the token with which a deployment calls the cluster; longer than its steps."""
+"""The lifetime of the token with which a deployment calls the cluster; it outlasts all steps."""
 SETUP = (
     "This node has no ssh key for other machines. Make one for this purpose alone, since jobs can "
     "read it, and authorize it on the machines to add. Then run `peerdisco deploy HOST --offer KEY "
@@ -91,7 +91,7 @@ class DeploymentsApi:
         )
 
     def deployment(self, name: str) -> Deployment:
-        """A deployment by its id, as far as it has come."""
+        """The current state of the deployment with this id."""
         if name not in self._known:
             raise NotFound(
                 f"this node has no deployment {name!r:.40}: another one may have begun it, or this "
@@ -124,7 +124,7 @@ class DeploymentsApi:
         return new
 
     def confirm(self, name: str, fingerprint: str) -> Deployment:
-        """Continue with a host whose key was unknown, if it still has the one that was shown."""
+        """Accept a host's unknown ssh key and deploy again, if the key has this fingerprint."""
         self.deployments()  # updates the count of running deployments
         waiting = self.deployment(name)
         if waiting.state is not DeployState.UNKNOWN_KEY:
@@ -155,7 +155,7 @@ def _progress(deployment: Deployment, status: int | None, printed: bytes) -> Dep
     for line in printed.decode(errors="replace").splitlines():
         if not line.startswith("{"):
             said = line.removeprefix("peerdisco: ") or said
-        with suppress(msgspec.MsgspecError):  # the summary, or half a line
+        with suppress(msgspec.MsgspecError):  # skip the summary and incomplete lines
             step = msgspec.json.decode(line, type=DeployStep)
             steps[step.step] = step
     node = max((one.node for one in steps.values()), default="")

@@ -47,7 +47,7 @@ class MetricsApi:
 
     async def exposition(self) -> bytes:
         """All metrics in the text format of Prometheus."""
-        # A node that nobody scrapes does without this library.
+        # Imported late, since a node that nobody scrapes never needs it.
         from prometheus_client import CollectorRegistry, generate_latest
 
         usage = await self.usage()
@@ -61,7 +61,7 @@ class MetricsApi:
         return web.Response(body=await self.exposition(), headers=headers)
 
     async def _health(self, request: web.Request) -> web.Response:
-        """The verdict: 503 if jobs or data are unavailable. With a warning everything works."""
+        """Respond with the verdict: status 503 if jobs or data are unavailable, else 200."""
         del request
         verdict = judge(self._cluster.status(), self._cluster.members())
         return json_response(verdict, status=503 if verdict.level is Level.DANGER else 200)
@@ -191,7 +191,7 @@ def _by(label: str, name: str, meaning: str, values: Mapping[str, float]) -> Met
 
 
 def _family(name: str, meaning: str) -> Metric:
-    """A counter if its name says so, else a gauge."""
+    """Create a metric family: a counter if the name ends in `_total`, else a gauge."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily

@@ -59,7 +59,6 @@ class NodesApi:
         return await self._order(name, reason or BY_HAND)
 
     async def resume(self, name: str) -> MemberView:
-        """Give a node tasks again."""
         return await self._order(name, "")
 
     async def set_slots(self, name: str, slots: int) -> MemberView:

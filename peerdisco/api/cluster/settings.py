@@ -31,13 +31,13 @@ class SettingsApi:
         return (Route("GET", "/api/v1/settings", self._list, Access.READ),)
 
     def look_up(self, name: str, default: T) -> T:
-        """Look up a setting as the machine does, and note its default, which varies on loopback."""
+        """Look up a setting, and record its default, which may differ on loopback."""
         assert isinstance(default, int | float)
         self._defaults[name] = default
         return self._machine.setting(name, default)
 
     def list(self) -> SettingList:
-        """All options and settings. A node inside a program has no options."""
+        """List all options and settings; an embedded node has no options."""
         found = {one.name: self._decided(one) for one in self._machine.options()}
         for one in describe_settings():
             name = one.name.partition(".")[2]

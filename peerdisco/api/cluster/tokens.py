@@ -137,7 +137,7 @@ class TokensApi:
         return TokenPage(tokens=views, notices=self._older())
 
     async def revoke(self, which: str) -> Revoked:
-        """Revoke a token, given by id, by name or itself. Doing so again is no error."""
+        """Revoke a token, given its id, its name or its text. Revoking it again is no error."""
         entries = await self._list.entries()
         entry = self._find(which.strip(), entries)
         try:
@@ -151,7 +151,7 @@ class TokensApi:
     async def create(
         self, request: web.Request, kind: TokenKind, wish: NewToken
     ) -> tuple[str, TokenEntry]:
-        """A new grant for the caller of a request, and its entry in the list."""
+        """Issue and list a grant for the caller of a request; return the grant and its entry."""
         grant, entry = self._access.issue(
             kind, wish.ttl_s or LIFE_S[kind], read_only=wish.read_only, strict=wish != _PLAIN
         )
@@ -181,7 +181,7 @@ class TokensApi:
         if len(valid) > 1:
             ids = few([one.id for one in valid])
             raise Conflict(f"{len(valid)} tokens have that name: revoke each by its id ({ids})")
-        if not found:  # without repeating what may be the secret of another cluster
+        if not found:  # do not echo `which`: it may be another cluster's secret
             raise NotFound(
                 "no valid token of this cluster has that id or name: see `peerdisco token list`, "
                 "or give the token itself"

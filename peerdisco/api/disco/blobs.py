@@ -109,7 +109,7 @@ class DiscoBlobs:
         return json_response(disco_blob_url(without_port(request.host), blob.id, name), status=201)
 
     async def get(self, request: web.Request) -> web.StreamResponse:
-        """The bytes, or a range of them; of a text chunk, its lines in Disco's format."""
+        """Respond with a blob or a range of it; a text chunk is converted to Disco's format."""
         name = request.match_info["name"]
         if _READ.fullmatch(name) is None:
             raise Refused(403, "Invalid blob name")
@@ -134,7 +134,7 @@ async def _send_lines(request: web.Request, chunk: bytes) -> web.StreamResponse:
     try:
         for hunk in hunks_of_text(buffered(lines.LinesStream(io.BytesIO(chunk)))):
             await write_piece(response, hunk)
-            await asyncio.sleep(0)  # a fast reader never makes the write wait
+            await asyncio.sleep(0)  # yield the loop: writes to a fast reader never wait
     except (OSError, CorruptRecords, UnreadableKind) as error:
         log.warning(f"chunk_stream_broken id={request.match_info['id']} error={error!r}")
         if request.transport is not None:  # a short response must not look complete
@@ -143,7 +143,7 @@ async def _send_lines(request: web.Request, chunk: bytes) -> web.StreamResponse:
 
 
 def _receiver(request: web.Request, living: list[MemberView]) -> str:
-    """`host:port` of the node that should receive a blob: this one, else the emptiest.
+    """Choose `host:port` of the node that receives a blob: this one, else the emptiest.
 
     The query may name a node by its host, as Disco's programs do, or by its display name.
     """

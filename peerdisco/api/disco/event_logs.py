@@ -18,7 +18,7 @@ MASTER = "master"
 """The sender in events about the job itself."""
 JOBS_MAX = 100
 BYTES_MAX = 32 << 20
-"""Total size of all texts. Beyond either limit, the least recently used are evicted."""
+"""The least recently used texts are evicted beyond this total size, or beyond `JOBS_MAX`."""
 
 Job = tuple[str, float, bool]
 """The key of a cached text: the job's name, its time of submission (a purged name may be used

@@ -56,7 +56,6 @@ EVENTS_MAX = 1000
 UNKNOWN = "unknown job"
 ACCEPT, FAILURES = "accept_new_jobs", "max_failure_rate"
 DIGITS_MAX = 9
-"""Maximum length of a setting's value."""
 PYTHON_WORKER = "peerdisco.worker"
 """The `worker` of a job of Python functions."""
 INPUT_STAGE = "input"
@@ -118,7 +117,7 @@ class DiscoJobs:
         body = await read_body(request, jobpack.PACK_BYTES_MAX)
         digest = await offload(len(body), _digest, body)
         if (job := self._unconfirmed.take(digest)) is not None:
-            with suppress(JobRefused):  # it was given up meanwhile, and will never be accepted
+            with suppress(JobRefused):  # the earlier job was given up: start a new one
                 return await self._start(request, digest, job, body)
         try:
             pack = await offload(len(body), _runnable, body)
@@ -129,7 +128,7 @@ class DiscoJobs:
         except (BadDiscoPack, jobpack.BadPack, JobRefused) as error:
             return json_response(["error", f"Job failed to start: {error}"])
         except ApiError as error:
-            if error.status == 503:  # clients try again
+            if error.status == 503:  # on 503 clients retry
                 raise
             return json_response(["error", f"Job failed to start: {error.detail}"])
 
@@ -165,8 +164,8 @@ class DiscoJobs:
         view = await self._views.status(status.name)
         inputs: list[str] = []
         worker = ""
-        if may_write(request):  # both are parts of the pack
-            with suppress(ApiError, jobpack.BadPack):  # it may just have been purged
+        if may_write(request):  # inputs and worker come from the pack
+            with suppress(ApiError, jobpack.BadPack):  # the job may just have been purged
                 spec = await self._spec(status)
                 inputs = [url for urls in spec.inputs for url in urls]
                 worker = spec.worker or PYTHON_WORKER
@@ -195,12 +194,11 @@ class DiscoJobs:
         )
 
     async def pack(self, request: web.Request) -> web.StreamResponse:
-        """The job pack, as it was submitted."""
         data = await self._views.pack((await self._named(request)).name)
         return web.Response(body=_disco_pack(data) or data, content_type="application/octet-stream")
 
     async def raw_events(self, request: web.Request) -> web.StreamResponse:
-        """All events as lines, or the rest from a byte on."""
+        """Respond with all events as lines of JSON, or with a byte range of them."""
         status = await self._named(request)
         job, mask = (status.name, status.submitted, may_write(request)), mask_for(request)
         after = self._logs.last(job)
@@ -227,7 +225,7 @@ class DiscoJobs:
         return json_response(await self._outputs.of_stage(request, status, stage))
 
     async def results(self, request: web.Request) -> web.StreamResponse:
-        """[name, [status, results]] of some jobs, once an active one ends or on timeout."""
+        """Respond with [name, [status, results]] of each job, when one ends or on timeout."""
         timeout_ms, names = await read_value(request, tuple[float, tuple[str, ...]])
         if len(names) > REQUESTED_MAX:
             raise Refused(400, f"one request can ask for at most {REQUESTED_MAX} jobs")
@@ -243,7 +241,6 @@ class DiscoJobs:
         return json_response([[name, results[name]] for name in names])
 
     async def settings(self, request: web.Request) -> web.StreamResponse:
-        """The settings that were saved at this node."""
         del request
         return json_response(self._settings)
 
@@ -258,7 +255,6 @@ class DiscoJobs:
         return json_response("Settings saved")
 
     async def kill(self, request: web.Request) -> web.StreamResponse:
-        """Stop a job, if there is one of that name."""
         with suppress(NoSuchJob):
             await self._jobs.kill(await read_value(request, str))
         return json_response("")
@@ -279,7 +275,7 @@ class DiscoJobs:
         return json_response("")
 
     async def _find(self, name: str) -> JobStatus | None:
-        """A job, unless there is none of that name or it was cleaned."""
+        """A job's status; None if it does not exist, or `clean_job` has hidden it."""
         status = await self._outputs.find(name)
         has_ended = status is not None and not _is_active(status)
         return None if has_ended and await _is_cleaned(self._storage, name) else status
@@ -291,7 +287,7 @@ class DiscoJobs:
         return status
 
     async def _results(self, request: web.Request, status: JobStatus) -> list[str | list[str]]:
-        """The results of a job; of one without stages they are its inputs."""
+        """The results of a job; a job without stages has its inputs as results."""
         names = [stage.name for stage in status.stages]
         is_ready = _state_name(status) == JobState.READY.value
         if names == [INPUT_STAGE] and is_ready and may_write(request):
@@ -384,7 +380,6 @@ async def _mark_cleaned(storage: Storage, job: str) -> None:
 
 
 async def _is_cleaned(storage: Storage, job: str) -> bool:
-    """Whether a job is hidden."""
     with suppress(ApiError), translated():
         await storage.tags.get(CLEANED_TAG + job)
         return True
@@ -416,7 +411,7 @@ def _runnable(body: bytes) -> DiscoPack:
 
 
 def _as_url(name: str) -> str:
-    """In Disco, an input that is a path names a file on the nodes."""
+    """Turn an absolute path into a file URL: in Disco it names a file on the nodes."""
     return FILE + quote(name) if name.startswith("/") else name
 
 

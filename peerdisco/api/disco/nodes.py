@@ -38,7 +38,7 @@ JOBS_MAX = 50
 DRAINING = "draining"
 OUT = "taken out of the table of nodes"
 NO_SLOTS = "has no slots in the table of nodes"
-"""The reason of the pause that stands for 0 slots: jobs already wait for paused nodes."""
+"""A node with 0 slots is paused with this reason, since jobs already wait for paused nodes."""
 KIB = 1024
 TABLE_MAX = 10_000
 """Maximum number of nodes in a table after its ranges are expanded."""
@@ -98,7 +98,6 @@ class DiscoNodes:
         )
 
     async def table(self, request: web.Request) -> web.StreamResponse:
-        """Names of nodes with their slots."""
         del request
         return json_response(self._table())
 
@@ -162,13 +161,11 @@ class DiscoNodes:
         return json_response([one.name for one in self._members() if _is_blacklisted(one)])
 
     async def pause(self, request: web.Request) -> web.StreamResponse:
-        """Give a node no new tasks."""
         if (name := await self._known(request)) is not None:
             await self._nodes.pause(name)
         return json_response("")
 
     async def resume(self, request: web.Request) -> web.StreamResponse:
-        """Give a node tasks again."""
         if (name := await self._known(request)) is not None:
             await self._nodes.resume(name)
         return json_response("")
@@ -188,7 +185,7 @@ class DiscoNodes:
         return await self._change(request, LayoutAction.ADD)
 
     async def hosted_tags(self, request: web.Request) -> web.StreamResponse:
-        """Names of the tags that have a replica, or one of their data, on a node.
+        """List the tags that have a replica on a node, or a blob with a replica there.
 
         This reads all tags, so only one request is served at a time; clients retry.
         """
@@ -222,7 +219,7 @@ class DiscoNodes:
         """The jobs of the tasks that run on each node, by its name."""
         tasks: dict[str, list[str]] = defaultdict(list)
         for job in (await self._jobs.active())[:JOBS_MAX]:
-            with suppress(ApiError):  # it may be purged by now, or unreachable
+            with suppress(ApiError):  # the job may be purged by now, or unreachable
                 for attempt in (await self._jobs.status(job)).attempts:
                     tasks[attempt.node].append(job)
         return tasks

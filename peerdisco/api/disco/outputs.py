@@ -44,13 +44,13 @@ from peerdisco_webui.http.security import Access, refuse_read_only
 
 DIGITS_MAX = 9
 RESULT = "result"
-"""Replaces the attempt in the path of a result that has a URL of its own."""
+"""The path segment that stands in place of the attempt in a result's own URL."""
 
 _INDEX = re.compile(r"(?P<stage>.+)-(?P<number>[0-9]{1,9})-(?P<version>[0-9]{1,30})\.results")
 _KEPT = re.compile(
     r"(?P<stage>[0-9]{1,9})-(?P<task>[0-9]{1,9})-(?P<digest>\w+)-(?P<file>[0-9]{1,9})"
 )
-"""Replaces the attempt in the path of an output that has a digest."""
+"""Matches the path segment that stands in place of the attempt for an output with a digest."""
 _RANGE_START = re.compile(r"bytes=([0-9]{1,18})-")
 _DIRECTORY = re.compile(
     rf"{DIR}[^/]+/disco/[^/]+/[0-9a-f]{{2}}/(?P<job>[^/]+)/\.disco/(?P<index>[^/]+)"
@@ -123,8 +123,8 @@ class DiscoOutputs:
         return await self._segments.send(request, segment_url(part["node"], path))
 
     async def _locate(self, request: web.Request, kept: re.Match[str]) -> str:
-        """The segment of an output. Disco's clients read it range by range."""
-        refuse_read_only(request)  # a lost output would be recomputed
+        """Locate a kept output's segment, checked from the start of the requested range."""
+        refuse_read_only(request)  # locating may start a recomputation
         part = request.match_info
         try:
             numbers = int(kept["stage"]), int(kept["task"]), int(part["label"])
@@ -173,7 +173,7 @@ class DiscoOutputs:
         return [given]
 
     async def _result(self, job: str, number: str) -> str:
-        """The blob of a result. Raises Refused."""
+        """The blob URL of a job's result with this number. Raises Refused."""
         status = await self.find(job)
         results = status.results if status else ()
         if not (number.isdecimal() and len(number) < DIGITS_MAX and int(number) < len(results)):
@@ -243,7 +243,7 @@ def _number_of(status: JobStatus, stage: str) -> int:
 
 
 def results_of(request: web.Request, status: JobStatus) -> list[str | list[str]]:
-    """The results of a job that is ready, or their tag."""
+    """The URLs of a ready job's results, or the URL of their tag if they were saved."""
     if not status.results:
         return []
     if status.saved:
@@ -255,7 +255,7 @@ def results_of(request: web.Request, status: JobStatus) -> list[str | list[str]]
 def _client_urls(
     request: web.Request, job: str, stage: str, outputs: Sequence[StageOutput]
 ) -> list[list[str]]:
-    """A directory for each task, and the URL of each output that has one."""
+    """The URLs for Disco's clients: a directory per task, and any outputs with their own URL."""
     host = without_port(request.host)
     folder = f"{DIR}{host}/disco/{host}/{_job_directory(job)}/.disco/{stage}"
     urls = (

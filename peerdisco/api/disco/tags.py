@@ -94,7 +94,7 @@ class DiscoTags:
         )
 
     def who(self, request: web.Request) -> Caller:
-        """The caller, with the token that Disco's programs send."""
+        """Identify a request's caller, with the tag token from Disco's Basic credentials."""
         token = _basic_token(request)
         is_login = bool(token) and self._verify(token or "") > Access.PUBLIC
         return caller_of(request, None if is_login else token)
@@ -102,7 +102,7 @@ class DiscoTags:
     # -- tags
 
     async def tags(self, request: web.Request) -> web.StreamResponse:
-        """All names with a prefix; its slashes are colons."""
+        """List the tag names with a prefix, in which slashes stand for colons."""
         parts = [request.match_info.get(key, "") for key in PREFIX_PARTS]
         prefix = ":".join(":".join(part.split("/")) for part in parts if part).strip(":")
         if prefix:
@@ -138,7 +138,6 @@ class DiscoTags:
         )
 
     async def put(self, request: web.Request) -> web.StreamResponse:
-        """Replace all URLs."""
         name, urls = _name_of(request), await _urls(request)
         change = Replace(urls=urls)
         return _write_response(
@@ -146,7 +145,6 @@ class DiscoTags:
         )
 
     async def delete(self, request: web.Request) -> web.StreamResponse:
-        """Delete the tag, if it exists."""
         await self._tags.delete(_name_of(request), caller=self.who(request))
         return json_response("deleted")
 
@@ -203,7 +201,7 @@ class DiscoTags:
     # -- garbage collection
 
     async def gc_status(self, request: web.Request) -> web.StreamResponse:
-        """What the collection is doing; empty when it does nothing."""
+        """The phase of the running garbage collection; empty if none runs."""
         del request
         view = await self._storage.collection()
         return json_response(view.phase if view.running else "")
@@ -230,7 +228,6 @@ class DiscoTags:
         return json_response({"timestamp": calendar(view.began_at), "stats": stats})
 
     async def gc_start(self, request: web.Request) -> web.StreamResponse:
-        """Start a collection."""
         if request.method != hdrs.METH_POST and not is_program(request):
             raise Refused(405, "Send a POST")
         view = await self._storage.collection()
@@ -254,7 +251,7 @@ class DiscoTags:
 
 
 def _basic_token(request: web.Request) -> str | None:
-    """Disco's way to send a tag's token: the password of the user `token`."""
+    """Read a tag's token as Disco sends it: as the Basic password of the user `token`."""
     scheme, _, value = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
     if scheme.lower() != "basic":
         return None
@@ -271,7 +268,7 @@ async def _body(request: web.Request, kind: type[T]) -> T:
         try:
             return msgspec.json.decode(body, type=kind)
         except msgspec.ValidationError:
-            msgspec.json.decode(body, type=msgspec.Raw)  # the rest may not be JSON at all
+            msgspec.json.decode(body, type=msgspec.Raw)  # raises if the body is not even JSON
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise Refused(403, "Invalid request body.") from None
     raise Refused(403, "Invalid attribute key or value" if kind is str else "Invalid url object")
@@ -307,7 +304,7 @@ def _tag_response(request: web.Request, tag: TagView) -> web.Response:
 
 
 def _outward(request: web.Request, tag: TagView) -> list[list[str]]:
-    """Entries as Disco's programs read them."""
+    """A tag's entries in the form that Disco's programs read."""
     host = without_port(request.host)
     return [list(map(unwrap_text, disco_entry(host, entry))) for entry in tag.urls]
 

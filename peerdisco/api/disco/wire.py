@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def proxied(route: Route) -> Route:
-    """The route for programs with `DISCO_PROXY` set, which prefix a node and the method."""
+    """Prefix a route with a node and the method, as programs with `DISCO_PROXY` set do."""
     return replace(route, path=f"/proxy/{{proxied}}/{route.method}{route.path}")
 
 

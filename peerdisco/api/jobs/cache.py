@@ -41,10 +41,10 @@ class CacheApi:
         )
 
     async def _list(self, request: web.Request) -> web.Response:
-        """The stages that have entries, last used first; `job`, `owner` and `stage` select."""
+        """List the cached stages, last used first, filtered by `job`, `owner` and `stage`."""
         with translated():
             headings, is_whole = await self._select(request.query)
-        views = [await self._view(heading) for heading in headings]  # each may be large
+        views = [await self._view(heading) for heading in headings]  # one by one: each may be large
         stages = sorted(
             (one for one in views if one.entries or one.error), key=lambda one: -one.used_at
         )
@@ -75,7 +75,7 @@ class CacheApi:
         return json_response(Dropped(stages=len(dropped), entries=count, bytes=size))
 
     async def _select(self, query: Mapping[str, str]) -> tuple[list[Heading], bool]:
-        """The tags that a query selects, and whether those are all."""
+        """Find the cache tags that a query selects; also return whether all could be read."""
         names, is_whole = await self._entries.names()
         found: dict[str, Heading | None] = dict.fromkeys(names)
 
@@ -137,7 +137,7 @@ class CacheApi:
         return stage, keys
 
     async def _readers(self, job: str, stage: int, text: str) -> list[TaskDetail]:
-        """The tasks that have a text in the description of their input."""
+        """Find the tasks of a stage whose input's description contains `text`."""
         found: list[TaskDetail] = []
         first, total = 0, 1
         while first < total:
@@ -175,7 +175,7 @@ def _check_not_shared(job: str, headings: Sequence[Heading]) -> None:
 
 
 def _is_selected(heading: Heading, query: Mapping[str, str]) -> bool:
-    """Whether a name selects a stage. A full name also selects the cache of its plain name."""
+    """Whether a query selects a stage. A job's full name also selects its plain name's cache."""
     job, owner, stage = (query.get(name) for name in SELECTORS)
     if owner not in (None, heading.owner) or stage not in (None, heading.stage):
         return False

@@ -22,7 +22,7 @@ NUMBER_MAX = 1 << 53
 
 
 class ItemsApi:
-    """The items of all jobs that have some."""
+    """The handlers for the items of jobs."""
 
     def __init__(self, jobs: ItemJobs) -> None:
         self._jobs = jobs
@@ -35,7 +35,7 @@ class ItemsApi:
         )
 
     async def _add(self, request: web.Request) -> web.Response:
-        """Add items to an open job, or close it. With status 409 it will never take them."""
+        """Add items to an open job, or close it. Status 409 means that the job takes no more."""
         name, new = request.match_info["name"], await read_json(request, NewItems)
         blocks = tuple(Block(one.count, one.url, one.data, one.values) for one in new.blocks)
         if not 0 <= new.first <= NUMBER_MAX:
@@ -51,9 +51,9 @@ class ItemsApi:
         return web.Response(status=204)
 
     async def _done(self, request: web.Request) -> web.Response:
-        """The batches that are done, without the first `after`; `wait_s` waits for one.
+        """List the finished batches, skipping the first `after`; `wait_s` waits for a new one.
 
-        With `said_after` also the later warnings of calls, and with `lines=1` their printed lines.
+        `said_after` adds the calls' warnings after that number, and `lines=1` their printed lines.
         """
         after = query_int(request, "after", 0, most=NUMBER_MAX)
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)

@@ -47,18 +47,16 @@ class JobDetailsApi:
         )
 
     async def _errors(self, request: web.Request) -> web.Response:
-        """Failed and lost attempts and failed items, in groups."""
         return json_response(await self.errors(await self._jobs.status(request.match_info["name"])))
 
     async def _description(self, request: web.Request) -> web.Response:
-        """The options, and the inputs that `first` and `limit` select."""
         first = query_int(request, "first", 0, most=10**9)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
         job = await self._jobs.status(request.match_info["name"])
         return json_response(await self.description(job, first=first, limit=limit))
 
     async def errors(self, job: JobView) -> ErrorGroups:
-        """The errors of a job, whatever has become of it."""
+        """A job's failed and lost attempts and its failed items, in groups; also after its end."""
         with translated_jobs():
             groups = await self._details.errors(job.name) if job.wire else None
         if groups is None:

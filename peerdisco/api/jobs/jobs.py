@@ -67,7 +67,7 @@ PAGE_TRIES = 3
 WAIT_S_MAX = 30.0
 """A long poll ends after this time at the latest."""
 PAGE_WAIT_S = 0.025
-"""How long a list waits by default for what the node reads in the background."""
+"""How long a listing waits by default for data that the node is reading in the background."""
 
 STATES = {
     JobPhase.ACTIVE: JobState.ACTIVE,
@@ -83,7 +83,7 @@ OUTCOMES = {
 }
 
 _PREDECESSOR = re.compile(r"(?<=^Took over from )\w+")
-"""The only node id that occurs in the text of events."""
+"""Matches the former coordinator's id, the only node id that occurs in the text of events."""
 
 
 class JobsApi:
@@ -123,7 +123,7 @@ class JobsApi:
         )
 
     async def _submit(self, request: web.Request) -> web.Response:
-        """The body is a job pack, or describes a job of commands in JSON.
+        """Submit a job; the body is a job pack, or JSON that describes a job of commands.
 
         Submitting the same pack again, at any node, yields the same job.
         """
@@ -149,7 +149,7 @@ class JobsApi:
         return json_response(page)
 
     async def _show(self, request: web.Request) -> web.Response:
-        """The status; with `since` and `wait_s` it waits for a newer one."""
+        """Respond with a job's status; `wait_s` waits for a version newer than `since`."""
         name = request.match_info["name"]
         wait_s = query_seconds(request, "wait_s", 0.0, most=WAIT_S_MAX)
         since = query_int(request, "since", 0, most=1 << 53)
@@ -172,7 +172,7 @@ class JobsApi:
         return json_response(JobResults(state=job.state, results=job.results))
 
     async def _events(self, request: web.Request) -> web.Response:
-        """The events after number `after`, as far as `text`, `node` and `level` select."""
+        """List the events after number `after`, filtered by `text`, `node` and `level`."""
         after = query_int(request, "after", 0, most=1 << 53)
         limit = query_int(request, "limit", 100, least=1, most=LIST_MAX)
         wanted = EventFilter.of(request.query)
@@ -181,12 +181,10 @@ class JobsApi:
         return json_response(EventList(events=tuple(filter(wanted.selects, events))[:limit]))
 
     async def _send_pack(self, request: web.Request) -> web.Response:
-        """The job pack, as it was submitted."""
         pack = await self.pack(request.match_info["name"])
         return bytes_response(request, pack, "application/octet-stream")
 
     async def _resumable(self, request: web.Request) -> web.Response:
-        """The stages of which a job that resumes this one can take over tasks."""
         stages = await self.resumable_stages(request.match_info["name"])
         return json_response(ResumableStages(stages=tuple(stages)))
 
@@ -225,8 +223,8 @@ class JobsApi:
             owner: A user, or `user@host`.
             name: A part of the name, in any case.
             wait_s: How long to wait for unread jobs, and then for sizes; 0 leaves sizes out.
-            with_stages: Whether to add them, as far as the nodes report them.
-            is_periodic: Makes a request cheap that is repeated every few seconds.
+            with_stages: Whether to include each job's stages, as far as the nodes report them.
+            is_periodic: Whether the request is repeated every few seconds, and must be cheap.
         """
         outcomes, listing = _outcomes(state), self._directory.listing
         if prefix and jobpack.NAME.fullmatch(prefix) is None:
@@ -421,7 +419,7 @@ def _left_out(after: int, number: int, at: float) -> EventView:
 
 
 def _stage(stage: StageStatus, error: TaskError | None) -> StageView:
-    is_blamed = error is not None and error.stage == stage.name  # earlier releases do not count
+    is_blamed = error is not None and error.stage == stage.name  # older nodes omit `failed_tasks`
     return StageView(
         name=stage.name,
         waiting=stage.waiting,

@@ -49,7 +49,7 @@ class OutputsApi:
         )
 
     async def _list(self, request: web.Request) -> web.Response:
-        """The URLs of a finished stage's outputs; with `partial` those that are there already."""
+        """List a finished stage's output URLs; with `partial=1`, those that exist so far."""
         job, stage = request.match_info["name"], request.match_info["stage"]
         if not stage.isdecimal() or len(stage) > 9:
             raise errors.BadRequest("invalid stage: use its number, from 0")
@@ -68,7 +68,7 @@ class OutputsApi:
         return json_response(OutputList(outputs=urls))
 
     async def _find(self, request: web.Request) -> web.Response:
-        """The current location of the output `url`; with `pending=1`, an empty one while lost."""
+        """Locate the output `url`. While it is lost: status 503, or no path with `pending=1`."""
         place = await self.locate(request.query.get("url", ""))
         if place is None and request.query.get("pending") != "1":
             raise errors.Unavailable(RECOMPUTING)
@@ -76,7 +76,7 @@ class OutputsApi:
         return json_response(OutputView(path=path))
 
     async def locate(self, url: str, offset: int = 0, *, recomputes: bool = True) -> str | None:
-        """The intact segment for an output's URL; None while it is lost.
+        """Find and verify the segment behind an output's URL; None while the output is lost.
 
         `offset` says where a reader continues. Without `recomputes` a loss starts no task. Raises
         BadRequest and NotFound.

@@ -29,7 +29,7 @@ class RerunApi:
     """Submits jobs again.
 
     Args:
-        files: Stores their packs and inputs.
+        files: Holds the jobs' packs and inputs.
         coordination: Finds the jobs, and the outputs of other jobs that they read.
         unique_name: Makes the name of a new job from a prefix.
     """
@@ -48,7 +48,7 @@ class RerunApi:
         return (Route("POST", "/api/v1/jobs/{name}/rerun", self._rerun, Access.WRITE),)
 
     async def _rerun(self, request: web.Request) -> web.Response:
-        """Submit the job again as a new one; with a new `name` a retry yields the same job."""
+        """Submit a job again; if the query gives the new `name`, a retry yields the same job."""
         new = request.query.get("name", "")
         if new and jobpack.NAME.fullmatch(new) is None:
             raise errors.BadRequest(f"invalid job name {new[:40]!r}")
@@ -127,7 +127,7 @@ class RerunApi:
                 raise errors.Conflict(f"the tag {JOB_TAG}{new} exists: choose another job name")
 
     async def _check_token(self, name: str, spec: JobSpec, token: str | None) -> None:
-        """The pack lists the entries of protected tags, so nothing else would check the token."""
+        """Check the token against the job's protected tags, whose entries the pack exposes."""
         for tag in spec.protected_tags:
             try:
                 with translated(f"the tag {tag}"):

@@ -34,8 +34,8 @@ class CommandJob(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """A job of shell commands, as the JSON body of `POST /api/v1/jobs`.
 
     Attributes:
-        map: Gets the lines of an input.
-        reduce: Gets what the map writes, sorted by key.
+        map: The command that gets the lines of an input.
+        reduce: The command that gets the map's output, sorted by key.
         input: Tags, URLs, or lists of the URLs of replicas.
         name: Prefix of the job's name.
         ok_exit: Exit codes that mean success.
@@ -66,9 +66,8 @@ class Submissions:
     """Makes job packs.
 
     Args:
-        wall_time: Seconds since the epoch.
         entropy: Random bytes, for the names of jobs.
-        files: Has the tags that jobs read with a token.
+        files: Used to read the input tags that need a token.
     """
 
     def __init__(
@@ -186,7 +185,7 @@ class Submissions:
 
 
 def _check_count(inputs: int, urls: int) -> None:
-    """Raises BadRequest for too many inputs, before the work for each would block the node."""
+    """Raise BadRequest for too many inputs, before processing them could block the node."""
     if inputs > INPUTS_MAX or urls > URLS_MAX:
         raise BadRequest(
             f"too many inputs: a job can have at most {INPUTS_MAX}, with {URLS_MAX} URLs in all; "
@@ -205,7 +204,7 @@ def _check_names(files: Iterable[str]) -> None:
 
 
 def _replicas(entry: str | Sequence[str]) -> tuple[str, ...]:
-    """The URLs of an input; a name alone is that of a tag. Raises BadRequest."""
+    """The URLs of an input; a bare name stands for a tag. Raises BadRequest."""
     if not isinstance(entry, str):
         if not entry:
             raise BadRequest("invalid job: a list in `input` must have the URLs of replicas")

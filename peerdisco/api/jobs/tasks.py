@@ -57,7 +57,7 @@ class TasksApi:
         )
 
     async def _list(self, request: web.Request) -> web.Response:
-        """Tasks of a stage; `only`, `first` and `limit` select."""
+        """List a stage's tasks, filtered by `only` and paged by `first` and `limit`."""
         stage = request.match_info["stage"]
         if not stage.isdecimal() or len(stage) > 9:
             raise errors.BadRequest("invalid stage: use its number, from 0")
@@ -106,7 +106,8 @@ class TasksApi:
 
     def _stage(self, survey: JobSurvey, number: int) -> StageTimes:
         stage = survey.stages[number]
-        slow = stage.slow or [one for one in survey.slow if one.stage == number]  # earlier releases
+        # Older nodes fill only `survey.slow`.
+        slow = stage.slow or [one for one in survey.slow if one.stage == number]
         return StageTimes(
             name=stage.name,
             started_at=stage.opened_at,
@@ -125,7 +126,7 @@ class TasksApi:
         attempts = tuple(self._attempt(one, mask) for one in task.attempts)
         good = [one for one in attempts if one.state is AttemptState.DONE]
         running = [one for one in attempts if one.state is AttemptState.RUNNING]
-        counts = (running or good)[-1:]  # one that succeeded may have to run again
+        counts = (running or good)[-1:]  # a running attempt supersedes a successful one
         node = f" on {self._name(task.input_node)}" if task.input_node else ""
         return TaskView(
             task=task.number,

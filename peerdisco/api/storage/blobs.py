@@ -106,7 +106,7 @@ class BlobsApi:
         return json_response(await self.uploads.begin(name, request, put), status=201)
 
     async def _interrupt(self, request: web.Request) -> web.Response:
-        """How many bytes of an upload have arrived, for a client that lost the connection."""
+        """Tell a client that lost its connection how many bytes of its upload have arrived."""
         size = self.uploads.interrupt(request.match_info["name"])
         return json_response(UploadView(size=size))
 
@@ -255,7 +255,7 @@ class BlobsApi:
     async def open(
         self, blob: str, *, offset: int, size: int
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """`size` verified bytes from the offset. Raises OSError rather than end early."""
+        """Stream `size` verified bytes from the offset. Raises OSError rather than end early."""
         with translated(f"the blob {blob}"):
             async with self._storage.blobs.get(blob, offset=offset, size=size) as pieces:
                 yield pieces
@@ -292,7 +292,7 @@ def _headers(blob: BlobView, filename: str) -> dict[str, str]:
 
 
 def download_headers(filename: str, otherwise: str = "download") -> dict[str, str]:
-    """Stored files hold anything; a browser must save them, never run them."""
+    """The headers that make a browser save a file, never run it: files may hold anything."""
     return {
         hdrs.CONTENT_DISPOSITION: f"attachment; {_filename(filename) or _filename(otherwise)}",
         "Content-Security-Policy": "default-src 'none'; sandbox",

@@ -1,6 +1,6 @@
 """REST of storing one file under its name, for browsers and `curl`: whole, or in chunks.
 
-It makes the entries that `ddfs push` and `ddfs chunk` make, which do this work in the client.
+The tag's entries are the same as those that `ddfs push` and `ddfs chunk` make in the client.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from peerdisco_webui.http.wire import (
 NAME_BYTES_MAX = 1024
 ROW_BYTES_MAX = 4 << 20
 AHEAD_BYTES = 5 * ROW_BYTES_MAX
-"""Received before a thread cuts the next frame, so that it never waits for the network."""
+"""Bytes to receive before a thread cuts the next frame, so that it never waits for the network."""
 REPLACE_TRIES = 5
 
 Entries = tuple[tuple[str, ...], ...]

@@ -1,4 +1,4 @@
-"""Recognises blobs with a job's pack, which a read-only token must not see.
+"""Recognises blobs that contain a job's pack, which a read-only token must not see.
 
 Such a token cannot read the tags that list them, and so does not learn their ids. This check is for
 a caller who has learnt an id anyway, as from a report of damage.

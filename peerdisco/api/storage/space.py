@@ -33,7 +33,7 @@ JOBS_MAX = 1 << 53
 
 
 class SpaceApi:
-    """Shows what takes space, and limits what jobs leave."""
+    """The handlers for the sizes of tags, and for the retention of ended jobs."""
 
     def __init__(self, tree: TagTree, retention: Retention, tags: TagsApi) -> None:
         self._tags = tags
@@ -49,7 +49,6 @@ class SpaceApi:
         )
 
     async def _show_tree(self, request: web.Request) -> web.Response:
-        """One level of the tree of tags."""
         sort = request.query.get("sort", TreeOrder.SIZE)
         if sort not in list(TreeOrder):
             raise BadRequest(f"invalid sort {sort[:40]!r}: use size or name")
@@ -91,7 +90,7 @@ class SpaceApi:
     ) -> TreePage:
         """The tags and folders directly below a prefix, as of the latest count.
 
-        `after` is for the order by name; `fresh_factor` is passed to `TagTree.level`.
+        `after` applies only when sorting by name; `fresh_factor` is passed to `TagTree.level`.
         """
         with translated():
             counted = await self._tree.level(
@@ -126,7 +125,7 @@ class SpaceApi:
         )
 
     async def retention(self) -> RetentionView:
-        """The policy, and what the latest sweep did."""
+        """The retention policy for ended jobs, and what the latest sweep did."""
         with translated("the retention of jobs"):
             return _view(await self._retention.state())
 

@@ -88,8 +88,8 @@ class TagsApi:
     """The tags of the cluster.
 
     Attributes:
-        changes: For the tags that were last changed here, oldest first: when, by the loop's clock,
-            and whether they exist afterwards.
+        changes: The tags most recently changed at this node, oldest first, each with the loop's
+            time and whether it still exists.
     """
 
     def __init__(self, storage: Storage, blobs: BlobsApi) -> None:
@@ -119,7 +119,7 @@ class TagsApi:
         )
 
     async def _list(self, request: web.Request) -> web.Response:
-        """Names in order; `prefix`, `after`, `limit` and `deleted` select."""
+        """List tag names in order, selected by `prefix`, `after`, `limit` and `deleted`."""
         page = await self.list(
             request.query.get("prefix", ""),
             after=request.query.get("after", ""),
@@ -129,13 +129,12 @@ class TagsApi:
         return json_response(page)
 
     async def _show(self, request: web.Request) -> web.Response:
-        """The tag; `stale_ok` accepts a read from a minority of its replicas."""
+        """Respond with a tag; `stale_ok` accepts a read from a minority of its replicas."""
         stale_ok = query_flag(request, "stale_ok")
         tag = await self.tag(tag_name(request), stale_ok=stale_ok, caller=caller_of(request))
         return _conditional(request, tag)
 
     async def _history(self, request: web.Request) -> web.Response:
-        """The last changes."""
         history = await self.history(tag_name(request), caller=caller_of(request))
         return json_response(history)
 
@@ -180,12 +179,10 @@ class TagsApi:
         return _tag_response(tag)
 
     async def _attributes(self, request: web.Request) -> web.Response:
-        """All attributes of the tag."""
         tag = await self._read(request)
         return json_response(Attributes(attributes=tag.attributes))
 
     async def _get_attribute(self, request: web.Request) -> web.Response:
-        """One attribute."""
         key = _attribute_name(request)
         tag = await self._read(request)
         if key not in tag.attributes:
@@ -193,7 +190,6 @@ class TagsApi:
         return json_response(AttributeValue(value=tag.attributes[key]))
 
     async def _set_attribute(self, request: web.Request) -> web.Response:
-        """Set one attribute."""
         value = (await read_json(request, AttributeValue)).value
         if len(value.encode()) > ATTRIBUTE_BYTES_MAX:
             raise BadRequest(
@@ -202,11 +198,9 @@ class TagsApi:
         return await self._change_attribute(request, value)
 
     async def _delete_attribute(self, request: web.Request) -> web.Response:
-        """Delete one attribute."""
         return await self._change_attribute(request, None)
 
     async def _get_token(self, request: web.Request) -> web.Response:
-        """The read or the write token, for authorized callers."""
         name, kind = tag_name(request), _token_kind(request)
         return json_response(TagToken(token=await self.token(name, kind, caller_of(request))))
 
@@ -264,7 +258,7 @@ class TagsApi:
     async def tag(
         self, name: str, *, stale_ok: bool, brief: bool = False, caller: Caller = ANONYMOUS
     ) -> TagView:
-        """The tag; Unavailable without a majority, unless a stale one is acceptable.
+        """Read a tag. Without a majority raises Unavailable, unless `stale_ok` is set.
 
         With `brief` a long tag is returned without its URLs, as quickly as a short one.
         """
@@ -396,7 +390,7 @@ class TagsApi:
             return await self._written(info, who)
 
     async def token(self, name: str, kind: TagTokenKind, caller: Caller = ANONYMOUS) -> str | None:
-        """One of the tokens of the tag; None if it is not set."""
+        """A tag's read or write token; None if it is not set."""
         which, who = TokenKind(kind.value), _caller(caller)
         with translated(f"tag {name!r}"):
             return await self._storage.tags.token(name, which, caller=who)
@@ -442,7 +436,7 @@ def _attribute_name(request: web.Request) -> str:
 
 
 async def checked_entries(urls: Sequence[Sequence[str]]) -> tuple[tuple[str, ...], ...]:
-    """`stored_entries`, without blocking the loop."""
+    """Check entries and convert them like `stored_entries`, without blocking the loop."""
     return await offload(len(urls) * ENTRY_BYTES, stored_entries, urls)
 
 
@@ -501,7 +495,6 @@ def _precondition(expected: int | None) -> Iterator[None]:
 
 
 def _caller(caller: Caller) -> StorageCaller:
-    """The caller in the form that the storage expects."""
     token = caller.token
     if token is not None:  # a shell that is not in UTF-8 produces lone surrogates
         token = token.encode(errors="backslashreplace").decode()

@@ -287,7 +287,7 @@ class StorageApi:
                 return SetState(self._node(change.node), NodeState.DRAINING)
             case LayoutAction.ADD:
                 node = self._node(change.node)
-                if node not in self._alive():  # it would become a replica of tags, and hold none
+                if node not in self._alive():  # it would count as a replica, but hold no tags
                     raise Conflict(
                         f"{self._name_of(node)} is not responding: start it first (since 0.2.0)"
                     )
@@ -394,7 +394,7 @@ class StorageApi:
     # -- usage and quotas
 
     async def _usage(self, request: web.Request) -> web.Response:
-        """What the tags hold that begin with `prefix`, or belong to `owner`."""
+        """Count the tags, blobs and bytes that are under `prefix` or belong to `owner`."""
         prefix, owner = request.query.get("prefix", ""), request.query.get("owner", "")
         with translated():
             (used,) = await self._storage.usage.count([UsageQuery(prefix, owner or None)])
@@ -413,7 +413,7 @@ class StorageApi:
         return json_response(await self.quotas())
 
     async def quotas(self, *, count: bool = True) -> QuotaList:
-        """All quotas; with `count` also what is used of them, which reads their tags."""
+        """List all quotas; `count` adds their usage, which takes reading their tags."""
         with translated("the quotas and their tags"):
             if count:
                 counted = await self._storage.quotas.usage()
@@ -456,7 +456,7 @@ class StorageApi:
     # -- lookups
 
     async def _find(self, request: web.Request) -> web.Response:
-        """The replicas of a key."""
+        """Look up which nodes hold the replicas of a key."""
         digest = _key_of(request.query.get("key", ""))
         storage = self._storage
         reporter, nearest = "", tuple[str, ...]()

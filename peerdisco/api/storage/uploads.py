@@ -37,7 +37,7 @@ Put = Callable[[AsyncIterator[bytes]], Awaitable[BlobView]]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Delivery:
-    """A request that delivers bytes, and its response."""
+    """One request that delivers bytes of an upload, and the future of its response."""
 
     request: web.Request
     response: asyncio.Future[BlobView]
@@ -87,7 +87,7 @@ class Uploads:
         return await self._follow(upload, request)
 
     def interrupt(self, name: str) -> int:
-        """The number of bytes received; refuses more from the old connection."""
+        """Cut off an upload's old connection, and return the number of bytes received."""
         if name in self._stored:
             return self._stored[name].size
         upload = self._find(name)
@@ -115,7 +115,7 @@ class Uploads:
         return self._running[name]
 
     async def _follow(self, upload: _Upload, request: web.Request) -> BlobView:
-        """Read bytes from a request until the put or the request ends."""
+        """Make a request the upload's source, and wait until the put or the request ends."""
         if upload.delivery is not None:
             upload.delivery.fail(_superseded())
         upload.delivery = _Delivery(request, asyncio.get_running_loop().create_future())
@@ -147,7 +147,7 @@ class Uploads:
             upload.delivery = upload.task = None
 
     async def _pieces(self, name: str, upload: _Upload) -> AsyncGenerator[bytes, None]:
-        """The whole body, from one request after the other."""
+        """Yield an upload's bytes from its successive requests."""
         while upload.size < upload.total:
             try:
                 async with asyncio.timeout(SUSPENDED_TIMEOUT_S):

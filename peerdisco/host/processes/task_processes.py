@@ -51,7 +51,7 @@ OOM_COUNTERS = ("memory.events", "memory.oom_control")
 """The files with a control group's count of out-of-memory kills, in cgroup v2 and v1."""
 
 SCANS_MAX = 10
-"""How often leftover processes are searched: one may start another just before it is killed."""
+"""Scans for leftover processes repeat, since one may start another just before it is killed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -359,7 +359,7 @@ class OomKills:
 
 
 def _oom_counter_files(proc: Path, groups: Path) -> list[Path]:
-    """List the files that may count OOM kills: in the own cgroup, or at the root in a container."""
+    """List the files that may count OOM kills: in our cgroup, or at the root in a container."""
     found = []
     for line in _text(proc / "self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
