@@ -421,9 +421,9 @@ def test_a_worker_process_that_is_not_ended_is_a_violation(monkeypatch):
 def test_a_task_that_may_take_more_memory_than_there_is_is_a_violation(
     monkeypatch,
 ):
-    def wrong(original, self, *args):
+    def wrong(original, self, *args, **options):
         *others, config = args
-        original(self, *others, dataclasses.replace(config, memory_bytes_max=1 << 40))
+        original(self, *others, dataclasses.replace(config, memory_bytes_max=1 << 40), **options)
 
     damage(monkeypatch, Runner, "__init__", wrong)
     assert "J7 too much memory" in violations("wordcount")

@@ -100,7 +100,7 @@ def store(files):
     """Stores Columns and returns the segments."""
 
     def store(*tables, memory=1 << 20, partitions=3):
-        target = collect.Target(partitions)
+        target = collect.RowTarget(partitions)
         collector = collect.TableCollector(SegmentWriter(files, "out"), memory, target)
         for table in tables:
             collector.add([table])
@@ -153,7 +153,7 @@ def test_a_few_rows_do_not_hold_the_table_that_they_were_cut_from(files):
             large = pa.table({"a": pa.array(range(start, start + 10_000))})
             yield Columns(large.slice(0, 3))
 
-    collector = collect.TableCollector(SegmentWriter(files, "out"), 1 << 20, collect.Target())
+    collector = collect.TableCollector(SegmentWriter(files, "out"), 1 << 20, collect.RowTarget())
     before = pa.total_allocated_bytes()
     for table in cut_from_large_tables():
         collector.add([table])
