@@ -267,14 +267,15 @@ async def test_pools_that_do_not_fork_find_the_main_module(tasks, method, tmp_pa
         "import sys\n"
         "sys.path.insert(0, sys.argv[1])\n"
         "from peerdisco import jobpack\n"
-        "from peerdisco.messages import Grouping, JobSpec, Stage\n"
+        "from peerdisco.messages import Grouping, JobSpec, StageSpec\n"
         "def cube(number): return number ** 3\n"
         "def using(line, params):\n"
         "    import multiprocessing\n"
         f"    with multiprocessing.get_context({method!r}).Pool(1) as pool:\n"
         "        yield line, pool.map(cube, range(4))\n"
         "if __name__ == '__main__':\n"
-        "    spec = JobSpec('job', 'ada', (Stage('map', Grouping.SPLIT),), (), 1, jobpack.PYTHON)\n"
+        "    stages = (StageSpec('map', Grouping.SPLIT),)\n"
+        "    spec = JobSpec('job', 'ada', stages, (), 1, jobpack.PYTHON)\n"
         f"    open('pack-{method}', 'wb').write(jobpack.build(spec, {{'map': using}}))\n"
     )
     repository = str(Path(__file__).parents[3])
