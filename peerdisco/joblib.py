@@ -69,7 +69,7 @@ class PeerdiscoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **given: Any) -> int:
         """Set up an executor for a `Parallel`, and return how many calls may run at a time."""
-        if n_jobs == 1 or is_in_task():  # tasks that wait for other tasks may take all slots
+        if n_jobs == 1 or is_in_task():  # an inner loop is not worth a job
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         if self.parallel is not parallel:
             # `parallel_config` shares one backend among `Parallel`s, and an abort names none.

@@ -149,13 +149,8 @@ ALWAYS_SHOWN = tuple(
     f"WARNING: {one}" for one in (KEYS_APART, NOT_REUSED, NOT_CACHED, COLUMN_LEFT_OUT, FIRST_FAILED)
 )
 """The beginnings of the warnings that clients always show."""
-SLOT_KEPT = (
-    "WARNING: a task keeps its slot while it waits for a job or map, which never runs if such "
-    "tasks have all slots. Use the builtin map or runner='inline' there, or give the outer job "
-    "max_cores"
-)
-"""Printed by a task that waits for a job; a real warning would arrive only when the task ends.
-Clients show this line only if it is short enough not to be cut."""
+NO_SLOT = "has had no slot for a minute"
+"""Is in the warning of `coordination/scheduling/starvation.py`."""
 
 
 class Split(Message, frozen=True, array_like=True):

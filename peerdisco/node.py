@@ -300,6 +300,7 @@ class Node:
             logged_pack=lambda *args: self.coordination.jobs.logged_pack(*args),
             find_bundle=lambda *args: self.coordination.outputs.bundle(*args),
             add_entries=self.entries.add,
+            lend=lambda *args: self.coordination.agent.lend(*args),
         )
         return Runner(
             self.identity.node_id,

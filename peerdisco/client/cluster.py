@@ -21,6 +21,7 @@ from peerdisco.client.transport.forking import renew_in_children
 from peerdisco.client.transport.remote_file import RemoteFile, open_kept
 from peerdisco.client.transport.session import RESPONSE_TIMEOUT_S, Session
 from peerdisco.messages import Block
+from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.rest.cache import CacheList, Dropped
 from peerdisco_common.rest.jobs import (
     DoneBatches,
@@ -259,14 +260,15 @@ class Cluster:
         Raises Unavailable after `patience_s` at the latest, also while the job has no majority.
         """
         query = {"since": since, "wait_s": wait_s} if wait_s > 0 else None
-        return self.session.call(
-            "GET",
-            _job_path(name),
-            JobView,
-            query=query,
-            timeout_s=wait_s + 10,
-            total_timeout_s=patience_s,
-        )
+        with WAITS.waiting_for(name, wait_s):
+            return self.session.call(
+                "GET",
+                _job_path(name),
+                JobView,
+                query=query,
+                timeout_s=wait_s + 10,
+                total_timeout_s=patience_s,
+            )
 
     def events(self, name: str, *, after: int = 0, limit: int = 1000) -> tuple[EventView, ...]:
         """The events of a job with a number above `after`, oldest first."""
@@ -301,7 +303,8 @@ class Cluster:
         path, query = f"{_job_path(name)}/batches", {"after": after, "wait_s": wait_s}
         if said_after is not None:
             query |= {"said_after": said_after, "lines": int(lines)}
-        return self.session.call("GET", path, DoneBatches, query=query, timeout_s=wait_s + 10)
+        with WAITS.waiting_for(name, wait_s):
+            return self.session.call("GET", path, DoneBatches, query=query, timeout_s=wait_s + 10)
 
     def job_pack(self, name: str) -> bytes:
         """The job pack of a job, as it was submitted."""

@@ -13,7 +13,6 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self
 
 from peerdisco.client.cluster import Cluster
@@ -46,10 +45,9 @@ from peerdisco.client.packages.submitting import Packages
 from peerdisco.client.resolve import Peer, connect
 from peerdisco.client.results import ResultUrls
 from peerdisco.client.submitting.stages import Pipeline
-from peerdisco.messages import SLOT_KEPT
 from peerdisco.spec import written_output
 from peerdisco.spec.job_options import DISCO_PACK
-from peerdisco.worker.process.main_shim import is_in_task
+from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.rest.jobs import JobState, JobView
 
 if TYPE_CHECKING:
@@ -231,7 +229,7 @@ class Job(Future):
             raise
         self.name, self._run_arguments = name, arguments
         self._has_shown_messages, self._shown_forecasts = False, ()
-        warn_within_task()
+        WAITS.submitted(name)
         return self
 
     def wait(
@@ -265,7 +263,6 @@ class Job(Future):
                 if time.monotonic() >= deadline:
                     waited = f" after {timeout} s" if timeout else ""
                     raise StillRunning(f"job {self.name} is still running{waited}")
-                warn_within_task()
                 if is_shown:
                     time.sleep(PAUSE_S)  # noqa: TID251 - a client, not a node
             return self._finish(job, is_shown=is_shown)
@@ -457,10 +454,3 @@ class Job(Future):
                 show_warnings(events)
                 if has_command:
                     show_printed(events)
-
-
-@cache
-def warn_within_task() -> None:
-    """Warn once if called within a task, which keeps its slot, so the new job may never start."""
-    if is_in_task():
-        sys.stderr.write(f"{SLOT_KEPT}\n")

@@ -26,6 +26,7 @@ from peerdisco.worker.messages import (
     InputsWanted,
     InterimResponse,
     RunTask,
+    Waiting,
     decode_response,
     encode,
 )
@@ -129,14 +130,24 @@ class WorkerPool:
                 await self._slots.acquire()
         except TimeoutError:
             raise NoSlot(f"no slot became free within {self._config.slot_wait_s:.0f} s") from None
+        has_slot = True
+
+        async def respond_and_lend(response: InterimResponse) -> bytes | None:
+            nonlocal has_slot
+            if has_slot and isinstance(response, Waiting):  # from now on the caller alone counts it
+                has_slot = False
+                self._slots.release()
+            return await respond(response)
+
         try:
             task = request.assignment
             hold = Hold(
                 task.job, task.stage, task.resources, devices, request.variables, task.memory_bytes
             )
-            return await self._execute(request, hold, output, respond)
+            return await self._execute(request, hold, output, respond_and_lend)
         finally:
-            self._slots.release()
+            if has_slot:
+                self._slots.release()
 
     def allow(self, slots: int) -> None:
         """Raise the number of slots to at least this; the caller may use fewer."""

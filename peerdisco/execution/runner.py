@@ -81,6 +81,7 @@ from peerdisco.worker.messages import (
     Progress,
     RunTask,
     SideResultFound,
+    Waiting,
     encode,
 )
 from peerdisco_common.background import background
@@ -166,6 +167,8 @@ class Running:
         held: Keeps the batch's blobs on this node until the attempt ends.
         devices: The numbers of the attempt's GPUs.
         check: A check that the worker does in place of the task.
+        is_waiting: Whether the attempt waits for a job, so that its slots are not busy.
+        counted_at: Until when the node's busy time includes the attempt.
     """
 
     assignment: Assignment
@@ -179,6 +182,8 @@ class Running:
     held: AsyncExitStack = field(default_factory=AsyncExitStack)
     devices: tuple[int, ...] = ()
     check: Check | None = None
+    is_waiting: bool = False
+    counted_at: float = 0.0
 
     def report(self, progress: Progress) -> None:
         self.records_in = progress.records_in
@@ -206,6 +211,7 @@ class JobServices:
         side_result: Reads the stored side results with a key that an attempt may see.
         more_inputs: Waits for inputs that an attempt still lacks.
         logged_pack: Reads a job's pack, by its id, from the job's log; None if it is a blob.
+        lend: Lends an attempt's slots to the jobs that it now waits for.
     """
 
     side_result: Callable[[Assignment, str], Awaitable[bytes | None]]
@@ -213,6 +219,7 @@ class JobServices:
     logged_pack: Callable[[str, str], Awaitable[bytes | None]]
     find_bundle: FindBundle
     add_entries: AddEntries
+    lend: Callable[[Assignment, tuple[str, ...]], None]
 
 
 def _as_stored(local: LocalInput) -> LocalInput:
@@ -386,17 +393,21 @@ class Runner:
         return list(self._running.values())
 
     def taken(self) -> Reserved:
-        """The resources that the running attempts have reserved."""
+        """The resources that the running attempts have reserved, but for lent slots."""
         tasks = ((one.assignment.resources, one.devices) for one in self._running.values())
-        return taken_by(tasks, self.capacity)
+        busy = sum(map(self._busy_slots, self._running.values()))
+        return taken_by(tasks, self.capacity)._replace(slots=busy)
 
     def busy_s(self) -> float:
         """For how long slots were taken since the start, summed over the slots."""
         return self._busy_s + sum(map(self._slot_seconds, self._running.values()))
 
     def _slot_seconds(self, one: Running) -> float:
-        slots = reserved(one.assignment.resources, self.capacity).slots
-        return slots * (asyncio.get_running_loop().time() - one.started_at)
+        since = max(one.started_at, one.counted_at)
+        return self._busy_slots(one) * (asyncio.get_running_loop().time() - since)
+
+    def _busy_slots(self, one: Running) -> int:
+        return 0 if one.is_waiting else reserved(one.assignment.resources, self.capacity).slots
 
     def printed(self, job: str) -> dict[int, tuple[str, ...]]:
         """Lines that running attempts of a job have printed since the last call, by number."""
@@ -596,6 +607,12 @@ class Runner:
     ) -> bytes | None:
         if isinstance(response, Progress):
             running.report(response)
+            return None
+        if isinstance(response, Waiting):
+            self._busy_s += self._slot_seconds(running)
+            running.counted_at = asyncio.get_running_loop().time()
+            running.is_waiting = bool(response.jobs)
+            self._services.lend(running.assignment, response.jobs)
             return None
         if isinstance(response, InputsWanted):
             return encode(await self._fetch_more(running, staging))

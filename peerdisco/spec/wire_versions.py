@@ -49,6 +49,7 @@ class Feature(enum.Enum):
     TABLES = 3, "Parquet files have partition columns, and the stages of pipelines write tables."
 
     SNAPSHOTS = 4, "A call gets its own copy of its arguments and of the variables sent with it."
+    HOLDERS = 4, "A job that gets no slot says what holds them."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

@@ -1,6 +1,6 @@
 """The messages between a node and its worker processes.
 
-The node sends a RunTask; the worker responds with any number of Progress and one Completed. The
+The node sends a RunTask; the worker responds with any Progress and Waiting, and one Completed. The
 node responds to each SideResultWanted with a SideResultFound, to each InputsWanted with an
 InputsArrived, and to each ExtentWanted with an Extent. Frames are CBOR arrays like those of
 `peerdisco/messages.py`. Paths are relative to the node's data directory, which is the worker's
@@ -166,6 +166,12 @@ class Progress(Message, frozen=True, array_like=True, tag="progress"):
     records_out: int
 
 
+class Waiting(Message, frozen=True, array_like=True, tag="waiting"):
+    """The task now waits for exactly these of the jobs that its process has submitted."""
+
+    jobs: tuple[str, ...]
+
+
 class Completed(Message, frozen=True, array_like=True, tag="completed"):
     """The task is over.
 
@@ -240,7 +246,7 @@ class ExtentWanted(Message, frozen=True, array_like=True, tag="extent"):
     within: tuple[int, int] = (0, 0)
 
 
-InterimResponse = Progress | SideResultWanted | InputsWanted | ExtentWanted
+InterimResponse = Progress | Waiting | SideResultWanted | InputsWanted | ExtentWanted
 """A frame from a worker that continues with its task."""
 
 Response = InterimResponse | Completed
@@ -274,6 +280,7 @@ __all__ = [
     "LocalInput",
     "InputKind",
     "Progress",
+    "Waiting",
     "SideResultWanted",
     "SideResultFound",
     "InputsWanted",

@@ -14,7 +14,6 @@ from contextlib import suppress
 from typing import Any
 
 from peerdisco.client.jobs.progress import is_interactive, printed_in
-from peerdisco.messages import SLOT_KEPT
 from peerdisco.spec.call_warnings import CALL_WARNING, CALL_WARNS, CallWarning
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.jobs import DoneBatches
@@ -71,7 +70,7 @@ class Echo:
                     lines = []
                     with suppress(Exception):
                         self._warn(event.text)
-                elif not line.startswith((CALL_WARNS, SLOT_KEPT)):
+                elif not line.startswith(CALL_WARNS):
                     lines.append(line)  # the others are shown as warnings
             self._write(lines)
 

@@ -30,7 +30,7 @@ from peerdisco.client.items.echo import Echo
 from peerdisco.client.items.function_names import function_name
 from peerdisco.client.items.resumed_map import resumption_of
 from peerdisco.client.items.resumption import Resumed
-from peerdisco.client.job import REFUSALS, Job, warn_within_task
+from peerdisco.client.job import REFUSALS, Job
 from peerdisco.client.jobs.future import Outages
 from peerdisco.client.jobs.packing import PICKLING
 from peerdisco.client.jobs.progress import show_new
@@ -54,6 +54,7 @@ from peerdisco.spec.job_options import OPTIONS, BadOption, checked
 from peerdisco.spec.limits import OverLimit
 from peerdisco.spec.option_checks import check_not_async
 from peerdisco.worker.process.main_shim import is_in_task
+from peerdisco.worker.process.waits import WAITS
 from peerdisco_common.range_file import RangeFile
 from peerdisco_common.rest.jobs import DoneBatch, DoneBatches, ErrorView
 
@@ -335,7 +336,7 @@ class ItemJob:
             raise
         self.count = maker.count
         self._exists = self.outages.is_known = True
-        warn_within_task()
+        WAITS.submitted(name)
 
     def _add(self, maker: BlockMaker, blocks: Sequence[Block]) -> None:
         name = self.job.name

@@ -170,7 +170,7 @@ class Agent:
         self._session = _session(ports.rng)
         self._number = 0
         self._slot_queue = SlotQueue(ports.execution.capacity, config.policy)
-        self._shares = Shares(ports.execution.capacity, config.policy)
+        self._shares = Shares(ports.execution.capacity, config.policy, self._slot_queue.loans)
         self._jobs: dict[str, _Job] = {}
         self._over: BoundedDict[str, None] = BoundedDict(OVER_REMEMBERED_MAX)
         self._leftovers = Leftovers(ports, config, self._jobs.__contains__)
@@ -227,6 +227,11 @@ class Agent:
             if not self._slot_queue.is_empty:
                 break
         return MoreInputs((), missing, must_yield=True)
+
+    def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
+        """An attempt waits for exactly these jobs now; they may have its slots (`loans.py`)."""
+        self._slot_queue.lend(assignment.job, assignment.attempt, awaited)
+        self._wake_borrowers()
 
     def over(self, name: str, may_keep: bool = False) -> None:
         """Stop an ended job's attempts and delete their files. See `Over` for `may_keep`."""
@@ -321,6 +326,12 @@ class Agent:
         self._update(changed)
         for claim in self._shares.next():
             self._jobs[claim.name].wake.set()
+        self._wake_borrowers()
+
+    def _wake_borrowers(self) -> None:
+        for name in self._slot_queue.loans.awaited():
+            if (job := self._jobs.get(name)) is not None and job.has_work:
+                job.wake.set()
 
     def _update(self, job: _Job) -> None:
         if self._jobs.get(job.name) is job:
@@ -348,6 +359,10 @@ class Agent:
             if tasks := self._shares.free_for(claim):
                 job.claim = claim
                 return (claim.tasks + tasks) * claim.width - len(claim.running)
+            lent = self._slot_queue.on_loan(claim) if claim.may_ask else 0
+            if lent and (more := (claim.begun + lent) * claim.width - len(claim.running)) > 0:
+                job.claim = claim
+                return more
         return 0
 
     # Heartbeats.
@@ -457,6 +472,7 @@ class Agent:
                 self._ports.usable_bytes(),
                 job.claim.need,
                 job.preparation.readiness if job.preparation else None,
+                self._holders(job, slots),
             )
 
         try:
@@ -472,6 +488,11 @@ class Agent:
             job.is_due = True
             return
         self._process_response(job, slots, sent, response)
+
+    def _holders(self, job: _Job, slots: int) -> str:
+        """What keeps a job off this node. With several needs, it may ask for the wrong one."""
+        has_room = job.running or (slots and len(job.claims) == 1)
+        return "" if has_room else self._slot_queue.loans.holders(job.name)
 
     def _process_response(
         self, job: _Job, slots: int, sent: dict[int, _Ended], response: HeartbeatResponse
@@ -524,13 +545,16 @@ class Agent:
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            async with self._slot_queue.slot(claim, self._wait_s(claim, assignment)) as devices:
+            wait_s = self._wait_s(claim, assignment)
+            async with self._slot_queue.slot(claim, number, wait_s) as devices:
                 began = loop.time()
                 if devices is None:
                     outcome = RETURNED
                     self._narrow()
                 else:
                     claim.running[number] = devices
+                    if self._slot_queue.loans.borrowed:  # a slot that was set aside may be free
+                        self._wake_next(job)
                     outcome = await self._outputs.run(assignment, devices)
                 self._set_width(claim, assignment, outcome, loop.time() - began)
             is_fault = isinstance(outcome, Failed) and outcome.error.kind is not ErrorKind.USER

@@ -4,7 +4,8 @@
 node has, and picks their devices. `Shares` asks for no more than will fit, so that few wait there.
 In both, a task that is next and does not fit yet holds what it waits for (`Headroom.hold`). It gets
 all that it needs at once, so tasks cannot block each other with parts. While a nested job waits,
-other jobs hold nothing: they may be waiting for the end of the task that submitted it.
+other jobs hold nothing: they may be waiting for the end of the task that submitted it. A job also
+gets the slots of the tasks that wait for it, out of turn (`loans.py`).
 
 Hundreds of jobs may want slots of one node, and something changes with every task that ends. So the
 free slots and the order of the jobs are updated job by job, and no change walks through all jobs:
@@ -26,6 +27,7 @@ from heapq import heapify, heappop, heappush
 from operator import itemgetter
 
 from peerdisco.coordination.agent.headroom import Devices, Headroom
+from peerdisco.coordination.agent.loans import Loans, Seat
 from peerdisco.coordination.scheduling.config import Policy
 from peerdisco.coordination.scheduling.placement import ONE_SLOT, suffices
 from peerdisco.messages import GPU, Capacity, Resources
@@ -141,9 +143,10 @@ class _Line:
 class Shares:
     """Divides a node among the jobs that want some of it. Call `update` when a claim changes."""
 
-    def __init__(self, capacity: Capacity, policy: Policy) -> None:
+    def __init__(self, capacity: Capacity, policy: Policy, loans: Loans | None = None) -> None:
         self._capacity = capacity
         self._policy = policy
+        self._loans = loans or Loans()
         self._slots_taken = self._memory_taken = 0
         self._on_gpus: dict[SlotClaim, None] = {}
         self._crowding = 0
@@ -238,7 +241,8 @@ class Shares:
 
     @property
     def _free_slots(self) -> int:
-        return self._capacity.slots * (2 if self._crowding else 1) - self._slots_taken
+        taken = self._slots_taken - self._loans.borrowed
+        return self._capacity.slots * (2 if self._crowding else 1) - taken
 
     def _headroom(self) -> Headroom:
         """Return the resources left once all queued and requested attempts have begun."""
@@ -292,7 +296,6 @@ class Shares:
         return (place, len(claim.running) * claim.need.slots, claim.submitted, claim.name)
 
 
-_Grant = tuple[Resources, Devices]
 _Key = tuple[float, SlotClaim]
 """A claim's `Policy.place`, and the claim."""
 
@@ -303,8 +306,9 @@ class SlotQueue:
     def __init__(self, capacity: Capacity, policy: Policy) -> None:
         self._capacity = capacity
         self._free = Headroom.of(capacity)
+        self.loans = Loans()
         self._policy = policy
-        self._waiting: dict[_Key, deque[asyncio.Future[_Grant | None]]] = {}
+        self._waiting: dict[_Key, deque[asyncio.Future[Seat | None]]] = {}
 
     @property
     def is_empty(self) -> bool:
@@ -316,29 +320,49 @@ class SlotQueue:
         self._capacity = capacity
         self._admit()
 
+    def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
+        """An attempt waits for exactly these jobs now, so that they may have its slots."""
+        self.loans.waits(job, attempt, awaited)
+        self._admit()
+
+    def on_loan(self, claim: SlotClaim) -> int:
+        """How many further attempts of a claim could begin now, each with a borrowed slot."""
+        lent = self.loans.offered(claim.name)
+        if not lent or not suffices(self._capacity, claim.need):
+            return 0
+        free, need = self._free.copy(), reserved(claim.need, self._capacity)
+        free.slots = max(0, free.slots) + lent
+        return min(free.count(need), -(-lent // need.slots))
+
     @asynccontextmanager
-    async def slot(self, claim: SlotClaim, wait_s: float = 0.0) -> AsyncIterator[Devices | None]:
+    async def slot(
+        self, claim: SlotClaim, attempt: int, wait_s: float = 0.0
+    ) -> AsyncIterator[Devices | None]:
         """Wait until an attempt fits, and reserve what it needs within the block.
 
         Yields the attempt's GPUs; or None, reserving nothing, once a non-zero `wait_s` is over.
         """
-        grant: _Grant | None
+        seat: Seat | None
         if claim.need is ONE_SLOT and self._free.slots > 0 and not self._waiting:
-            grant = ONE_SLOT, self._free.take(ONE_SLOT)
+            seat = self._take(claim)
         else:
-            grant = await self._wait(claim, wait_s)
-        claim.begun += grant is not None
+            seat = await self._wait(claim, wait_s)
+        if seat is None:
+            yield None
+            return
+        seat.attempt = attempt
+        claim.begun += 1
         try:
-            yield None if grant is None else grant[1]
+            yield seat.devices
         finally:
-            claim.begun -= grant is not None
-            if grant is not None and grant[1]:
-                claim.recent = tuple(dict.fromkeys((*grant[1], *claim.recent)))
-            self._release(grant)
+            claim.begun -= 1
+            if seat.devices:
+                claim.recent = tuple(dict.fromkeys((*seat.devices, *claim.recent)))
+            self._release(seat)
 
-    async def _wait(self, claim: SlotClaim, wait_s: float) -> _Grant | None:
+    async def _wait(self, claim: SlotClaim, wait_s: float) -> Seat | None:
         loop = asyncio.get_running_loop()
-        mine: asyncio.Future[_Grant | None] = loop.create_future()
+        mine: asyncio.Future[Seat | None] = loop.create_future()
         key = self._policy.place(claim.priority, claim.submitted), claim
         self._waiting.setdefault(key, deque()).append(mine)
         self._admit()
@@ -355,7 +379,7 @@ class SlotQueue:
             if mine.cancelled() or mine.result() is None:
                 self._leave(key, mine)
 
-    def _leave(self, key: _Key, mine: asyncio.Future[_Grant | None]) -> None:
+    def _leave(self, key: _Key, mine: asyncio.Future[Seat | None]) -> None:
         """Remove a waiting attempt from the queue, which frees the resources held for it."""
         if mine in (attempts := self._waiting.get(key, deque())):
             attempts.remove(mine)
@@ -363,24 +387,36 @@ class SlotQueue:
                 del self._waiting[key]
             self._admit()
 
-    def _release(self, grant: _Grant | None) -> None:
-        if grant is not None:
-            self._free.release(*grant)
+    def _take(self, claim: SlotClaim) -> Seat:
+        need = reserved(claim.need, self._capacity)
+        seat = Seat(claim.name, need, self._free.take(need, claim.recent))
+        self._free.slots += self.loans.enter(seat)
+        return seat
+
+    def _release(self, seat: Seat | None) -> None:
+        if seat is not None:
+            self._free.release(seat.need, seat.devices)
+            self._free.slots -= self.loans.leave(seat)
             self._admit()
 
     def _admit(self) -> None:
         """Let attempts begin; each moves its job to the end of the queue."""
-        while self._waiting and self._free.slots > 0 and (key := self._next()) is not None:
+        while self._waiting and (key := self._borrower() or self._next()) is not None:
             attempts = self._waiting.pop(key)
             following = attempts.popleft()
             if attempts:
                 self._waiting[key] = attempts
             if not following.done():
-                need = reserved(key[1].need, self._capacity)
-                following.set_result((need, self._free.take(need, key[1].recent)))
+                following.set_result(self._take(key[1]))
+
+    def _borrower(self) -> _Key | None:
+        keys = self._waiting if self.loans.awaited() else ()
+        return next((key for key in keys if self.on_loan(key[1])), None)
 
     def _next(self) -> _Key | None:
         """The first job whose attempt fits beside what is held for those before it."""
+        if self._free.slots <= 0:
+            return None
         free = self._free.copy()
         for key in sorted(self._waiting, key=itemgetter(0)):  # among equals, longest wait first
             need = reserved(key[1].need, self._capacity)
@@ -391,6 +427,6 @@ class SlotQueue:
         return None
 
 
-def _give_up(waiting: asyncio.Future[_Grant | None]) -> None:
+def _give_up(waiting: asyncio.Future[Seat | None]) -> None:
     if not waiting.done():
         waiting.set_result(None)

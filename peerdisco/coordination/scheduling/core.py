@@ -26,13 +26,14 @@ from peerdisco.coordination.scheduling.placement import Placement
 from peerdisco.coordination.scheduling.readiness import NodeReadiness
 from peerdisco.coordination.scheduling.reuse import Reusable
 from peerdisco.coordination.scheduling.scheduler import MACHINES, Choice, Scheduler
+from peerdisco.coordination.scheduling.starvation import Starvation
 from peerdisco.coordination.state.bundles import OUTPUTS_LISTED_MAX, Bundles
 from peerdisco.coordination.state.disks import Disks
 from peerdisco.coordination.state.forecasts import Forecasts
 from peerdisco.coordination.state.giving_up import (
     NodeFaults,
-    is_fault_of_node,
     is_unloadable_everywhere,
+    may_fail_all,
 )
 from peerdisco.coordination.state.history import PRINTED_MAX
 from peerdisco.coordination.state.log_events import (
@@ -158,6 +159,7 @@ class CoordinatorCore:
         self._peers: dict[str, Peer] = {}
         self._placement = Placement()
         self.readiness = NodeReadiness(draft, self._peers, config, name_of)
+        self._starvation = Starvation(draft, name_of)
         self.reusable = Reusable(draft, locate)
         self._begin_to_schedule()
         self._heartbeats: dict[str, Heartbeat] = {}
@@ -365,6 +367,7 @@ class CoordinatorCore:
             self._cutter.has_slots(node, request.slots + len(request.running), request.need)
         self._disks.reported(node, request.usable_bytes)
         self.readiness.heard(node, request.readiness, now)
+        self._starvation.heard(node, request)
         return True
 
     # The turn.
@@ -385,7 +388,7 @@ class CoordinatorCore:
         self._advance(now)
         to_delete = self._check_disks(now)
         self._assign([pull for pull in pulls if pull.node not in fitness.unfit], able, now)
-        if (fitness.stages or fitness.candidates) and not self._draft.ended:
+        if not self._draft.ended:
             self._report_needs(pulls if fitness.stages else (), waits, now)
         offers, again_at = self._offers.choose(alive, able, now)
         offers += tuple(node for node in to_delete if node not in offers)
@@ -420,7 +423,9 @@ class CoordinatorCore:
             is_refused = len(pull.assignments) < pull.request.slots
             refused = pull.request.need if is_refused else None
             pull.needs = self._offers.next_needs(pull.node, refused, self._able, now)
-        if (lacks := waits or self._placement.lacks(self._draft.idle)) != self._draft.lacks:
+        starved = self._starvation.warnings(self._able, now)
+        lacks = waits or self._placement.lacks(self._draft.idle) or starved
+        if lacks != self._draft.lacks:
             self._record(NodesLacking(lacks, self._wall))
 
     def _check_faults(self, able: Collection[str], fitness: Fitness, now: float) -> None:
@@ -548,7 +553,7 @@ class CoordinatorCore:
                 outcome = self._without_doubtful(attempt, self._unbundled(attempt, outcome))
                 self._record(AttemptEnded(number, outcome, self._wall, *self._times(report)))
                 self._check_hopeless(attempt, outcome)
-                if _may_fail_all(outcome) and not fitness.has_absent:
+                if may_fail_all(outcome) and not fitness.has_absent:
                     self._scheduler.failed(draft, (attempt.stage, attempt.task), now)
             if attempt is not None:
                 self._faults.note(pull.node, outcome, now, attempt.stage)
@@ -785,14 +790,3 @@ class CoordinatorCore:
             draft.ended and not is_over,
         )
         return DueResponse(pull.node, pull.request.session, pull.request.number, response)
-
-
-def _may_fail_all(outcome: Outcome) -> bool:
-    """Whether a failure may hit all tasks, so that one task's retries should probe it first.
-
-    Faults of nodes are judged by `NodeFaults`, and errors of the user's code may pass by
-    themselves.
-    """
-    if not isinstance(outcome, Failed):
-        return False
-    return outcome.error.kind is not ErrorKind.USER and not is_fault_of_node(outcome.error)

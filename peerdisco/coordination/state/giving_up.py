@@ -144,3 +144,14 @@ def abandoned() -> TaskError:
     return TaskError(
         ErrorKind.NODE, "the node that accepted the job failed before the job was stored"
     )
+
+
+def may_fail_all(outcome: Outcome) -> bool:
+    """Whether a failure may hit all tasks, so that one task's retries should probe it first.
+
+    Faults of nodes are judged by `NodeFaults`, and errors of the user's code may pass by
+    themselves.
+    """
+    if not isinstance(outcome, Failed):
+        return False
+    return outcome.error.kind is not ErrorKind.USER and not is_fault_of_node(outcome.error)

@@ -15,7 +15,7 @@ from operator import attrgetter
 
 from peerdisco.coordination.state.log_events import NodeChecked
 from peerdisco.coordination.state.messages import Event, JobStatus
-from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, SLOT_KEPT
+from peerdisco.messages import ALWAYS_SHOWN, FILES_LEFT, NO_SLOT
 from peerdisco.spec.call_warnings import CALL_WARNING
 from peerdisco.spec.column_orders import Order, order_warnings
 from peerdisco.spec.error_groups import ErrorGroup, placed, with_group
@@ -138,8 +138,18 @@ def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     beginnings = (*VERSIONS_WARNINGS, *ALWAYS_SHOWN)
     doubts = [text for text in texts if text.startswith(beginnings)]
     left = [text for text in texts if text.startswith(f"WARNING: {FILES_LEFT}")]
-    may_hang = is_active and any(text.endswith(SLOT_KEPT) for text in texts)
-    return (*doubts, *left[:1], *([SLOT_KEPT] if may_hang else ()))
+    starved = [job for text in texts if is_active and NO_SLOT in text for job in _starved_in(text)]
+    waits = [
+        f"WARNING: a task has waited for job {job}, which {NO_SLOT}. If that lasts, "
+        f"`peerdisco job show {job}` says why"
+        for job in starved[-1:]
+    ]
+    return (*doubts, *left[:1], *waits)
+
+
+def _starved_in(text: str) -> list[str]:
+    """The job without slots of which a task's client has printed a warning, or passed one on."""
+    return re.findall(rf"job ([^\s:,]+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
 
 
 def preparing_in(job: JobStatus) -> str:

@@ -524,6 +524,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
         usable_bytes: How much more the node can store until its disk is low; -1 if unknown.
         need: The resources that the node has for each assignment, if the job asks for any.
         readiness: None unless the node was sent the job's requirements.
+        holders: A text for users on what holds the node's slots, if the job may find no room.
     """
 
     session: str
@@ -537,6 +538,7 @@ class Heartbeat(JobRequest, frozen=True, array_like=True):
     usable_bytes: int = -1
     need: Resources = Resources()
     readiness: Readiness | None = None
+    holders: str = ""
 
 
 class HeartbeatResponse(Message, frozen=True, array_like=True):

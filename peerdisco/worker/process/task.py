@@ -47,6 +47,7 @@ from peerdisco.worker.messages import (
     RunTask,
     SideResultFound,
     SideResultWanted,
+    Waiting,
     decode_request,
     encode,
 )
@@ -55,6 +56,7 @@ from peerdisco.worker.process.main_shim import PACK_VARIABLE
 from peerdisco.worker.process.program import is_in_environment
 from peerdisco.worker.process.settings import process_settings
 from peerdisco.worker.process.subprocesses import given_variables, pipe
+from peerdisco.worker.process.waits import WAITS
 from peerdisco.worker.service import Service
 from peerdisco_common.codec import decode
 
@@ -197,6 +199,7 @@ class _TaskProcess:
             given_variables.update(request.variables)
             _limit_memory(request.assignment.memory_bytes)
             settings = process_settings() if self._service.persistent is None else None
+            WAITS.begin_task(lambda jobs: self._send(Waiting(jobs)))
             responses = self._service.run(request)
             # Skip the first progress frame, which only shows that an idle process is still alive.
             if not is_fresh and self._service.persistent is None:
@@ -204,6 +207,8 @@ class _TaskProcess:
                 _reseed_random_states()  # the last task may have set a seed
             response = next(responses, None)
             while response is not None:
+                if isinstance(response, Completed):
+                    WAITS.end_task()
                 if isinstance(response, Completed) and not (response.lasts and response.again):
                     self._leave_directory()
                     is_short = clock.now() - began < SHORT_TASK_S

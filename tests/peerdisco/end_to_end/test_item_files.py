@@ -1,7 +1,6 @@
 """What a newcomer is told about the place where items run."""
 
 import os
-import threading
 from pathlib import Path
 
 import pytest
@@ -56,29 +55,6 @@ def test_a_missing_file_is_explained(cluster):
     with pytest.raises(FileNotFoundError) as raised:
         peerdisco.map(peerdisco.per_process(read, "model"), [1], peer=cluster)[0]
     assert "lib/NAME" in raised.value.__notes__[0]
-
-
-def test_those_who_wait_are_warned_of_a_map_within_a_map(cluster, capsys, until, tmp_path):
-    def nested(gate):
-        peerdisco.map(abs, [1]).purge()
-        while not gate.exists():
-            threading.Event().wait(0.02)
-
-    def is_warned():
-        return "keeps its slot" in capsys.readouterr().err
-
-    results = peerdisco.map(nested, [tmp_path / "go"], peer=cluster)
-    reader = threading.Thread(target=list, args=[results])
-    reader.start()
-    try:
-        until(is_warned, "the reader is warned")
-        with pytest.raises(TimeoutError):
-            results.job.wait(timeout=0)
-        assert is_warned()
-    finally:
-        (tmp_path / "go").touch()
-        reader.join()
-    assert not is_warned()
 
 
 def test_a_purged_map_has_no_results(cluster):

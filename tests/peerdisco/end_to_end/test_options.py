@@ -74,18 +74,6 @@ def test_addresses_that_arrow_has_only_reserved_do_not_exceed_the_limit(cluster)
     assert [("a", sum(range(1000)))] == list(job.result(timeout=WAIT_S))
 
 
-def submitting(line, params):
-    inner = Job("inner", params).run(input=["raw://a"], map=lambda line, params: ())
-    inner.purge()
-    return ()
-
-
-def test_a_task_that_submits_a_job_is_warned_that_it_keeps_its_slot(cluster, three):
-    job = run(cluster, "a", map=submitting, params=three[0].http)
-    job.wait(timeout=WAIT_S)
-    assert any("keeps its slot" in text for _, (_, _, text) in job.events())
-
-
 def numbers(line, params):
     yield int(line), 1
 

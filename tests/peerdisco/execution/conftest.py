@@ -234,6 +234,7 @@ class Node:
 
     def new_runner(self, config):
         services = JobServices(
+            lend=lambda *_: None,
             side_result=lambda *args: self.side_result(*args),
             more_inputs=lambda *args: self.more_inputs(*args),
             logged_pack=self.nothing,
