@@ -141,7 +141,7 @@ def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
     starved = [job for text in texts if is_active and NO_SLOT in text for job in _starved_in(text)]
     waits = [
         f"WARNING: a task has waited for job {job}, which {NO_SLOT}. If that lasts, "
-        f"`peerdisco job show {job}` says why"
+        f"`peerdisco job events {job}` says why"
         for job in starved[-1:]
     ]
     return (*doubts, *left[:1], *waits)
@@ -149,7 +149,7 @@ def urgent_in(events: Sequence[Event], *, is_active: bool) -> tuple[str, ...]:
 
 def _starved_in(text: str) -> list[str]:
     """The job without slots of which a task's client has printed a warning, or passed one on."""
-    return re.findall(rf"job ([^\s:,]+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
+    return re.findall(rf"job (\S+)(?:: WARNING: the job|, which) {NO_SLOT}", text)
 
 
 def preparing_in(job: JobStatus) -> str:

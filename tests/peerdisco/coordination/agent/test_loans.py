@@ -133,11 +133,11 @@ async def test_memory_and_gpus_are_not_lent_and_the_job_says_so_after_a_minute(s
     assert "on n0 by job outer (1 slot, memory=3072M, gpus=1, waiting for this job)" in warning
     assert "the wait cannot end" in warning
     shown = [f"WARNING: {warning}"]
-    for job in ("gpu", "middle"):  # each client in a task prints it for the job above
+    for job in ("gpu@7:a", "middle@7:b"):  # each client in a task prints it for the job above
         show_new(job, shown, ())
         printed = [Event(0.0, "n0", f"MSG: [map:0] {capsys.readouterr().err[:200]}")]
         shown = urgent_in(printed, is_active=True)
-        assert "a task has waited for job gpu, which has had no slot" in shown[0]
+        assert "a task has waited for job gpu@7:a, which has had no slot" in shown[0]
         assert not urgent_in(printed, is_active=False)
 
 
