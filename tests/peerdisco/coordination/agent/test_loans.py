@@ -2,13 +2,16 @@
 
 import asyncio
 from collections import Counter
+from contextlib import AsyncExitStack
 
 import pytest
 
 from peerdisco.client.jobs.progress import show_new
+from peerdisco.coordination.agent.slots import SlotClaim, SlotQueue
+from peerdisco.coordination.scheduling.config import Policy
 from peerdisco.coordination.state.history import urgent_in
 from peerdisco.coordination.state.messages import Event
-from peerdisco.messages import GPU
+from peerdisco.messages import GPU, Capacity
 from tests.peerdisco.coordination.scheduling.test_placement import GB, Site
 
 
@@ -103,6 +106,19 @@ async def test_a_lent_slot_is_free_only_when_lender_and_borrower_have_ended(site
     await site.world.nodes["n0"].jobs.kill("inner")
     await site.ready("other")
     assert 1 == site.most("other")
+
+
+async def test_an_attempt_that_is_here_already_does_not_get_the_slot_of_a_borrower():
+    queue = SlotQueue(Capacity(1), Policy.FAIR)
+    outer, inner, other = (SlotClaim(name=name, submitted=0) for name in ("a", "b", "c"))
+    async with AsyncExitStack() as borrower:
+        async with queue.slot(outer, 1):
+            queue.lend("a", 1, ("b",))
+            await borrower.enter_async_context(queue.slot(inner, 1))
+        async with queue.slot(other, 1, wait_s=1) as devices:
+            assert devices is None
+    async with queue.slot(other, 2, wait_s=1) as devices:
+        assert () == devices
 
 
 async def test_a_borrower_leaves_the_free_slots_to_others(site):
