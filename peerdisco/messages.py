@@ -150,7 +150,7 @@ ALWAYS_SHOWN = tuple(
 )
 """The beginnings of the warnings that clients always show."""
 NO_SLOT = "has had no slot for a minute"
-"""Is in the warning of `coordination/scheduling/starvation.py`."""
+"""A part of the warning of `coordination/scheduling/starvation.py`."""
 
 
 class Split(Message, frozen=True, array_like=True):

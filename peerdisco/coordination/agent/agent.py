@@ -229,7 +229,7 @@ class Agent:
         return MoreInputs((), missing, must_yield=True)
 
     def lend(self, assignment: Assignment, awaited: tuple[str, ...]) -> None:
-        """An attempt waits for exactly these jobs now; they may have its slots (`loans.py`)."""
+        """Offer an attempt's slots to the jobs that it now waits for (`loans.py`)."""
         self._slot_queue.lend(assignment.job, assignment.attempt, awaited)
         self._wake_borrowers()
 
@@ -490,7 +490,7 @@ class Agent:
         self._process_response(job, slots, sent, response)
 
     def _holders(self, job: _Job, slots: int) -> str:
-        """What keeps a job off this node. With several needs, it may ask for the wrong one."""
+        """Say what keeps a job off this node. A job with several needs may ask in vain."""
         has_room = job.running or (slots and len(job.claims) == 1)
         return "" if has_room else self._slot_queue.loans.holders(job.name)
 

@@ -19,11 +19,11 @@ HOLDERS_SHOWN_MAX = 3
 
 @dataclass(slots=True, eq=False)
 class Seat:
-    """What is reserved for an attempt.
+    """The resources that are reserved for an attempt.
 
     Attributes:
         attempt: None until the attempt has noticed that it may begin.
-        slots: The stack of each of its slots.
+        slots: The stack of attempts in each of the seat's slots.
     """
 
     job: str
@@ -37,7 +37,7 @@ class Loans:
     """The seats of one node.
 
     Attributes:
-        borrowed: By how many the slots of all seats exceed those that are taken of the node.
+        borrowed: The sum of the seats' slots, minus the node's slots that are taken.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Loans:
         self._awaited: dict[Seat, tuple[str, ...]] = {}
 
     def waits(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
-        """An attempt waits for exactly these jobs now."""
+        """Record that an attempt now waits for exactly these jobs."""
         for seat in self._seats:
             if (seat.job, seat.attempt) == (job, attempt):
                 self._awaited.pop(seat, None)
@@ -66,7 +66,7 @@ class Loans:
         return [stack for seat in lenders for stack in seat.slots if stack[-1] is seat]
 
     def enter(self, seat: Seat) -> int:
-        """Give a seat its slots, lent ones first; returns how many it has borrowed."""
+        """Give a seat its slots, lent ones first; return how many it has borrowed."""
         lent = self._offered(seat.job)[: seat.need.slots]
         seat.slots = lent + [[] for _ in range(seat.need.slots - len(lent))]
         for stack in seat.slots:
@@ -76,7 +76,7 @@ class Loans:
         return len(lent)
 
     def leave(self, seat: Seat) -> int:
-        """Undo `enter`; returns how many of its slots stay with a lender or a borrower."""
+        """Undo `enter`; return how many of the seat's slots stay with a lender or a borrower."""
         del self._seats[seat]
         self._awaited.pop(seat, None)
         for stack in seat.slots:
@@ -86,7 +86,7 @@ class Loans:
         return staying
 
     def holders(self, job: str) -> str:
-        """The jobs that hold most, as a text for the user of a job that gets nothing."""
+        """Name the jobs that hold the most slots, for the user of a job that gets none."""
         by_job: dict[str, list[Seat]] = {}
         for seat in self._seats:
             by_job.setdefault(seat.job, []).append(seat)

@@ -321,7 +321,7 @@ class SlotQueue:
         self._admit()
 
     def lend(self, job: str, attempt: int, awaited: tuple[str, ...]) -> None:
-        """An attempt waits for exactly these jobs now, so that they may have its slots."""
+        """Offer an attempt's slots to the jobs that it now waits for, and to no others."""
         self.loans.waits(job, attempt, awaited)
         self._admit()
 

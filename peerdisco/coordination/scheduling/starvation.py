@@ -1,6 +1,6 @@
 """`Starvation`: warns of a job that gets no slot, with what its nodes say holds them. Pure.
 
-Only the coordinator knows that; its successor begins to count anew. Part of `core.py`.
+The wait is not in the log, so a new coordinator counts anew. Part of `core.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ NODES_SHOWN_MAX = 3
 
 
 class Starvation:
-    """For how long one job has had tasks to run and no attempt."""
+    """Measures how long one job has had tasks to run and no attempt."""
 
     def __init__(self, draft: JobState, name_of: Callable[[str], str]) -> None:
         self._draft = draft
@@ -25,13 +25,13 @@ class Starvation:
         self._holders: dict[str, str] = {}
         self._since: float | None = None
         self._warnings: tuple[str, ...] = ()
-        """It stays as it is while the job waits, since each change is an event."""
+        """The text stays the same while the job waits, since each change is an event."""
 
     def heard(self, node: str, heartbeat: Heartbeat) -> None:
         self._holders[node] = heartbeat.holders
 
     def warnings(self, able: Collection[str], now: float) -> tuple[str, ...]:
-        """The warning, while it is due. Call it in every turn."""
+        """Return the warning while it is due. Call this in every turn."""
         draft = self._draft
         if draft.attempts or not any(len(idle) > len(idle.pausing) for idle in draft.idle):
             self._since, self._warnings = None, ()

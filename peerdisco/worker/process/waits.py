@@ -17,7 +17,7 @@ SUBMITTED_REMEMBERED_MAX = 100_000
 
 
 class Waits:
-    """Threads may share it. Both jobs and waits may outlast a task, as those of an Executor do."""
+    """Tracks the waits of all threads. Jobs and waits may outlast a task, as an Executor's do."""
 
     def __init__(self) -> None:
         self._process = 0
@@ -45,7 +45,7 @@ class Waits:
 
     @contextmanager
     def waiting_for(self, job: str, wait_s: float) -> Iterator[None]:
-        """Surrounds a request that a node may keep open for this long."""
+        """Count the block as a wait, if it is a request that a node may keep open for a while."""
         if wait_s <= 0 or self._process != os.getpid() or job not in self._submitted:
             yield
             return
