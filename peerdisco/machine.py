@@ -166,6 +166,9 @@ class Process(Protocol):
     def ran_out_of_memory(self) -> bool:
         """Whether the system ended the process because memory ran out."""
 
+    def memory_bytes(self) -> int:
+        """The memory that it holds now, with all that it started; 0 if that is unknown."""
+
 
 class Processes(Protocol):
     """Starts worker processes."""
@@ -375,6 +378,20 @@ class MachineUsage:
     loop_lag_s: float = 0.0
 
 
+@dataclass(frozen=True, slots=True)
+class MemoryLevel:
+    """How full the memory of a machine or of a control group is.
+
+    Attributes:
+        free_bytes: With what the kernel can take back, such as the page cache.
+        swap_bytes: How much more can be swapped out.
+    """
+
+    total_bytes: int
+    free_bytes: int
+    swap_bytes: float = 0
+
+
 class Meter(Protocol):
     """Measures the processes of a node."""
 
@@ -485,6 +502,7 @@ class Machine:
         build: Names the node's code; see `host/own_build.py`. Empty in the simulator, where an
             unrelated edit must not change a run.
         meter: CPU and memory of the node and its tasks.
+        memory_levels: One for each limit on the node's memory; none if they are unknown.
         options: Lists the options that the node was started with, and the changed settings.
         start_exporter: Starts the processes that make previews and downloads.
         deployer: None unless the operator has given the node a key.
@@ -508,6 +526,7 @@ class Machine:
     platform: str = ""
     build: str = ""
     meter: Meter = field(default_factory=NoMeter)
+    memory_levels: Callable[[], Sequence[MemoryLevel]] = tuple
     while_slow: Callable[
         [Sequence[Address], Callable[[int], Awaitable[object]]], Awaitable[object]
     ] = lambda _, attempt: attempt(1)

@@ -545,6 +545,7 @@ class Assignment(Message, frozen=True, array_like=True):
         writes_output: Whether its stage writes or commits the job's `output`.
     Limits, each 0 for none:
         timeout_s, memory_bytes: How long it may run, and what its process may take.
+        has_own_memory: Whether the job has set `memory_bytes`, so that its node never evicts it.
         queued_s_max: The node gives the attempt back if it cannot begin within this time.
     Reuse:
         stored: An earlier task's outputs for the same inputs, which the node restores if it can.
@@ -579,6 +580,7 @@ class Assignment(Message, frozen=True, array_like=True):
     cache: CachePlace | None = None
     writes_output: bool = False
     partitioned_into: int = 0
+    has_own_memory: bool = False
 
 
 class MoreInputs(Message, frozen=True, array_like=True):
@@ -637,6 +639,7 @@ class TaskError(Message, frozen=True, array_like=True):
         exception: The exception of the user's code as data, see `peerdisco/worker/failure.py`.
         is_transient: Whether a retry may succeed, as after an outage of a server or of a node.
         is_unloadable: Whether the node cannot load the job's functions, as for a missing library.
+        reserve_bytes: If the node has ended the task for lack of memory, what it should reserve.
     """
 
     kind: ErrorKind
@@ -652,6 +655,7 @@ class TaskError(Message, frozen=True, array_like=True):
     exception: bytes = b""
     is_transient: bool = False
     is_unloadable: bool = False
+    reserve_bytes: int = 0
 
 
 class SideResults(Message, frozen=True, array_like=True):

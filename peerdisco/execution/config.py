@@ -24,6 +24,10 @@ class ExecutionConfig:
             the default from its memory.
         memory_bytes_shared: What all tasks may hold together, once there are more slots than
             `slots`. A node computes the default from its memory.
+        memory_spare: The share of its memory that a node keeps free by ending a task, within 64M
+            and 1G. With 0 it does not watch its memory.
+        memory_wait_s: How long a node that is short of memory waits for its tasks to end, before it
+            takes one task of each job at a time.
         fetches_max: Inputs of one attempt that are fetched at the same time.
         fetch_buffer_bytes: Disk space for the downloaded inputs of one attempt that it has not read
             yet; larger ones are fetched while it reads.
@@ -53,6 +57,8 @@ class ExecutionConfig:
     end_timeout_s: float = 5.0
     memory_bytes_max: int = 256 << 20
     memory_bytes_shared: int = 1 << 50
+    memory_spare: float = 0.02
+    memory_wait_s: float = 30.0
     fetches_max: int = 8
     fetch_buffer_bytes: int = 1 << 30
     fetch_timeout_s: float = 10.0

@@ -49,7 +49,8 @@ def in_the_way(
     """
     left = dict(enumerate(idle))
     for place, one in enumerate(idle):
-        if (one.job, one.stage) == (new.job, new.stage) and one.devices != new.devices:
+        is_other = (one.devices, one.resources) != (new.devices, new.resources)
+        if (one.job, one.stage) == (new.job, new.stage) and is_other:
             del left[place]  # or the stage would have more processes than tasks
             break
     for device in new.devices:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -43,10 +43,15 @@ Respond = Callable[[InterimResponse], Awaitable[bytes | None]]
 
 
 class WorkerLost(Exception):
-    """The process ended during a task. Its outputs are incomplete."""
+    """The process ended during a task. Its outputs are incomplete.
 
-    def __init__(self, reason: str, *, out_of_memory: bool = False) -> None:
+    Attributes:
+        peak_bytes: The memory that it had, if the node has evicted it.
+    """
+
+    def __init__(self, reason: str, *, out_of_memory: bool = False, peak_bytes: int = 0) -> None:
         super().__init__(reason)
+        self.peak_bytes = peak_bytes
         self.out_of_memory = out_of_memory
 
 
@@ -55,7 +60,7 @@ class NoSlot(Exception):
 
 
 @dataclass(slots=True, eq=False)
-class _Worker:
+class PooledWorker:
     """A worker process of the job with this `pack`. `hold` is what its latest task holds."""
 
     process: Process
@@ -64,6 +69,8 @@ class _Worker:
     lasts: bool = False
     tasks: int = 0
     idle_since: float = 0.0
+    has_own_memory: bool = False
+    eviction: WorkerLost | None = None
 
 
 class WorkerPool:
@@ -71,6 +78,7 @@ class WorkerPool:
 
     Attributes:
         environments: For each job that has an environment, what starts its processes.
+        has_tasks: Set while a task has a process, or is starting one.
     """
 
     def __init__(
@@ -80,9 +88,9 @@ class WorkerPool:
         self._config = config
         self._slots = asyncio.Semaphore(config.slots)
         self._slots_max = config.slots
-        self._idle: list[_Worker] = []
-        self._busy: list[_Worker] = []
-        self._ended: list[_Worker] = []
+        self._idle: list[PooledWorker] = []
+        self._busy: list[PooledWorker] = []
+        self._ended: list[PooledWorker] = []
         self._tasks: Counter[str] = Counter()
         """How many tasks each job has had here, by its pack."""
         self._paths: dict[str, dict[int, str]] = {}
@@ -96,6 +104,9 @@ class WorkerPool:
         """The starter of each job's processes, by the job's pack."""
         self._changed = asyncio.Event()
         self._freed = asyncio.Event()
+        self.has_tasks = asyncio.Event()
+        self._evicted: list[PooledWorker] = []
+        self._evicted_at = 0.0
 
     async def supervise(self) -> None:
         """Start processes in advance, end idle ones, reap ended ones; ends all when cancelled."""
@@ -155,6 +166,33 @@ class WorkerPool:
             self._slots_max += 1
             self._slots.release()
 
+    @property
+    def idle(self) -> Sequence[PooledWorker]:
+        return self._idle
+
+    @property
+    def busy(self) -> Sequence[PooledWorker]:
+        return self._busy
+
+    @property
+    def is_freeing(self) -> bool:
+        """Whether the processes that were last ended for their memory may still have it."""
+        if asyncio.get_running_loop().time() >= self._evicted_at + self._config.end_timeout_s:
+            return False
+        return any(worker in self._busy or worker in self._ended for worker in self._evicted)
+
+    def evict(self, worker: PooledWorker, reason: str, peak_bytes: int) -> None:
+        """End a busy process for its memory; its task fails with that reason."""
+        worker.eviction = WorkerLost(reason, peak_bytes=peak_bytes)
+        worker.process.kill()
+        self._evicted, self._evicted_at = [worker], asyncio.get_running_loop().time()
+
+    def end_all_idle(self) -> None:
+        """End the idle processes for their memory."""
+        self._evicted, self._evicted_at = list(self._idle), asyncio.get_running_loop().time()
+        for worker in self._evicted:
+            self._discard(worker)
+
     def has_idle(self, pack: str) -> bool:
         return any(worker.pack == pack for worker in self._idle)
 
@@ -190,6 +228,7 @@ class WorkerPool:
             if worker is not None:
                 self._busy.append(worker)
             self._holds.append(hold)
+            self.has_tasks.set()
             try:
                 if worker is None or not worker.lasts:
                     await self._make_way(hold)
@@ -197,6 +236,7 @@ class WorkerPool:
                     worker = await self._start(pack, request.pack_path, hold)
                     self._busy.append(worker)
                 worker.tasks, worker.hold = worker.tasks + 1, hold
+                worker.has_own_memory = request.assignment.has_own_memory
                 self._note_task(worker)
                 completed = await self._exchange_frames(worker, frame, output, respond, timeout_s)
             except BaseException:
@@ -205,6 +245,8 @@ class WorkerPool:
                 raise
             finally:
                 self._holds.remove(hold)
+                if not self._holds:
+                    self.has_tasks.clear()
             if worker not in self._busy:
                 raise WorkerLost("the node is shutting down")
             self._release(worker, request, completed)
@@ -215,12 +257,12 @@ class WorkerPool:
             "loading the job's functions and their imports"
         )
 
-    def _release(self, worker: _Worker, request: RunTask, completed: Completed | None) -> None:
+    def _release(self, worker: PooledWorker, request: RunTask, completed: Completed | None) -> None:
         """Keep a process for further tasks, or end it."""
         worker.lasts = worker.lasts or (completed is not None and completed.lasts)
         is_over = worker.pack not in self._tasks
         has_more = not is_over if worker.lasts else worker.tasks < self._config.worker_tasks_max
-        if completed is not None and completed.again and has_more:
+        if completed is not None and completed.again and has_more and worker.eviction is None:
             self._busy.remove(worker)
             worker.idle_since = asyncio.get_running_loop().time()
             self._idle.append(worker)
@@ -235,11 +277,11 @@ class WorkerPool:
         if worker.lasts:  # earlier tasks of the stage may not have built anything
             self._paths.get(worker.pack, {}).pop(worker.hold.stage, None)
 
-    def _idle_persistent(self) -> list[_Worker]:
+    def _idle_persistent(self) -> list[PooledWorker]:
         """The idle persistent processes, the one that has waited longest first."""
         return [worker for worker in self._idle if worker.lasts]
 
-    def _take_idle(self, pack: str, hold: Hold) -> _Worker | None:
+    def _take_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
         """Take the fitting idle process that was used last, preferring a persistent one."""
         own = [worker for worker in reversed(self._idle) if worker.pack == pack]
         fitting = [worker for worker in own if worker.lasts and worker.hold == hold] or [
@@ -250,7 +292,7 @@ class WorkerPool:
         self._idle.remove(fitting[0])
         return fitting[0]
 
-    async def _soon_idle(self, pack: str, hold: Hold) -> _Worker | None:
+    async def _soon_idle(self, pack: str, hold: Hold) -> PooledWorker | None:
         """Wait briefly for a process to become idle, so a job's first short tasks share one."""
         worker = None
         with suppress(TimeoutError):
@@ -271,12 +313,12 @@ class WorkerPool:
             for worker in [one for one in self._ended if one.hold.is_exclusive]:
                 await self._wait_for_end(worker)
 
-    def _note_task(self, worker: _Worker) -> None:
+    def _note_task(self, worker: PooledWorker) -> None:
         self._tasks[worker.pack] += 1
         if self._lacks_spare(worker):
             self._changed.set()
 
-    def _lacks_spare(self, busy: _Worker) -> bool:
+    def _lacks_spare(self, busy: PooledWorker) -> bool:
         """Whether the stage of a busy process is likely to need more soon than are idle."""
         own = (worker for worker in self._idle if worker.pack == busy.pack and not worker.lasts)
         spare = sum(worker.hold.is_like(busy.hold) for worker in own)
@@ -285,7 +327,7 @@ class WorkerPool:
 
     async def _exchange_frames(
         self,
-        worker: _Worker,
+        worker: PooledWorker,
         frame: bytes,
         output: PrintSink,
         respond: Respond,
@@ -300,7 +342,7 @@ class WorkerPool:
                     received = await process.receive()
                 except ConnectionError:
                     received = None
-                if received is None:
+                if received is None and worker.eviction is None:
                     return None
                 while received is not None:
                     response = decode_response(received)
@@ -318,7 +360,7 @@ class WorkerPool:
             raise WorkerLost(f"the worker process sent an invalid response: {error}") from error
         except TimeoutError:
             raise WorkerLost(f"the task exceeded its time limit of {timeout_s:g} s") from None
-        raise await self._loss(process)
+        raise worker.eviction or await self._loss(process)
 
     async def _loss(self, process: Process) -> WorkerLost:
         """Wait for a process that broke off its task, and return an error that says why."""
@@ -334,14 +376,14 @@ class WorkerPool:
             return WorkerLost(f"the worker process exited with status {status}")
         return WorkerLost(f"the worker process was killed by {_signal_name(-status)}")
 
-    async def _start(self, pack: str, path: str, hold: Hold) -> _Worker:
+    async def _start(self, pack: str, path: str, hold: Hold) -> PooledWorker:
         if hold.job in self.environments:
             self._starters[pack] = self.environments[hold.job]
         processes = self._starters.get(pack, self._processes)
         try:
             async with asyncio.timeout(self._config.start_timeout_s):
                 process = await processes.start_worker(pack, path, hold.variables)
-                return _Worker(process, pack, hold)
+                return PooledWorker(process, pack, hold)
         except TimeoutError:
             raise OSError(
                 f"a worker process did not start within {self._config.start_timeout_s:.0f} s"
@@ -365,7 +407,7 @@ class WorkerPool:
             if now - worker.idle_since >= idle_s:
                 self._discard(worker)
 
-    def _discard(self, worker: _Worker) -> None:
+    def _discard(self, worker: PooledWorker) -> None:
         for workers in (self._idle, self._busy):
             if worker in workers:
                 workers.remove(worker)
@@ -379,7 +421,7 @@ class WorkerPool:
             await self._wait_for_end(worker)
             self._ended.remove(worker)  # removed last, so that a cancelled wait is repeated
 
-    async def _wait_for_end(self, worker: _Worker) -> None:
+    async def _wait_for_end(self, worker: PooledWorker) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._config.end_timeout_s):
                 await worker.process.wait()

@@ -30,6 +30,7 @@ from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.discarding import Discarder
 from peerdisco.execution.downloads import Downloads, SourceFailed
 from peerdisco.execution.job_blobs import JobBlobs
+from peerdisco.execution.memory import MemoryWatch, after_eviction
 from peerdisco.execution.paths import (
     SEGMENTS,
     SPOOL,
@@ -238,6 +239,7 @@ class Runner:
     Attributes:
         shuffle: Reads the outputs of all nodes.
         outputs: Serves the outputs on this node.
+        memory: Says how many tasks the node may ask for.
         ended: How many attempts have succeeded, failed transiently, and failed permanently.
         totals: The bytes that attempts have read and written.
 
@@ -274,6 +276,7 @@ class Runner:
         self._gpus = gpus
         self._client = client
         self._pool = WorkerPool(machine.processes, config, memory_bytes)
+        self.memory = MemoryWatch(name, machine.memory_levels, config)
         self._stager = Stager(me, disk, rpc, blobs, services.find_bundle, config)
         self.shuffle, self.outputs = self._stager.shuffle, self._stager.server
         self._job_blobs = JobBlobs(disk, blobs, config)
@@ -319,6 +322,7 @@ class Runner:
         self._ready.set()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._pool.supervise())
+            group.create_task(self.memory.run(self._pool))
             group.create_task(self._collect_garbage())
             group.create_task(self.outputs.run())
             group.create_task(self._machine.environments.run())
@@ -375,6 +379,9 @@ class Runner:
             elif isinstance(outcome, Failed) and says_no_space(outcome.error.message):
                 garbage += self.outputs.unmerge(job)  # merged files are only copies
             self._count(outcome)
+            warnings = self.memory.warnings(running.started_at)
+            if warnings and isinstance(outcome, Finished):
+                return msgspec.structs.replace(outcome, warnings=outcome.warnings + warnings)
             return outcome
         finally:
             self._busy_s += self._slot_seconds(self._running.pop(number))
@@ -589,6 +596,9 @@ class Runner:
                 node=self._name,
                 out_of_memory=lost.out_of_memory,
             )
+            if lost.peak_bytes:
+                has_bytes = self._offered.memory_bytes
+                error = after_eviction(error, assignment, lost.peak_bytes, has_bytes)
             return Failed(error)
         if isinstance(completed.outcome, Failed):
             if (blame := staging.blames.get(completed.damaged)) is not None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from peerdisco.execution.config import EnvironmentsConfig
 from peerdisco.host.environments import HostEnvironments
+from peerdisco.host.hardware.free_memory import memory_levels
 from peerdisco.host.hardware.meter import HostMeter
 from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.host.installer import own_installer
@@ -79,6 +80,7 @@ def host_machine(
             installation=HostInstallation(root),
             installer=own_installer(),
             meter=HostMeter(),
+            memory_levels=memory_levels,
             while_slow=while_slow,
             start_exporter=start_exporter,
             pack_installer=pack_installer,

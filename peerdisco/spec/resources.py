@@ -101,6 +101,12 @@ def memory_limit(spec: JobSpec, stage: int) -> int:
     return (spec.options.memory_bytes or 0) if own is None else own
 
 
+def has_own_memory(spec: JobSpec, stage: int) -> bool:
+    """Whether the tasks of a stage have a memory limit that is not the cluster's default."""
+    is_default = spec.options.has_default_memory and spec.stages[stage].memory_bytes is None
+    return memory_limit(spec, stage) > 0 and not is_default
+
+
 def task_variables(asked: Resources, devices: Sequence[str]) -> Variables:
     """The environment variables of a task with these GPUs, only for what it asks for."""
     threads = [(name, str(asked.cpus)) for name in THREAD_VARIABLES if asked.cpus]

@@ -50,6 +50,7 @@ class Feature(enum.Enum):
 
     SNAPSHOTS = 4, "A call gets its own copy of its arguments and of the variables sent with it."
     HOLDERS = 4, "A job that gets no slot says what holds them."
+    EVICTIONS = 4, "A node ends a task that spends its memory, and the task's stage reserves more."
 
     def __init__(self, since: int, _description: str) -> None:
         self.since = since

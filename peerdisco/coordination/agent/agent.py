@@ -43,6 +43,7 @@ from peerdisco.coordination.state.messages import (
     Requirements,
     TaskReport,
 )
+from peerdisco.execution.memory import Intake
 from peerdisco.messages import (
     RETURNED,
     Assignment,
@@ -183,6 +184,7 @@ class Agent:
             self._spawn = spawn
             calls.serve(self._ports.rpc, calls.OFFER, self._serve_offer)
             spawn(self._leftovers.watch_space())
+            spawn(self._follow_memory())
             await self._leftovers.sweep()
 
     def running(self) -> int:
@@ -336,11 +338,25 @@ class Agent:
     def _update(self, job: _Job) -> None:
         if self._jobs.get(job.name) is job:
             may_ask = job.state is ReadyState.READY and not (
-                job.lost or job.is_paused or job.is_declined
+                job.lost or job.is_paused or job.is_declined or self._lacks_memory(job)
             )
             for claim in job.claims.values():
                 claim.may_ask = may_ask
                 self._shares.update(claim)
+
+    def _lacks_memory(self, job: _Job) -> bool:
+        """Whether a job gets no further task while this node is short of memory."""
+        intake = self._ports.execution.memory.intake
+        return intake is Intake.NONE or (intake is Intake.ONE_OF_EACH_JOB and bool(job.running))
+
+    async def _follow_memory(self) -> None:
+        changed = self._ports.execution.memory.changed
+        while True:
+            await changed.wait()
+            changed.clear()
+            for job in self._jobs.values():
+                self._update(job)
+                job.wake.set()
 
     def adapt(self) -> None:
         """Adapt to a pause or resumption of this node, or to a new number of slots."""
@@ -358,6 +374,8 @@ class Agent:
         for claim in [one for one in job.claims.values() if one.has_work] or [job.claim]:
             if tasks := self._shares.free_for(claim):
                 job.claim = claim
+                if self._ports.execution.memory.intake is not Intake.FULL:
+                    return 1
                 return (claim.tasks + tasks) * claim.width - len(claim.running)
             lent = self._slot_queue.on_loan(claim) if claim.may_ask else 0
             if lent and (more := (claim.begun + lent) * claim.width - len(claim.running)) > 0:

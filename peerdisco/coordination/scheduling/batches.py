@@ -31,7 +31,6 @@ from peerdisco.messages import (
     Resources,
     TaskError,
 )
-from peerdisco.spec.resources import resources_of
 from peerdisco_common.codec import encode
 
 BATCH_S = 1.0
@@ -125,8 +124,7 @@ class BatchCutter:
 
     def has_slots(self, node: str, slots: int, need: Resources) -> None:
         """Note how many attempts a node runs or requests, unless it asks with the wrong need."""
-        assert self._draft.spec is not None
-        if need == resources_of(self._draft.spec, 0):
+        if need == self._draft.need(0):
             self._slots[node] = max(slots, self._slots.get(node, 0))
 
     def done(self, task: int, outcome: Outcome, able: Collection[str]) -> None:

@@ -89,7 +89,7 @@ from peerdisco.messages import (
     Sums,
     TaskError,
 )
-from peerdisco.spec.resources import memory_limit, resources_of
+from peerdisco.spec.resources import has_own_memory, memory_limit
 from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import encode
 from peerdisco_common.urls import blob_url
@@ -229,8 +229,8 @@ class CoordinatorCore:
 
     @property
     def spec(self) -> JobSpec | None:
-        """The job's specification; None until it was received."""
-        return self._draft.spec
+        """The job's specification, as its tasks are placed; None until it was received."""
+        return self._draft.spec and self._draft.placed_spec
 
     @property
     def logged_pack(self) -> bytes:
@@ -603,6 +603,7 @@ class CoordinatorCore:
             return
         draft, error, reason = self._draft, outcome.error, None
         able = self._placement.nodes(attempt.stage, self._able)
+        self.readiness.is_changed |= error.reserve_bytes > 0  # other nodes may fit the stage now
         if error.out_of_memory:
             reason = draft.out_of_memory(attempt, error, len(able))
         elif is_unloadable_everywhere(draft.task((attempt.stage, attempt.task)), error, able):
@@ -713,6 +714,8 @@ class CoordinatorCore:
 
     def _has_enough(self, pull: _Request, stage: int) -> bool:
         """Whether a node has a task for each slot, and the stage's tasks may be long."""
+        if stage in self._draft.reservations and pull.request.need != self._draft.need(stage):
+            return True  # it has asked before the stage needed more, and would not reserve that
         width, running = max(1, pull.request.width), len(pull.request.running)
         if self._draft.gains_inputs(stage):  # such attempts wait in their slots and block others
             return len(pull.assignments) >= (pull.request.slots + running) // width - running
@@ -752,7 +755,8 @@ class CoordinatorCore:
             bundled=draft.bundled(key),
             outputs_listed_max=OUTPUTS_LISTED_MAX if draft.may_bundle(stage) else 0,
             batch=None if self._cutter is None else self._cutter.batch(task),
-            resources=resources_of(draft.spec, stage),
+            resources=draft.need(stage),
+            has_own_memory=has_own_memory(draft.spec, stage),
             queued_s_max=self._queued_s_max(stage),
             stored=stored,
             cache=cache,

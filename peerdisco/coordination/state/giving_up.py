@@ -74,6 +74,17 @@ def is_fault_of_node(error: TaskError) -> bool:
     return error.kind is ErrorKind.NODE and not (error.is_transient or error.out_of_memory)
 
 
+def may_fail_all(outcome: Outcome) -> bool:
+    """Whether a failure may hit all tasks, so that one task's retries should probe it first.
+
+    Faults of nodes are judged by `NodeFaults`, and errors of the user's code may pass by
+    themselves.
+    """
+    if not isinstance(outcome, Failed):
+        return False
+    return outcome.error.kind is not ErrorKind.USER and not is_fault_of_node(outcome.error)
+
+
 def is_permanent(task: JobTask, error: TaskError, spec: JobSpec, wire: int) -> bool:
     """Whether a task that just failed with this error should not be retried."""
     count = task.failures[error.kind]
@@ -120,6 +131,13 @@ def out_of_memory(
     counted = Counter(node for _, node in task.out_of_memory)
     places = ", ".join(f"{node} ({n} times)" if n > 1 else node for node, n in counted.items())
     limit = f" (memory={allowed >> 20}M)" if allowed else ""
+    if error.reserve_bytes:
+        message = (
+            f"{name} fits on no node, even alone: it ran out of memory {times} times, on {places}. "
+            f"The last time, {error.message}. Use smaller inputs (split files with `ddfs chunk`), "
+            "more partitions, or functions that hold less in memory; or add a larger node"
+        )
+        return msgspec.structs.replace(error, message=message)
     return msgspec.structs.replace(
         error,
         message=(
@@ -144,14 +162,3 @@ def abandoned() -> TaskError:
     return TaskError(
         ErrorKind.NODE, "the node that accepted the job failed before the job was stored"
     )
-
-
-def may_fail_all(outcome: Outcome) -> bool:
-    """Whether a failure may hit all tasks, so that one task's retries should probe it first.
-
-    Faults of nodes are judged by `NodeFaults`, and errors of the user's code may pass by
-    themselves.
-    """
-    if not isinstance(outcome, Failed):
-        return False
-    return outcome.error.kind is not ErrorKind.USER and not is_fault_of_node(outcome.error)

@@ -13,9 +13,14 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
+import msgspec
+
 from peerdisco.coordination.state.grouping import InputGroup, TaskOutput, group, group_bundles
+from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
 from peerdisco.coordination.state.tasks import READING_ALL, JobTask, StageState
 from peerdisco.messages import Grouping
+
+INPUTS_CHANGED = "its inputs have changed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,3 +92,10 @@ def _is_outdated(grouping: Grouping, task: JobTask, found: InputGroup, changed: 
     if grouping in READING_ALL:
         return bool(changed)
     return any(source in changed for source, _ in (*task.sources, *found.sources))
+
+
+def discarded(attempt: TaskAttempt) -> TaskAttempt:
+    """An ended attempt, as users see it once its outputs no longer count."""
+    if attempt.state is not AttemptState.DONE:
+        return attempt
+    return msgspec.structs.replace(attempt, state=AttemptState.STOPPED, reason=INPUTS_CHANGED)

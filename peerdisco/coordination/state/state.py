@@ -26,6 +26,7 @@ from peerdisco.coordination.state.kept_outputs import (
 from peerdisco.coordination.state.log_events import JobPhase, Printed
 from peerdisco.coordination.state.messages import AttemptState, InputsRequest
 from peerdisco.coordination.state.output_stage import is_committing, stored_outputs
+from peerdisco.coordination.state.reservations import about_reservation, with_reservations
 from peerdisco.coordination.state.task_blocks import TaskBlocks
 from peerdisco.coordination.state.tasks import (
     READING_ALL,
@@ -47,6 +48,7 @@ from peerdisco.messages import (
     Input,
     JobSpec,
     MoreInputs,
+    Resources,
     Reuse,
     TaskError,
 )
@@ -101,6 +103,7 @@ class JobState:
         items: The items of a job over items, whose `inputs` are its batches.
         lacks: A warning for each stage whose tasks no node can take now.
         recipe_changes: What has changed since the last job of its name; None before `CacheOpened`.
+        reservations: By stage, the memory that tasks reserve unasked; see `reservations.py`.
         common_inputs, equal_tasks: Cached for `task_keys.py`, by stage.
     """
 
@@ -114,6 +117,7 @@ class JobState:
         self.items: Items | None = None
         self.lacks: tuple[str, ...] = ()
         self.recipe_changes: tuple[str, ...] | None = None
+        self.reservations: dict[int, int] = {}
         self.submitted_at = 0.0
         self.inputs: Sequence[Input] | None = None
         self.lacks_inputs = False
@@ -250,6 +254,24 @@ class JobState:
         """Whether as many tasks run as the job may have at the same time."""
         limit = self.spec.options.max_cores if self.spec is not None else 0
         return 0 < limit <= len(self.attempts)
+
+    @property
+    def placed_spec(self) -> JobSpec:
+        """The spec by which tasks are placed: with the memory that they reserve unasked."""
+        assert self.spec is not None
+        return with_reservations(self.spec, self.reservations)
+
+    def need(self, stage: int) -> Resources:
+        """What a node reserves for the next task of a stage."""
+        return resources_of(self.placed_spec, stage)
+
+    def reserve(self, stage: int, memory_bytes: int, at: float) -> None:
+        """Let the further tasks of a stage reserve at least this; see `resources_of` on nesting."""
+        assert self.spec is not None
+        may_reserve = supports(self.wire, Feature.EVICTIONS) and not self.spec.options.is_nested
+        if may_reserve and memory_bytes > self.reservations.get(stage, 0):
+            self.reservations[stage] = memory_bytes
+            self.history.add_event(at, "", about_reservation(self.stage_name(stage), memory_bytes))
 
     def has_backups(self, stage: int) -> bool:
         """Whether slow attempts of a stage get speculative copies."""

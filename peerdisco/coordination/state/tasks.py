@@ -340,6 +340,7 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     lacks: tuple[str, ...] = ()
     recipe_changes: tuple[str, ...] | None = None
     errors: tuple[ErrorGroup, ...] = ()
+    reservations: dict[int, int] = {}
 
 
 def input_task(number: int) -> JobTask:

@@ -59,7 +59,7 @@ from peerdisco.coordination.state.log_events import (
 )
 from peerdisco.coordination.state.losses import lose, reopen_lost
 from peerdisco.coordination.state.messages import AttemptState, TaskAttempt
-from peerdisco.coordination.state.revision import revise
+from peerdisco.coordination.state.revision import INPUTS_CHANGED, discarded, revise
 from peerdisco.coordination.state.state import JobState
 from peerdisco.coordination.state.tasks import (
     PAST_MAX,
@@ -104,7 +104,6 @@ VOID = {
     "records_out": 0,
     "made_by": "",
 }
-INPUTS_CHANGED = "its inputs have changed"
 ALL_PAUSED = "WARNING: all nodes that can run this job are paused; it waits until one is resumed"
 RESTARTED = (
     "WARNING: no node of the job's release is left to run it; all tasks run again on the newer "
@@ -496,7 +495,7 @@ def _undo(state: JobState, key: TaskKey, at: float) -> None:
     for attempt in state.task(key).running:
         _retire(state, attempt, at, AttemptState.STOPPED, INPUTS_CHANGED)
     if state.task(key).done:
-        past = tuple(map(_discarded, state.task(key).past))
+        past = tuple(map(discarded, state.task(key).past))
         state.change_task(*key, done=False, available=False, outputs=(), holder="", past=past)
         state.stages[key[0]].done -= 1
         state.idle[key[0]].put_back(key[1])
@@ -547,6 +546,7 @@ def _failed(state: JobState, attempt: Attempt, error: TaskError, at: float) -> N
     _avoid(state, attempt)
     state.stages[attempt.stage].failed += 1
     add_failure(state, attempt, error, at)
+    state.reserve(attempt.stage, error.reserve_bytes, at)
     assert state.spec is not None
     is_of_item = state.items is not None and may_be_of_item(error)
     if is_of_item and state.item_range(attempt.task)[1] > 1:  # the batch is cut into smaller ones
@@ -791,10 +791,3 @@ def _count_loss(
         name = state.task_name(attempt.stage, attempt.task)
         message = f"{name} was lost {times} times, the last time because {why}"
         _give_up(state, attempt, TaskError(ErrorKind.NODE, message, node=attempt.node), at)
-
-
-def _discarded(attempt: TaskAttempt) -> TaskAttempt:
-    """An ended attempt, as users see it once its outputs no longer count."""
-    if attempt.state is not AttemptState.DONE:
-        return attempt
-    return msgspec.structs.replace(attempt, state=AttemptState.STOPPED, reason=INPUTS_CHANGED)

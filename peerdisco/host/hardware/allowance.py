@@ -50,13 +50,13 @@ def _cores() -> int:
 
 def _limits(machine: Path, controller: str, *names: str) -> Iterator[list[float]]:
     """The numbers in these files of each control group that this process is in."""
-    for group in _groups(machine, controller):
+    for group in control_groups(machine, controller):
         with contextlib.suppress(OSError, ValueError):
             words = [word for name in names for word in (group / name).read_text().split()]
             yield [math.inf if word == "max" else float(word) for word in words]
 
 
-def _groups(machine: Path, controller: str) -> Iterator[Path]:
+def control_groups(machine: Path, controller: str) -> Iterator[Path]:
     """Yield this process's cgroup directory and its parents; an empty `controller` means v2.
 
     A container may see only its own part of the tree, mounted at the top. The path that the kernel

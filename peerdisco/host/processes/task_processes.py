@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from peerdisco.host.hardware.free_memory import memory_of_tree
 from peerdisco.machine import PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.foreign.user import WorkerUser
@@ -256,6 +257,9 @@ class HostProcess:
     def ran_out_of_memory(self) -> bool:
         is_killed = self._ended.done() and self._ended.result() == -signal.SIGKILL
         return is_killed and self._oom_kills.count() > self._oom_kills_before
+
+    def memory_bytes(self) -> int:
+        return memory_of_tree(self._pid) if self._pid and not self._ended.done() else 0
 
     async def _exactly(self, size: int) -> bytes:
         """Receive exactly `size` bytes. Raises ConnectionError when the process sends no more."""

@@ -127,7 +127,9 @@ async def _run_node(
     place: Place,
 ) -> None:
     sim.tcp_ports.forwarded = (HTTP_PORT,)
-    machine = sim_machine(sim, _SERVICE, setting=lookup_of(settings))
+    machine = sim_machine(
+        sim, _SERVICE, setting=lookup_of(settings), memory_bytes=place.memory_bytes
+    )
     if await load_secret(machine.disk) is None:
         await save_secret(machine.disk, SECRET)
     config = NodeConfig(

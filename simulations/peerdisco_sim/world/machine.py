@@ -21,6 +21,7 @@ def sim_machine(
     *,
     costs: WorkerCosts | None = None,
     setting: SettingLookup = default_setting,
+    memory_bytes: int = 0,
 ) -> Machine:
     """The environment of a process on this node; call it once per boot, after the boot began.
 
@@ -31,6 +32,7 @@ def sim_machine(
         node.devices["processes"] = SimProcesses(node, disk, service, costs)
     processes = node.devices["processes"]
     assert isinstance(processes, SimProcesses)
+    processes.memory_bytes = memory_bytes
     entropy = node.stream("entropy")
     installation = SimInstallation(node, processes)
     return Machine(
@@ -46,6 +48,7 @@ def sim_machine(
         own_host=lambda _: node.ip,
         environments=installation,
         installation=installation,
+        memory_levels=processes.memory_levels,
     )
 
 

@@ -19,7 +19,7 @@ from contextlib import redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from peerdisco.machine import PrintSink
+from peerdisco.machine import MemoryLevel, PrintSink
 from peerdisco.spec.resources import Variables
 from peerdisco.worker.messages import Progress, encode, waits_for_node
 from peerdisco_sim.world.files import SimFiles
@@ -70,7 +70,7 @@ class WorkerFaults:
         hang: Probability that the worker stops responding.
         crash: Probability that it dies with a segmentation fault.
         leak: Share of its memory limit that it leaks with each response; when nothing
-            is left, the kernel kills it.
+            is left, the kernel kills it. The limit is the machine's memory, if that is known.
         lie: Probability that it first claims progress that it has not made.
         slowness: Factor on every duration.
     """
@@ -95,6 +95,8 @@ class SimProcesses:
         self.node = node
         self.costs = costs or WorkerCosts()
         self.faults = WorkerFaults()
+        self.memory_bytes = self.foreign_bytes = self.swap_bytes = 0
+        """The machine's memory, if it is known; what other programs have of it; its swap."""
         self.running: dict[int, SimProcess] = {}
         """The running workers by process id, among which faults choose their victims."""
         self.on_task: Callable[[bytes], None] | None = None
@@ -120,6 +122,15 @@ class SimProcesses:
         process = SimProcess(self, self._next_pid, SimFiles(self._disk), self._service)
         self.running[process.pid] = process
         return process
+
+    def memory_levels(self) -> list[MemoryLevel]:
+        if not self.memory_bytes:
+            return []
+        used = self.foreign_bytes + sum(one.memory_bytes() for one in self.running.values())
+        free = self.memory_bytes - used
+        return [
+            MemoryLevel(self.memory_bytes, max(0, free), max(0, self.swap_bytes + min(0, free)))
+        ]
 
     def duration(self, size: int) -> float:
         """The time of a response for which `size` bytes were handled."""
@@ -170,6 +181,7 @@ class SimProcess:
         request: The request frame that the worker is handling; empty while it is idle.
         response: The last response frame that the worker has sent for `request`.
         spent_s: The process's clock, which only `spend` advances.
+        held_bytes: The memory that its code says it has.
         is_doomed: Whether it crashes instead of sending its next response.
     """
 
@@ -188,7 +200,7 @@ class SimProcess:
         self._responses: Generator[bytes, bytes | None, None] | None = None
         self.request = self.response = b""
         self.spent_s, self.is_doomed = 0.0, False
-        self._request_bytes = 0
+        self.held_bytes = self._request_bytes = 0
         self._wants_input = False
         self._computing = False
         self._hanging = False
@@ -229,6 +241,9 @@ class SimProcess:
 
     def ran_out_of_memory(self) -> bool:
         return self._leaked >= 1.0
+
+    def memory_bytes(self) -> int:
+        return self.held_bytes + int(self._leaked * self._processes.memory_bytes)
 
     # -- faults ------------------------------------------------------------------------------
 

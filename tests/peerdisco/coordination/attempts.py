@@ -6,6 +6,8 @@ from collections import Counter
 
 import msgspec
 
+from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.memory import MemoryWatch
 from peerdisco.execution.shuffle.messages import Summed
 from peerdisco.messages import (
     YIELDED,
@@ -31,6 +33,7 @@ class Attempts:
     def __init__(self, world, me, slots=2):
         self.world, self.me, self.slots = world, me, slots
         self.segments: dict[tuple[str, str], dict[str, int]] = {}
+        self.memory = MemoryWatch(me, tuple, ExecutionConfig())
         self.forgotten: list[str] = []
         self.ran: list[Assignment] = []
         self.refusals = 0

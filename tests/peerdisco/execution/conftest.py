@@ -247,6 +247,7 @@ class Node:
         return None
 
     side_result = find_bundle = nothing
+    memory_levels = tuple
 
     def files(self):
         """The files below its data directory, which may be changing, but those of the storage."""

@@ -1,0 +1,84 @@
+"""How much memory is left, read from files as the kernel shows them."""
+
+import math
+import os
+import subprocess
+import sys
+
+import pytest
+
+from peerdisco.host.hardware.free_memory import memory_levels, memory_of_tree
+from peerdisco.machine import MemoryLevel
+from tests.peerdisco.host.test_allowance import MIB, machine
+
+MEMINFO = "MemTotal:  8 kB\nMemFree:  1 kB\nMemAvailable:  5 kB\nSwapFree:  2 kB\n"
+V2 = {
+    "pod/memory.max": "1000",
+    "pod/memory.current": "990",
+    "pod/memory.stat": "anon 500\nfile 450\nshmem 50\nactive_file 100\ninactive_file 300\n"
+    "slab_reclaimable 20",
+    "pod/app/memory.max": "max",
+}
+V1 = {
+    "memory/memory.limit_in_bytes": "9223372036854771712",
+    "memory/a/memory.limit_in_bytes": "1000",
+    "memory/a/memory.usage_in_bytes": "990",
+    "memory/a/memory.stat": "active_file 1\ntotal_active_file 100\ntotal_inactive_file 300",
+}
+OWN_LIMIT = {"pod/app/memory.current": "100", "pod/app/memory.stat": ""}
+MEMSW = {
+    "memory/a/memory.memsw.limit_in_bytes": "1500",
+    "memory/a/memory.memsw.usage_in_bytes": "1190",
+}
+CASES = {
+    "no limit": ("0::/\n", {"memory.max": "max"}, []),
+    "the group above": ("0::/pod/app\n", V2, [(1000, 430, 2048)]),
+    "both groups": (
+        "0::/pod/app\n",
+        V2 | OWN_LIMIT | {"pod/app/memory.max": "800", "pod/app/memory.swap.max": "0"},
+        [(800, 700, 0), (1000, 430, 0)],
+    ),
+    "some swap": (
+        "0::/pod/app\n",
+        V2 | {"pod/memory.swap.max": "300", "pod/memory.swap.current": "100"},
+        [(1000, 430, 200)],
+    ),
+    "only slowed down": (
+        "0::/pod/app\n",
+        OWN_LIMIT | {"pod/app/memory.high": "800"},
+        [(800, 700, math.inf)],
+    ),
+    "version 1": ("4:memory:/a/b\n0::/\n", V1, [(1000, 410, 2048)]),
+    "version 1 with some swap": ("4:memory:/a\n", V1 | MEMSW, [(1000, 410, 300)]),
+    "version 1 that never swaps": (
+        "4:memory:/a\n",
+        V1 | {"memory/a/memory.swappiness": "0"},
+        [(1000, 410, 0)],
+    ),
+}
+
+
+@pytest.mark.parametrize(("groups", "files", "levels"), CASES.values(), ids=CASES)
+def test_each_limit_has_a_level_in_which_the_page_cache_is_free(tmp_path, groups, files, levels):
+    (machine(tmp_path, groups, files) / "proc/meminfo").write_text(MEMINFO)
+    assert [MemoryLevel(*one) for one in ((8192, 5120, 2048), *levels)] == memory_levels(tmp_path)
+
+
+def test_the_cache_of_zfs_is_free_and_another_system_has_no_levels(tmp_path):
+    assert [] == memory_levels(tmp_path)
+    (tmp_path / "proc/spl/kstat/zfs").mkdir(parents=True)
+    (tmp_path / "proc/spl/kstat/zfs/arcstats").write_text("name type data\nc_min 4 80\nsize 4 960")
+    (tmp_path / "proc/meminfo").write_text(MEMINFO)
+    assert [MemoryLevel(8192, 6000, 2048)] == memory_levels(tmp_path)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_the_memory_of_a_process_includes_what_it_has_started():
+    program = f"held = b'x' * {30 * MIB}; print(flush=True); input()"
+    command = ["sh", "-c", '"$0" -c "$1"; true', sys.executable, program]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+        shell.stdout.readline()
+        held = memory_of_tree(shell.pid)
+        shell.communicate(os.linesep.encode())
+    assert 30 * MIB < held < 60 * MIB
+    assert 0 == memory_of_tree(shell.pid)
