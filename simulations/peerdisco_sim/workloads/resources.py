@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -15,14 +15,24 @@ from peerdisco.messages import GPU, Grouping, StageSpec
 from peerdisco_sim.run.schedule import Place, Value
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.jobs import JobRunner
-from peerdisco_sim.workloads.programs import SampleProgram, pipeline, word_count
+from peerdisco_sim.workloads.programs import SampleProgram, count_words, pipeline, word_count
 from peerdisco_sim.workloads.work import Work
+from peerdisco_sim.world.processes import computing
 
 DEFAULTS: Mapping[str, Value] = {"clients": 3, "jobs_max": 6, "pause_s": 1.5}
 GIGABYTE = 1 << 30
 MAP_REDUCE = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
 TIMEOUT_S = 15.0
 """The tasks' time limit: without backups, or room for one, nothing else ends a hanging task."""
+
+
+def count_greedily(text: str, params: object) -> Iterator[tuple[str, int]]:
+    """Map: counts words with so much memory that the smallest machine has room for one."""
+    process = computing()
+    if not process.held_bytes:
+        process.held_bytes = 3 * GIGABYTE // 2
+        process.spend(0.5)
+    return count_words(text, params)
 
 
 def equipped_places(draws: Stream, count: int) -> tuple[Place, ...]:
@@ -61,6 +71,9 @@ class ResourcesWork(Work):
     def _program(self, draws: Stream) -> SampleProgram:
         program = pipeline(draws) if draws.random() < 0.5 else word_count(draws, 16)
         stages = tuple(self._asking(stage, draws) for stage in program.stages or MAP_REDUCE)
+        if not program.stages and not stages[0].memory_bytes:  # so nodes have to end some tasks
+            functions = {**program.functions, "map": count_greedily}
+            program = dataclasses.replace(program, functions=functions)
         backups = draws.choice((None, False, True))
         options = replace(program.options, timeout_s=TIMEOUT_S, backups=backups)
         return dataclasses.replace(program, stages=stages, options=options, temporary=False)

@@ -386,3 +386,14 @@ async def test_the_status_says_for_what_a_job_waits_only_while_it_does(site, wor
     world.nodes["n1"].pauses.change("operator")
     await asyncio.sleep(2)
     assert not (await site.status("a")).lacks, "its last task runs"
+
+
+async def test_slots_that_were_asked_for_before_a_stage_needed_more_get_none_of_its_tasks(site):
+    evicted = [Failed(TaskError(ErrorKind.WORKER_LOST, "ended", reserve_bytes=3 * GB))]
+    site.world.misbehave = lambda _node, _task: evicted.pop() if evicted else None
+    await site.start("n0", slots=4, memory_bytes=4 * GB)
+    await site.submit("job", 12, backups=False)
+    await site.ready("job")
+    reserving = [one for one in site.runs if one.task.resources.memory_bytes == 3 * GB]
+    assert len(reserving) > 4
+    assert not any(other in reserving for one in reserving for other in one.beside)
