@@ -404,7 +404,7 @@ class Jobs:
                 stages = range(len(job.status.stages) if job.status.resumable_until else 0)
                 owners += [resume_tag(name, stage) for stage in stages]
             await self._archive.delete(name)
-            await self._ports.blobs.disown(owners)
+            await self._ports.blobs.disown(owners, self._ports.members.alive())
             await self._job_records.finish(name, RecordState.PURGED)
         except STORAGE_ERRORS as error:
             raise JobUnreachable(f"job {name!r} is only partly purged: {error}") from None

@@ -241,13 +241,13 @@ class Blobs:
         if all(isinstance(responses[node], Exception) for node in self.replica_set(blob)):
             raise Unavailable(f"no replica of {blob} is reachable")
 
-    async def disown(self, owners: Sequence[str]) -> None:
+    async def disown(self, owners: Sequence[str], others: Sequence[str] = ()) -> None:
         """Remove the claims of these owners on all blobs. The owners must never be used again.
 
         Each node is waited for at most one call timeout. Claims that a node of a release before
         0.4.0 has recorded are not found.
         """
-        await self._disowner.disown(owners)
+        await self._disowner.disown(owners, others)
 
     def local(self, *, after: str = "", limit: int = 1000) -> list[tuple[str, int]]:
         """Ids and sizes of the copies on this node after an id, in order of ids."""

@@ -52,11 +52,15 @@ class Disowner:
         blob_store.on_claimed(self._claimed)
         site.serve(DISOWN, self._serve)
 
-    async def disown(self, owners: Sequence[str]) -> None:
-        """Release all pins of these owners on all nodes; silent nodes are asked again later."""
+    async def disown(self, owners: Sequence[str], others: Sequence[NodeId] = ()) -> None:
+        """Release all pins of these owners on all members; silent ones are asked again later.
+
+        `others` are nodes that have only caches. They are asked once, since their caches expire.
+        """
         site, request = self._site, Disown(tuple(owners))
         alive = list(dict.fromkeys([site.me, *site.members.alive()]))
-        responses = await ask_all(alive, lambda node: site.call(node, DISOWN, request))
+        asked = list(dict.fromkeys([*alive, *others]))
+        responses = await ask_all(asked, lambda node: site.call(node, DISOWN, request))
         for node in dict.fromkeys([*alive, *(one.id for one in site.layouts.layout.nodes)]):
             if isinstance(responses.get(node), Nothing):
                 continue

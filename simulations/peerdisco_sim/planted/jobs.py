@@ -154,8 +154,8 @@ def _written(seed: int) -> Schedule:
 def shallow_purge() -> None:
     """A purge releases only the blobs that the job's archive lists."""
 
-    async def disown(self: Blobs, owners: Sequence[str]) -> None:
-        del self, owners
+    async def disown(self: Blobs, owners: Sequence[str], others: Sequence[str] = ()) -> None:
+        del self, owners, others
 
     put(Blobs, "disown", disown)
 
