@@ -7,7 +7,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from peerdisco.client.backup.folders import BackupTarget
@@ -85,6 +85,7 @@ def folder(tmp_path_factory):
 
 @pytest.mark.parametrize("make", FILES)
 @settings(max_examples=50)
+@example(steps=[("read", 3), ("read", -1), ("readline", -1)], buffer=1)
 @given(steps=st.lists(READS | SEEKS, min_size=5, max_size=30), buffer=st.sampled_from([1, 7, 200]))
 def test_it_reads_and_seeks_like_bytes_in_memory(make, folder, steps, buffer):
     expected = io.BytesIO(DATA)

@@ -436,3 +436,6 @@ class _PartsFile(RangeFile):
         piece = self.read_at(self.position, size if size >= 0 else self.size)
         self.position += len(piece)
         return piece
+
+    def readall(self) -> bytes:
+        return b"".join(iter(self.read, b""))
