@@ -56,12 +56,16 @@ def choose_targets(
     zone: Callable[[NodeId], str],
     replicas: int,
     durability: Durability,
+    survives: int = 0,
 ) -> Targets:
     """Choose the nodes that should receive a new blob.
 
     Replicas that seem dead are not waited for: live nodes replace them, and repair moves the
     copies later. `me` has the bytes already. `candidates` is the blob's whole replica set in the
     layout, `nodes` are all nodes that store data, and `replicas` is the requested number of copies.
+
+    A blob that replaces acknowledged data, such as a segment of a tag, must be as safe as that was
+    at once: it waits for enough copies that it `survives` so many losses, if enough nodes are left.
     """
     replica_set = tuple(candidates[:replicas])
     if durability is Durability.LOCAL:
@@ -71,12 +75,13 @@ def choose_targets(
     spares = sorted(others, key=lambda node: (node != me, rank(blob, node)))
     if durability is Durability.ALL:
         return Targets(replica_set, replica_set, (), len(replica_set), 1)
-    copies = min(QUORUM_COPIES, len(replica_set))
+    safe = min(survives + 1, len(living) + len(spares))
+    copies = min(max(QUORUM_COPIES, safe), len(replica_set))
     zones = dict.fromkeys(zone(node) for node in (*living, *spares))
     now = [*living, *spares[: max(0, copies - len(living))]]
     rest = [node for node in spares if node not in now]
     rest += [node for node in replica_set if node not in living]
-    wanted_zones = max(1, min(copies, len(zones)))
+    wanted_zones = max(1, min(copies, QUORUM_COPIES, len(zones)))
     return Targets(replica_set, tuple(now), tuple(rest), copies, wanted_zones)
 
 

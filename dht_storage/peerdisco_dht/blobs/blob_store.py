@@ -102,6 +102,7 @@ class BlobStore:
         self._locks = KeyedLocks()
         self._inline_files: dict[str, str] = {}
         self._lost: list[Callable[[str], None]] = []
+        self._stored: list[Callable[[str], None]] = []
         self._claimed: list[Callable[[str], None]] = []
         self._suspects: dict[str, None] = {}
         self.stored_bytes = 0
@@ -118,6 +119,10 @@ class BlobStore:
     def on_lost(self, listener: Callable[[str], None]) -> None:
         """Call the listener with the id of every copy that proves corrupt or unreadable."""
         self._lost.append(listener)
+
+    def on_stored(self, listener: Callable[[str], None]) -> None:
+        """Call the listener with the id of every copy that has been written."""
+        self._stored.append(listener)
 
     def on_claimed(self, listener: Callable[[str], None]) -> None:
         """Call the listener with each owner that has got a pin on another copy."""
@@ -452,6 +457,8 @@ class BlobStore:
         await self._write_row(blob, row, new, writes)
         self.stored_bytes += new.size
         self._suspects.pop(blob, None)
+        for listener in self._stored:
+            listener(blob)
         return Stored(Copy.HELD, pins)
 
     async def _commit(self, blob: str, row: BlobRow, new: BlobRow) -> None:

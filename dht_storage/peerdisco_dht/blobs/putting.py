@@ -206,6 +206,7 @@ class Putter:
             self._site.layouts.zone,
             options.replicas or layout.replicas,
             durability,
+            layout.failures_tolerated if options.vital else 0,
         )
 
     async def _spread(
