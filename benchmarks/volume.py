@@ -1,6 +1,6 @@
 """How costs grow with bytes and with maps times partitions, beside polars, Dask, Spark and Ray.
 
-    make bench NAME=volume                            all of it; needs 40 GB of disk
+    make bench NAME=volume                            all of it; needs 50 GB of disk
     make bench NAME=volume ARGS="--size 0.01"         a quick look
     make bench NAME=volume ARGS="--only table --peers polars"
 
@@ -9,6 +9,7 @@
     save    3 GB of these lines as results, which the client saves to one Parquet file
     words   the README's program with automatic partitions, over 5 GB
     table   180 million rows of Parquet grouped by 60 million keys, and written; also on all peers
+    feed    the large sort and the group-by, written to tags; also on the release 0.3.0
     sim     80,000 maps and 20,000 reduces on 200 simulated machines, one of which is killed
 
 Every system runs in its own process, one at a time; peerdisco has three daemons of one slot. CPU
@@ -44,7 +45,7 @@ LIBRARIES = ("fsspec", "numpy", "pyarrow")
 if not all(map(find_spec, LIBRARIES)):
     sys.exit(f"this needs libraries: .venv/bin/python -m pip install {' '.join(LIBRARIES)}")
 
-from volume_parts import lines, simulated, table, wide, words  # noqa: E402
+from volume_parts import feed, lines, simulated, table, wide, words  # noqa: E402
 from volume_parts.run import Figures, Run  # noqa: E402
 
 PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
@@ -53,6 +54,7 @@ PARTS: dict[str, tuple[Callable[[Run], Figures], tuple[str, ...]]] = {
     "save": (lines.measure, ("save_client_mb",)),
     "words": (words.measure, ("words_5gb_worker_mb",)),
     "table": (table.measure, ("table_x_polars", "table_x_peer")),
+    "feed": (feed.measure, ("loop_cpu_x_before", "daemon_cpu_x_before")),
     "sim": (
         simulated.measure,
         ("sim_10tb_coordinator_mb", "sim_10tb_callback_ms_max", "sim_10tb_terms"),

@@ -2,7 +2,7 @@
 
 The asyncio event loop already is a node's clock and its network. What asyncio does not
 virtualise is passed in as one frozen value, `Machine`: files, the metadata store, worker processes,
-randomness, transport security and the calendar. `peerdisco.host` makes the real one;
+movers, randomness, transport security and the calendar. `peerdisco.host` makes the real one;
 `peerdisco_sim` makes a simulated one, and the node cannot tell them apart.
 
 This module holds the interfaces. Start reading the real side in `peerdisco/host/`.
@@ -13,12 +13,14 @@ from __future__ import annotations
 import dataclasses
 import random
 import ssl
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from peerdisco.messages import Environment, Library
+from peerdisco.spec.moves import FileRange, MoversConfig
 from peerdisco.spec.resources import Variables
 from peerdisco_common.addresses import Address
 
@@ -355,15 +357,96 @@ class TransportSecurity(Protocol):
         """The node id that the caller proved, or None when it proved nothing."""
 
 
+class Movers(Protocol):
+    """Copy and hash large ranges of files, also of other nodes, away from the event loop.
+
+    A mover decides nothing, and may stop anywhere: it has died or hangs, a file is gone or damaged,
+    a node is silent. That is logged and not raised. The caller does the rest in the way that it has
+    for small sizes, and so learns what is wrong, if anything is.
+    """
+
+    @property
+    def bytes_min(self) -> int:
+        """The size from which a transfer is worth a mover."""
+
+    def running(self) -> AbstractAsyncContextManager[None]:
+        """Movers work while the block runs."""
+
+    def copy(
+        self,
+        node: str,
+        ranges: Sequence[FileRange],
+        file: FileWriter | None,
+        hashes: Sequence[bytes] = (),
+    ) -> AsyncGenerator[int, None]:
+        """Append ranges of a node's files to `file`, if any; yield how many more bytes are done.
+
+        With `hashes`, the BLAKE3 of each range must begin with its own before the last MiB of the
+        range is written. A file may have more than was yielded, which its next writes replace.
+        Raises OSError if the file cannot be synced.
+        """
+
+    async def hash(self, ranges: Sequence[FileRange]) -> bytes:
+        """The BLAKE3 of each range of this node's files, joined; fewer if the mover stops."""
+
+    def serve(self, peer: str, descriptor: int) -> None:
+        """Take a copy of the socket on which a peer's mover has called. Raises OSError."""
+
+
+class NoMovers:
+    """The `Movers` of a node whose event loop does everything."""
+
+    bytes_min = sys.maxsize
+
+    def running(self) -> AbstractAsyncContextManager[None]:
+        return nullcontext()
+
+    async def copy(
+        self,
+        node: str,
+        ranges: Sequence[FileRange],
+        file: FileWriter | None,
+        hashes: Sequence[bytes] = (),
+    ) -> AsyncGenerator[int, None]:
+        del node, ranges, file, hashes
+        yield 0
+
+    async def hash(self, ranges: Sequence[FileRange]) -> bytes:
+        del ranges
+        return b""
+
+    def serve(self, peer: str, descriptor: int) -> None:
+        del peer, descriptor
+        raise OSError("this node has no mover processes")
+
+
+class PeerPort(Protocol):
+    """What movers use of `Peers`: real ones its attributes, simulated its streams."""
+
+    me: str
+    security: TransportSecurity
+    address_of: Callable[[str], Address | None]
+
+    def fetch(
+        self, peer: str, method: str, body: bytes, *, timeout: float
+    ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Send a body, get a stream."""
+
+    def serve_fetch(
+        self, method: str, handler: Callable[[str, bytes], AsyncIterator[bytes]]
+    ) -> None:
+        """Serve the fetches of a method."""
+
+
 @dataclass(frozen=True, slots=True)
 class MachineUsage:
     """The CPU time and memory that a node uses; 0 where unknown.
 
     Attributes:
-        node_cpu_s: CPU time of the daemon so far.
-        node_memory_bytes: Resident memory of the daemon.
-        tasks_cpu_s: CPU time of all processes that the daemon has started, including ended ones.
-        tasks_memory_bytes: Resident memory of the daemon's descendants; shared pages count in each.
+        node_cpu_s: CPU time of the daemon and its movers so far.
+        node_memory_bytes: Resident memory of the daemon and its movers.
+        tasks_cpu_s: CPU time of the daemon's other descendants, including ended ones.
+        tasks_memory_bytes: Resident memory of those descendants; shared pages count in each.
         cpus, memory_bytes, memory_available_bytes: Figures of the whole machine.
         loop_lag_s: The longest delay of a timer in the last minute.
     """
@@ -494,6 +577,7 @@ class Machine:
         from_own_user: Whether a local connection belongs to root or to the user that runs the node,
             given the addresses of its client and its server.
         setting: Looks up the value of a setting; see `with_overrides`.
+        movers: Makes the movers of the node.
         own_host: The machine's current address, given its previous one; polled regularly.
         environments: Builds and keeps the environments of jobs.
         installation: The libraries available to jobs that bring no environment.
@@ -519,6 +603,7 @@ class Machine:
     transport_security: Callable[[bytes, bytes], TransportSecurity]
     from_own_user: Callable[[Address, Address], bool]
     setting: SettingLookup = default_setting
+    movers: Callable[[PeerPort, MoversConfig], Movers] = lambda *_: NoMovers()
     own_host: Callable[[str], str] = str
     environments: Environments = field(default_factory=NoEnvironments)
     installation: Installation = field(default_factory=SameInstallation)

@@ -40,6 +40,7 @@ from peerdisco.machine import C, Machine, MetadataStore, with_overrides
 from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
+from peerdisco.spec.moves import MoversConfig
 from peerdisco.status.facts import (
     BUILD_KEY,
     FACTS_KEY,
@@ -170,6 +171,7 @@ class Node:
             self._on_frame,
             self._on_link_lost,
             failures=(RaftError, StorageError, OSError),
+            movers=lambda at: machine.movers(at, self._with_overrides("movers", MoversConfig())),
         )
         self.membership = self._make_membership(datagrams)
         self._connect_membership()

@@ -48,8 +48,14 @@ PATIENCE_S = 280
         ),
         pytest.param(
             "volume",
-            "--only wide,sort,save,words,table,sim --peers= --size 0.00002",
-            ("wide_daemon_mb", "sort_growth", "save_client_mb", "sim_10tb_coordinator_mb"),
+            "--only wide,sort,save,words,table,feed,sim --peers= --size 0.00002",
+            (
+                "wide_daemon_mb",
+                "sort_growth",
+                "save_client_mb",
+                "sim_10tb_coordinator_mb",
+                "cores_fed",
+            ),
             marks=pytest.mark.skipif(
                 not all(map(find_spec, ("fsspec", "numpy", "pyarrow"))),
                 reason="needs fsspec, numpy and pyarrow",
@@ -133,9 +139,9 @@ def test_the_checks_of_volume_notice_wrong_results(tmp_path, monkeypatch):
         for name, some in (("a", pairs[:5]), ("b", pairs[5:])):
             table = pa.Table.from_pylist([{"key": key, "value": value} for key, value in some])
             parquet.write_table(table, run.output / name)
-        return part._read(run.output)
+        return part.read(run.output)
 
-    [expected] = lines._write(run, 1)
+    [expected] = lines.write(run, 1)
     text = sorted(run.new_input(0, ".txt").read_bytes().splitlines(keepends=True))
     pairs = [(line[:10], line[10:]) for line in text]
     assert (expected, True) == read(lines, pairs)
@@ -143,7 +149,7 @@ def test_the_checks_of_volume_notice_wrong_results(tmp_path, monkeypatch):
     (one, first), (other, second), *rest = pairs
     assert expected != read(lines, [(one, second), (other, first), *rest])[0]
 
-    expected = words._write(run)
+    expected = words.write(run)
     counts = Counter(word for path in run.input.iterdir() for word in path.read_text().split())
     assert (expected, True) == read(words, counts.most_common())
     (word, count), (rarer, fewer), *rest = counts.most_common()

@@ -38,6 +38,21 @@ def descendants(root: int) -> list[int]:
     return list(_tree(root, _processes()))[1:]
 
 
+def main_thread_cpu_s(process: int) -> float:
+    """CPU seconds so far of the first thread of a process; 0 if it has exited."""
+    with suppress(OSError):
+        fields = Path(f"/proc/{process}/task/{process}/stat").read_text().rpartition(")")[2].split()
+        return sum(map(int, fields[11:13])) / CLOCK_TICKS
+    return 0.0
+
+
+def is_mover(process: int) -> bool:
+    """Whether a process copies and hashes files for a daemon."""
+    with suppress(OSError):
+        return b"peerdisco.host.movers" in Path(f"/proc/{process}/cmdline").read_bytes()
+    return False
+
+
 def peak_mb(process: int) -> float:
     """The peak resident memory of a process, in MB; 0 if it has exited."""
     try:

@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -30,8 +30,8 @@ FAILED_STARTS_MAX = 3
 """A system is abandoned after this many consecutive failures to start."""
 
 ENVIRONMENT = {
-    "PYTHONPATH": str(Path(__file__).parents[1]),
     "PYTHONDONTWRITEBYTECODE": "",  # or each process would compile its libraries again
+    "PYTHONSAFEPATH": "1",  # or the working directory would come before the paths
     "RAY_USAGE_STATS_ENABLED": "0",
 }
 
@@ -41,14 +41,23 @@ class SystemFailed(Exception):
 
 
 class System:
-    """One system, which starts when it is first needed. Its module is `package.systems.name`."""
+    """One system, which starts when it is first needed. Its module is `package.systems.name`.
+
+    Modules in `paths` take the place of installed ones.
+    """
 
     def __init__(
-        self, package: str, name: str, folder: Path, work_s_max: float = WORK_S_MAX
+        self,
+        package: str,
+        name: str,
+        folder: Path,
+        work_s_max: float = WORK_S_MAX,
+        paths: Sequence[Path] = (),
     ) -> None:
         self.name = name
         self._module = f"{package}.systems.{name}"
         self._folder = folder
+        self._paths = {"PYTHONPATH": os.pathsep.join(map(str, [Path(__file__).parents[1], *paths]))}
         self._work_s_max = work_s_max
         self._process: subprocess.Popen[str] | None = None
         self._works: list[str] = []
@@ -96,7 +105,7 @@ class System:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env=os.environ | ENVIRONMENT | {"TMPDIR": self._scratch.name},
+            env=os.environ | ENVIRONMENT | self._paths | {"TMPDIR": self._scratch.name},
         )
         self._works = self._ask("", START_S_MAX)["works"]
         self._failed_starts = 0

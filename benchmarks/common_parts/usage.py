@@ -6,10 +6,10 @@ import shutil
 from collections import Counter
 from pathlib import Path
 
-from common_parts.process_tree import own_cpu_s, peak_mb, reset_peak
+from common_parts.process_tree import is_mover, main_thread_cpu_s, own_cpu_s, peak_mb, reset_peak
 
 ROLES = ("client", "daemon", "worker")
-"""Of the system's own process, of its children, and of all processes below them."""
+"""Of the system's own process, of its children with their movers, and of all other descendants."""
 
 
 class Usage:
@@ -28,6 +28,11 @@ class Usage:
         self._folder = folder
         self._free_before = shutil.disk_usage(folder).free
         self._before = {process: used for process, _, used in own_cpu_s(root)}
+        self._loops_before = {
+            process: main_thread_cpu_s(process)
+            for process, depth, _ in own_cpu_s(root)
+            if depth == 1
+        }
         self._used: dict[int, tuple[str, float]] = {}
         self.peak_mb = dict.fromkeys(ROLES, 0.0)
         self.disk_mb = 0.0
@@ -37,11 +42,15 @@ class Usage:
     def sample(self) -> None:
         """Look at all processes and at the disk."""
         for process, depth, used in own_cpu_s(self._root):
-            role = ROLES[min(depth, len(ROLES) - 1)]
+            role = "daemon" if is_mover(process) else ROLES[min(depth, len(ROLES) - 1)]
             self._used[process] = role, used - self._before.get(process, 0.0)
             self.peak_mb[role] = max(self.peak_mb[role], peak_mb(process))
         taken = self._free_before - shutil.disk_usage(self._folder).free
         self.disk_mb = max(self.disk_mb, taken / 1e6)
+
+    def loop_cpu_s(self) -> float:
+        """CPU seconds so far of the daemons' event loops."""
+        return sum(main_thread_cpu_s(one) - before for one, before in self._loops_before.items())
 
     def cpu_s(self) -> Counter[str]:
         """CPU seconds so far by role, also of processes that ended without being waited for."""

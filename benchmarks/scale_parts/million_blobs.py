@@ -24,6 +24,7 @@ from typing import Any
 from peerdisco.host.memory import reduce_gc
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.host.storage.store import SqliteStore
+from peerdisco.machine import NoMovers
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
@@ -125,6 +126,7 @@ class Node:
         self.cluster, self.name = cluster, name
         self.handlers: dict[str, Callable[..., Any]] = {}
         self.serve = self.serve_fetch = self.serve_push = self.handlers.__setitem__
+        self.movers = NoMovers()
         self.log, self.index = SqliteStore(root / "log"), SqliteStore(root / "index")
         self.disk = HostDisk(root)
         site = Site(

@@ -20,7 +20,7 @@ WEIGHTS = np.cumprod(np.full(LINE_BYTES // 4, ODD))
 
 def measure(run: Run) -> Figures:
     """The figures of the parts `sort` and `save`."""
-    digests = _write(run, LARGE_FILES if "sort" in run.parts else SAVED_FILES)
+    digests = write(run, LARGE_FILES if "sort" in run.parts else SAVED_FILES)
     figures: Figures = {}
     with run.system() as system:
         stored = run.measure("store lines", system, "chunk")
@@ -30,7 +30,7 @@ def measure(run: Run) -> Figures:
         if "save" in run.parts:
             expected = sum(digests[:SAVED_FILES], Digest())
             system.do(f"pairs {SAVED_FILES}")
-            saved = run.measure("save", system, "save", lambda _: _read(run.output)[0] == expected)
+            saved = run.measure("save", system, "save", lambda _: read(run.output)[0] == expected)
             figures["save_client_mb"] = saved["client_mb"]
     return figures
 
@@ -40,7 +40,7 @@ def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> F
 
     def sort(label: str, files: int) -> Figures:
         expected = sum(digests[:files], Digest()), True
-        return run.measure(label, system, f"sort {files}", lambda _: _read(run.output) == expected)
+        return run.measure(label, system, f"sort {files}", lambda _: read(run.output) == expected)
 
     # What a cluster does only once would make the small sort dear, and so hide growth.
     sort("sort first", 1)
@@ -71,7 +71,7 @@ def _sort(run: Run, system: System, digests: list[Digest], stored: Figures) -> F
     return {"sort_growth": growth, **costs}
 
 
-def _write(run: Run, files: int) -> list[Digest]:
+def write(run: Run, files: int) -> list[Digest]:
     """Write the input; returns the digest of each file."""
     rng = np.random.default_rng(1)
     digests = []
@@ -83,7 +83,7 @@ def _write(run: Run, files: int) -> list[Digest]:
     return digests
 
 
-def _read(folder: Path) -> tuple[Digest, bool]:
+def read(folder: Path) -> tuple[Digest, bool]:
     """The digest of the lines that were written as pairs, and whether their keys are in order."""
     found, is_sorted, last = Digest(), True, b""
     for keys, values in batches(folder, "key", "value"):

@@ -60,9 +60,9 @@ class Run:
         self.input.mkdir(exist_ok=True)
         return self.input / f"{number:03}{suffix}"
 
-    def system(self, name: str = "peerdisco") -> closing[System]:
+    def system(self, name: str = "peerdisco", paths: Sequence[Path] = ()) -> closing[System]:
         """A new cluster, whose data is deleted when it is closed."""
-        return closing(System("volume_parts", name, self.folder, self.limit_s))
+        return closing(System("volume_parts", name, self.folder, self.limit_s, paths))
 
     def measure(
         self,
@@ -101,6 +101,7 @@ class Run:
             figures["process_mb"] = round(max(usage.peak_mb.values()))
         else:
             figures |= {f"{role}_cpu_s": round(by_role[role], 2) for role in ("client", "daemon")}
+            figures["loop_cpu_s"] = round(usage.loop_cpu_s(), 2)
             figures |= {f"{role}_mb": round(peak) for role, peak in usage.peak_mb.items()}
         self._record(label, system.name, figures)
         return figures
@@ -121,7 +122,7 @@ class Run:
 
     def _record(self, label: str, system: str, figures: Figures) -> None:
         self.works.setdefault(label, {})[system] = figures
-        print(f"{label:12}{system:10}{listed(figures)}", flush=True)
+        print(f"{label:11} {system:10}{listed(figures)}", flush=True)
 
 
 def _verify(check: Check, returned: list[Any], subject: str) -> None:
@@ -138,6 +139,6 @@ def listed(figures: Figures) -> str:
     return ", ".join(f"{key} {value}" for key, value in figures.items())
 
 
-def ratio(one: float, other: float | None) -> float | None:
+def ratio(one: float, other: float | None, digits: int = 2) -> float | None:
     """One cost over another, if that was measured."""
-    return round(one / other, 2) if other else None
+    return round(one / other, digits) if other else None

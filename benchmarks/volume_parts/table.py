@@ -17,10 +17,10 @@ FILES, FILE_ROWS, USERS = usually(30, trial=2), 6_000_000, 60_000_000
 
 def measure(run: Run) -> Figures:
     """Our CPU time over that of polars alone, and over that of the best cluster."""
-    expected = _write(run)
+    expected = write(run)
 
     def check(_: list[Any]) -> bool:
-        return _read(run.output) == expected
+        return read(run.output) == expected
 
     with run.system() as system:
         run.measure("store table", system, "push")
@@ -30,7 +30,7 @@ def measure(run: Run) -> Figures:
     return {"table_x_polars": ratio(ours, polars), "table_x_peer": ratio(ours, peer)}
 
 
-def _write(run: Run) -> Digest:
+def write(run: Run) -> Digest:
     """Write the input; returns the digest of the right result."""
     rng = np.random.default_rng(3)
     rows, users = run.scaled(FILE_ROWS), run.scaled(USERS)
@@ -46,7 +46,7 @@ def _write(run: Run) -> Digest:
     return digest(present, sums[present], maxima[present])
 
 
-def _read(folder: Path) -> Digest:
+def read(folder: Path) -> Digest:
     found = Digest()
     for columns in batches(folder, "user", "amount_sum", "score_max"):
         found += digest(*(column.to_numpy() for column in columns))

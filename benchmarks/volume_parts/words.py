@@ -19,14 +19,14 @@ SCATTER = 2654435761
 
 def measure(run: Run) -> Figures:
     """The memory of the largest worker. The files are sent with the job, as in the README."""
-    expected = _write(run)
+    expected = write(run)
     with run.system() as system:
         counted = run.measure("words", system, "words")
-        run.measure("save words", system, "save", lambda _: _read(run.output) == (expected, True))
+        run.measure("save words", system, "save", lambda _: read(run.output) == (expected, True))
     return {"words_5gb_worker_mb": counted["worker_mb"]}
 
 
-def _write(run: Run) -> Digest:
+def write(run: Run) -> Digest:
     rng = np.random.default_rng(2)
     spelled = "".join("".join(half)[::-1] for half in product(ascii_lowercase, repeat=LETTERS // 2))
     halves = np.frombuffer(spelled.encode(), np.uint32)
@@ -43,7 +43,7 @@ def _write(run: Run) -> Digest:
     return written
 
 
-def _read(folder: Path) -> tuple[Digest, bool]:
+def read(folder: Path) -> tuple[Digest, bool]:
     """The digest of the words that were counted, and whether each has only one count."""
     found, seen = Digest(), [np.empty(0, np.uint64)]
     for keys, counts in batches(folder, "key", "value"):

@@ -20,6 +20,8 @@ STEP = 1000
 """Items that a loop may handle before other tasks have their turn."""
 QUIET_S = 1.0
 """How long the foreground counts as busy after its last operation."""
+STEP_S = 0.125
+"""Movers are given the bytes of this time at once."""
 WAIT_S_MAX = 5.0
 """The longest wait for the next piece: a transfer without progress would time out."""
 
@@ -81,6 +83,7 @@ class Throttle:
         self._full = bytes_per_s
         self._busy = min(bytes_per_s, busy_bytes_per_s)
         self._pace = Pace()
+        self.step_bytes = int(self._busy * STEP_S)
 
     async def take(self, size: int, *, hurry: bool = False) -> None:
         """Wait until this many bytes may move; with `hurry` the full rate always applies."""

@@ -5,7 +5,7 @@ The composition root passes in the real ones, the simulator and the tests theirs
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -14,6 +14,8 @@ NodeId = str
 Address = tuple[str, int]
 Write = tuple[bytes, bytes | None]
 """One change of a store: a key and its new value, or None to delete the key."""
+FileRange = tuple[str, int, int]
+"""A path, an offset and a size."""
 
 CallHandler = Callable[[NodeId, bytes], Awaitable[bytes]]
 FetchHandler = Callable[[NodeId, bytes], AsyncIterator[bytes]]
@@ -27,6 +29,10 @@ class Rpc(Protocol):
     Every failure is an OSError: ConnectionError when the call was not delivered, TimeoutError or
     ConnectionResetError when it may have run.
     """
+
+    @property
+    def movers(self) -> Movers:
+        """What carries large blobs."""
 
     async def call(self, peer: NodeId, method: str, body: bytes, *, timeout: float) -> bytes:
         """Send a request and return the response."""
@@ -55,6 +61,26 @@ class Rpc(Protocol):
 
     def serve_push(self, method: str, handler: PushHandler) -> None:
         """Serve pushes of a method."""
+
+
+class Movers(Protocol):
+    """Copy and hash ranges of files away from the event loop; after a failure they just stop."""
+
+    @property
+    def bytes_min(self) -> int:
+        """The size from which a transfer is worth a mover."""
+
+    def copy(
+        self,
+        node: NodeId,
+        ranges: Sequence[FileRange],
+        file: Writer | None,
+        hashes: Sequence[bytes] = (),
+    ) -> AsyncGenerator[int, None]:
+        """Append ranges of a node's files that have these hashes; yield each gain in bytes."""
+
+    async def hash(self, ranges: Sequence[FileRange]) -> bytes:
+        """The hashes of ranges of this node's files, joined."""
 
 
 class Members(Protocol):

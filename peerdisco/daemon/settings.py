@@ -21,6 +21,7 @@ from peerdisco.execution import ExecutionConfig
 from peerdisco.execution.config import EnvironmentsConfig, ExportConfig
 from peerdisco.machine import Setting, SettingLookup, with_overrides
 from peerdisco.reuse.sweeper import ReuseConfig
+from peerdisco.spec.moves import MoversConfig
 from peerdisco_common.units import SIZE_UNITS, parse_size
 from peerdisco_dht import PlannerConfig, StorageConfig
 from peerdisco_election import RaftConfig
@@ -41,6 +42,7 @@ COMPONENTS: Mapping[str, DataclassInstance] = {
     "layout": PlannerConfig(),
     "coordination": CoordinationConfig(),
     "execution": ExecutionConfig(),
+    "movers": MoversConfig(),
     "environments": EnvironmentsConfig(),
     "exports": ExportConfig(),
     "reuse": ReuseConfig(),

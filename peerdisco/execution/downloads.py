@@ -3,7 +3,8 @@
 Such an input is a *stream*. It is fetched into the spool in windows: the one that the worker reads
 and the next, while the one before is still kept. So a slow task slows its download, holds no
 connection meanwhile, and takes a bounded part of the disk whatever the size of its inputs. A worker
-that keeps jumping back gets a whole copy instead. The worker's side is
+that keeps jumping back gets a whole copy instead. A mover fills the windows of a large input from
+another node, and its source sends whatever that leaves. The worker's side is
 `worker/inputs/input_streams.py`.
 """
 
@@ -12,13 +13,14 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 
 from peerdisco.execution.config import ExecutionConfig
-from peerdisco.execution.spool import PIECE_BYTES, Spool, SpoolFile, SpoolFull
+from peerdisco.execution.spool import PIECE_BYTES, Move, Spool, SpoolFile, SpoolFull
 from peerdisco.worker.messages import Extent, ExtentWanted, Stream
 from peerdisco_common.background import Spawn
 from peerdisco_common.backoff import Backoff
@@ -75,6 +77,10 @@ class _Window:
     is_over: bool = False
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
+    def note(self, file: SpoolFile) -> None:
+        self.arrived = file.size
+        self.changed.set()
+
 
 @dataclass(slots=True)
 class _Download:
@@ -85,6 +91,7 @@ class _Download:
     fetches: Counter[int] = field(default_factory=Counter)
     keeps_all: bool = False
     copy: Copy | None = None
+    move: Move | None = None
     exact: _Window | None = None
 
 
@@ -125,6 +132,7 @@ class Downloads:
         *,
         begun: AsyncGenerator[bytes, None] | None = None,
         window_bytes: int = 0,
+        move: Move | None = None,
     ) -> Stream:
         """Begin to download an input; `begun` yields its first window, if that is under way.
 
@@ -139,15 +147,18 @@ class Downloads:
             if len(data) != size:
                 raise ConnectionResetError(f"received {len(data)} of {size} bytes")
             return Stream(number, size, data=data)
-        download = self._downloads[number] = _Download(size, source, window_bytes)
+        download = self._downloads[number] = _Download(size, source, window_bytes, move=move)
         self._fetch(download, 0, begun)
         return Stream(number, size)
 
-    def add_file(self, size: int, source: Source, copy: Copy, block_bytes: int = 1) -> Stream:
+    def add_file(
+        self, size: int, source: Source, copy: Copy, block_bytes: int = 1, move: Move | None = None
+    ) -> Stream:
         """Add an input of the job as a stream; nothing is fetched until the worker asks for it."""
         self._count += 1
         window_bytes = min(self.window_bytes, FILE_WINDOW_BYTES_MAX)
-        self._downloads[self._count] = _Download(size, source, window_bytes, copy=copy)
+        window_bytes = window_bytes // block_bytes * block_bytes or window_bytes
+        self._downloads[self._count] = _Download(size, source, window_bytes, copy=copy, move=move)
         return Stream(self._count, size, block_bytes=block_bytes)
 
     async def extent(self, wanted: ExtentWanted) -> Extent:
@@ -250,7 +261,11 @@ class Downloads:
             file = await self.spool.create(f"window-{self._files}")
             window.path = file.path
             try:
-                await with_retries(fetch_rest, self._config)
+                if download.move is not None:
+                    with _of_spool():
+                        await file.move(download.move, start, size, partial(window.note, file))
+                if file.size < size:
+                    await with_retries(fetch_rest, self._config)
             except _SpoolFailed as failed:
                 window.error = failed.args[0]
             except Exception as error:  # any error of a source
@@ -271,12 +286,17 @@ class _SpoolFailed(Exception):
     """Carries an OSError of this node's disk past the handling of a source's errors."""
 
 
+@contextmanager
+def _of_spool() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _SpoolFailed(error) from None
+
+
 async def _copy(pieces: AsyncGenerator[bytes, None], file: SpoolFile, window: _Window) -> None:
     async with aclosing(pieces):
         async for piece in pieces:
-            try:
+            with _of_spool():
                 await file.write(piece)
-            except OSError as error:
-                raise _SpoolFailed(error) from None
-            window.arrived = file.size
-            window.changed.set()
+            window.note(file)

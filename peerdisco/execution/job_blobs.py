@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 from peerdisco.execution.config import ExecutionConfig
+from peerdisco.execution.large_inputs import copy_blob
 from peerdisco.execution.paths import shared_directory
 from peerdisco.execution.spool import Spool
 from peerdisco.machine import Disk
@@ -95,8 +96,8 @@ class JobBlobs:
         name = str(self._fetches)
         copy.path = f"{spool.directory}/{name}"
         try:
-            async with self._blobs.get(blob_id(url)) as pieces, spool.creating(name) as file:
-                await file.write_all(pieces)
+            async with spool.creating(name) as file:
+                await copy_blob(self._blobs, blob_id(url), file)
         except Exception:
             await self._remove(copy)
             raise

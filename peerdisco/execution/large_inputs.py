@@ -7,15 +7,18 @@ must have the validator of the first. Next: `downloads.py`.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from functools import partial
 
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads
 from peerdisco.execution.http import Note, current_version, fetch_http, open_http
-from peerdisco.execution.spool import PIECE_BYTES, SpoolFile
+from peerdisco.execution.spool import SpoolFile
 from peerdisco.messages import Input
 from peerdisco.worker.messages import Stream
 from peerdisco_dht import Blobs
+from peerdisco_dht.blobs.identity import CHUNK_BYTES
+from peerdisco_dht.blobs.reading import BlobReader
 
 BLOB_BYTES_MIN = 16 << 20
 """A smaller blob, such as a chunk of a text, is copied."""
@@ -29,19 +32,25 @@ async def open_blob(blobs: Blobs, blob: str, downloads: Downloads, name: str) ->
             async for piece in pieces:
                 yield piece
 
-    async def copy(file: SpoolFile) -> None:
-        async with blobs.get(blob) as pieces:
-            await file.write_all(pieces)
-
-    async with blobs.get(blob) as pieces:
-        first = await anext(pieces, b"")
-        # The first piece of most blobs is their last, which saves asking for the size.
-        if len(first) < PIECE_BYTES or (size := await blobs.size(blob)) < BLOB_BYTES_MIN:
+    async with blobs.open(blob) as reader:
+        if reader.size < BLOB_BYTES_MIN:
             async with downloads.spool.creating(name) as file:
-                await file.write(first)
-                await file.write_all(pieces)
+                await _copy(reader, file)
             return file
-    return downloads.add_file(size, source, copy, block_bytes=len(first))  # a block is a chunk
+    copy = partial(copy_blob, blobs, blob)
+    return downloads.add_file(reader.size, source, copy, CHUNK_BYTES, reader.move)
+
+
+async def copy_blob(blobs: Blobs, blob: str, file: SpoolFile) -> None:
+    """Write a whole blob to an empty file. Raises what the blobs raise, and OSError."""
+    async with blobs.open(blob) as reader:
+        await _copy(reader, file)
+
+
+async def _copy(reader: BlobReader, file: SpoolFile) -> None:
+    await file.move(reader.move, 0, reader.size)
+    async with aclosing(reader.pieces(file.size, None)) as pieces:
+        await file.write_all(pieces)
 
 
 async def open_document(

@@ -3,14 +3,15 @@
 Kept outputs become segments of this node again: from their blob, which has the index and then the
 data, or from the segments of a job that has failed. Results are pinned for the new job. Every byte
 is checked as its readers will check it, so what they find damaged is not restored once more.
+Movers copy large outputs; where they stop, the copy is made again as that of small ones.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 
 from msgspec.structs import replace
 
@@ -21,7 +22,8 @@ from peerdisco.execution.shuffle.client import ShuffleClient
 from peerdisco.execution.shuffle.messages import OutputSelection
 from peerdisco.execution.spool import read_file
 from peerdisco.machine import Disk
-from peerdisco.messages import Assignment, Finished, Member, Output, StoredTask
+from peerdisco.messages import Assignment, Finished, Member, StoredTask
+from peerdisco.spec.moves import FileRange
 from peerdisco.spec.output_index import (
     DATA,
     ENTRY,
@@ -29,16 +31,20 @@ from peerdisco.spec.output_index import (
     Checksum,
     count_of,
     digest_of,
+    entry_at,
     outputs_of,
 )
 from peerdisco_common.background import each
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.urls import blob_id, blob_url
 from peerdisco_dht import Blobs
+from peerdisco_dht.blobs.reading import BlobReader
 
 SILENT_NODES_MAX = 1000
 SILENT_S = 30.0
 """How long a node that did not respond is not asked for further segments."""
+JOINED = "joined"
+"""The file with an index and its data, until it has become a blob."""
 
 Pieces = AsyncGenerator[bytes, None]
 
@@ -53,6 +59,7 @@ class OutputRestorer:
         self._disk = disk
         self._blobs = blobs
         self._shuffle = shuffle
+        self._movers = shuffle.movers
         self._config = config
         self._silent_at: BoundedDict[str, float] = BoundedDict(SILENT_NODES_MAX)
 
@@ -74,7 +81,15 @@ class OutputRestorer:
 
     async def store(self, outcome: Finished, target: str, owner: str) -> str:
         """Store the kept outputs in the directory `target` as one blob, and return its URL."""
-        async with aclosing(self._files(target, outcome.outputs)) as pieces:
+        if self._is_bulk(outcome):
+            joined, sizes = f"{target}/{JOINED}", (_index_bytes(outcome), _data_bytes(outcome))
+            ranges = [(f"{target}/{INDEX}", 0, sizes[0]), (f"{target}/{DATA}", 0, sizes[1])]
+            try:
+                if await self._move(self.me, ranges, joined):
+                    return blob_url((await self._blobs.adopt(joined, sum(sizes), owner=owner)).id)
+            finally:
+                await self._disk.remove(joined)
+        async with aclosing(self._files(target, outcome)) as pieces:
             return blob_url((await self._blobs.put(pieces, owner=owner)).id)
 
     async def read(self, url: str) -> bytes:
@@ -83,47 +98,108 @@ class OutputRestorer:
             return b"".join([piece async for piece in pieces])
 
     async def _verify(self, blob: str) -> None:
-        async with aclosing(self._in_time(self._blob(blob))) as pieces:
-            async for _ in pieces:
+        async with self._open(blob) as reader:
+            verified = sum([size async for size in reader.move(0, reader.size, None)])
+            async for _ in self._in_time(reader.pieces(verified, None)):
                 pass
 
     async def _restore_kept(self, stored: StoredTask, target: str) -> bytes:
         """Write the data and the index of kept outputs, and return the index."""
-        outcome = stored.outcome
+        data = f"{target}/{DATA}"
         if stored.blob:
-            return await self._copy(self._blob(blob_id(stored.blob)), outcome, target)
-        node, path = split_segment_url(outcome.outputs[0].url)
-        directory = path.rpartition("/")[0]
-        if node == self.me:
-            is_linked = False
-            with suppress(OSError):  # not all file systems have links
-                await self._disk.link(f"{directory}/{DATA}", f"{target}/{DATA}")
-                is_linked = True
-            pieces = self._files(directory, outcome.outputs)
-            return await self._copy(pieces, outcome, target, has_data=is_linked)
-        now = asyncio.get_running_loop().time
-        if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
-            raise TimeoutError
-        try:
-            return await self._copy(self._segments(node, directory, outcome), outcome, target)
-        except TimeoutError:
-            self._silent_at.put(node, now())
-            raise
-
-    async def _copy(
-        self, source: Pieces, outcome: Finished, target: str, *, has_data: bool = False
-    ) -> bytes:
-        check = _Check(outcome)
-        async with aclosing(self._in_time(source)) as pieces:
-            data = (check.add(piece) async for piece in pieces)
-            if has_data:
-                async for _ in data:
-                    pass
-            else:
-                await self._write(f"{target}/{DATA}", data)
-        index = check.finish()
+            index = await self._from_blob(blob_id(stored.blob), stored.outcome, data)
+        else:
+            index = await self._from_segments(stored.outcome, data)
         await self._write(f"{target}/{INDEX}", _once(index))
         return index
+
+    async def _from_blob(self, blob: str, outcome: Finished, data: str) -> bytes:
+        async with self._open(blob) as reader:
+            if (file := reader.file) is None:
+                return await self._copy(reader.pieces(0, None), outcome, data)
+            pieces = self._in_time(reader.pieces(0, _index_bytes(outcome)))
+            index = b"".join([piece async for piece in pieces])
+        if await self._move_outputs(file.node, file.path, len(index), index, outcome, data):
+            return index
+        return await self._copy(self._blob(blob), outcome, data)
+
+    async def _from_segments(self, outcome: Finished, target: str) -> bytes:
+        node, path = split_segment_url(outcome.outputs[0].url)
+        directory = path.rpartition("/")[0]
+        source, now = f"{directory}/{DATA}", asyncio.get_running_loop().time
+        data: str | None = target
+        if now() < self._silent_at.get(node, -math.inf) + SILENT_S:
+            raise TimeoutError
+        if node == self.me:
+            with suppress(OSError):  # not all file systems have links
+                await self._disk.link(source, target)
+                data = None
+        pieces = (
+            self._files(directory, outcome)
+            if node == self.me
+            else self._segments(node, directory, outcome)
+        )
+        try:
+            async with aclosing(pieces):
+                async with asyncio.timeout(self._config.restore_timeout_s):
+                    index = await anext(pieces)
+                if await self._move_outputs(node, source, 0, index, outcome, data):
+                    return index
+                return await self._copy(pieces, outcome, data, index)
+        except TimeoutError:
+            if node != self.me:
+                self._silent_at.put(node, now())
+            raise
+
+    def _is_bulk(self, outcome: Finished) -> bool:
+        return _data_bytes(outcome) >= self._movers.bytes_min
+
+    async def _move_outputs(
+        self, node: str, path: str, start: int, index: bytes, outcome: Finished, data: str | None
+    ) -> bool:
+        """Have a mover check large outputs in a node's file, and write them to `data`, if any."""
+        if not self._is_bulk(outcome):
+            return False
+        _require(digest_of(index) == outcome.digest)
+        entries = [entry_at(index, at) for at in range(count_of(index))]
+        ranges = [(path, start + one.offset, one.size) for one in entries]
+        return await self._move(node, ranges, data, [one.checksum for one in entries])
+
+    async def _move(
+        self, node: str, ranges: Sequence[FileRange], path: str | None, hashes: Sequence[bytes] = ()
+    ) -> bool:
+        """Whether a mover has done all of a copy to a new file."""
+        file = await self._disk.create(path) if path else None
+        try:
+            moved = sum([size async for size in self._movers.copy(node, ranges, file, hashes)])
+        finally:
+            if file is not None:
+                await file.close()
+        return moved == sum(size for _, _, size in ranges)
+
+    async def _copy(
+        self, source: Pieces, outcome: Finished, data: str | None, index: bytes = b""
+    ) -> bytes:
+        """Check outputs, and write them to `data`, if any. Their index comes first unless given."""
+        check = _Check(outcome)
+        _require(not check.add(index))
+        async with aclosing(self._in_time(source)) as pieces:
+            checked = (check.add(piece) async for piece in pieces)
+            if data is None:
+                async for _ in checked:
+                    pass
+            else:
+                await self._write(data, checked)
+        return check.finish()
+
+    @asynccontextmanager
+    async def _open(self, blob: str) -> AsyncIterator[BlobReader]:
+        async with (
+            asyncio.timeout(self._config.restore_timeout_s) as until_found,
+            self._blobs.open(blob) as reader,
+        ):
+            until_found.reschedule(None)
+            yield reader
 
     async def _write(self, path: str, pieces: AsyncIterator[bytes]) -> None:
         writer = await self._disk.create(path)
@@ -147,9 +223,9 @@ class OutputRestorer:
             async for piece in pieces:
                 yield piece
 
-    async def _files(self, directory: str, outputs: tuple[Output, ...]) -> Pieces:
+    async def _files(self, directory: str, outcome: Finished) -> Pieces:
         yield await self._disk.read(f"{directory}/{INDEX}")
-        size = sum(one.size for one in outputs)
+        size = _data_bytes(outcome)
         async with aclosing(read_file(self._disk, f"{directory}/{DATA}", 0, size)) as pieces:
             async for piece in pieces:
                 yield piece
@@ -158,7 +234,7 @@ class OutputRestorer:
         index = await self._shuffle.index(node, Member(0, 0, directory, outcome.digest))
         yield index
         paths = tuple((f"{directory}/{at}", outcome.digest) for at in range(count_of(index)))
-        size = sum(one.size for one in outcome.outputs)
+        size = _data_bytes(outcome)
         async with aclosing(self._shuffle.read(node, OutputSelection(paths), 0, size)) as pieces:
             async for piece in pieces:
                 yield piece
@@ -172,7 +248,7 @@ class _Check:
 
     def __init__(self, outcome: Finished) -> None:
         self._digest = outcome.digest
-        self._index_bytes = ENTRY.size * sum(one.count or 1 for one in outcome.outputs)
+        self._index_bytes = _index_bytes(outcome)
         self._index = b""
         self._waiting: list[tuple[int, bytes]] = []
         """The missing bytes and the checksum of each output, the last output first."""
@@ -204,6 +280,14 @@ class _Check:
         """Check that all data has arrived, and return the index."""
         _require(len(self._index) == self._index_bytes and not self._waiting)
         return self._index
+
+
+def _index_bytes(outcome: Finished) -> int:
+    return ENTRY.size * sum(one.count or 1 for one in outcome.outputs)
+
+
+def _data_bytes(outcome: Finished) -> int:
+    return sum(one.size for one in outcome.outputs)
 
 
 def _require(is_intact: bool) -> None:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
 
 from peerdisco.machine import Disk, FileWriter
 
 PIECE_BYTES = 1 << 20
+
+Move = Callable[[int, int, FileWriter], AsyncGenerator[int, None]]
+"""Has a mover append an input's bytes, by offset and size, to a file; see `Movers.copy`."""
 
 
 class SpoolFull(OSError):
@@ -83,6 +86,16 @@ class SpoolFile:
         self._spool.reserve(len(data))
         await self._writer.write([data])
         self.size += len(data)
+
+    async def move(
+        self, move: Move, offset: int, size: int, on_growth: Callable[[], None] = lambda: None
+    ) -> None:
+        """Append as much of a range as a mover brings. Raises as `write` does."""
+        async with aclosing(move(offset, size, self._writer)) as sizes:
+            async for moved in sizes:
+                self._spool.reserve(moved)
+                self.size += moved
+                on_growth()
 
     async def write_all(self, pieces: AsyncIterator[bytes]) -> None:
         async for piece in pieces:

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.downloads import Downloads
 from peerdisco.execution.http import NoDocument
-from peerdisco.execution.large_inputs import open_blob, open_document
+from peerdisco.execution.large_inputs import copy_blob, open_blob, open_document
 from peerdisco.execution.paths import SEGMENTS, job_directory, segment_url, split_segment_url
 from peerdisco.execution.segments import (
     LocalSegments,
@@ -138,12 +138,8 @@ class Stager:
         """Return a blob's path, fetching it if need be. Raises what blobs raise, and OSError."""
         if (path := await self._blobs.local_path(blob)) is not None:
             return path
-        file = await spool.create(name)
-        try:
-            async with self._blobs.get(blob) as pieces:
-                await file.write_all(pieces)
-        finally:
-            await file.close()
+        async with spool.creating(name) as file:
+            await copy_blob(self._blobs, blob, file)
         return file.path
 
     def segment(self, url: str, offset: int) -> AsyncGenerator[bytes, None]:

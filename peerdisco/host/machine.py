@@ -17,6 +17,7 @@ from peerdisco.host.hardware.free_memory import memory_levels
 from peerdisco.host.hardware.meter import HostMeter
 from peerdisco.host.hardware.own_platform import own_platform
 from peerdisco.host.installer import own_installer
+from peerdisco.host.movers.pool import HostMovers
 from peerdisco.host.own_build import own_build
 from peerdisco.host.processes.exporters import start_exporter
 from peerdisco.host.processes.installation import HostInstallation
@@ -63,6 +64,7 @@ def host_machine(
     disk, owners = HostDisk(root, reserve), SocketOwners()
     limits = with_overrides(setting, "environments", EnvironmentsConfig())
     environments = HostEnvironments(root, limits, worker_user)
+    mover_pids: set[int] = set()
     try:
         yield Machine(
             disk=disk,
@@ -74,12 +76,13 @@ def host_machine(
             transport_security=partial(MutualTls, directory=root),
             from_own_user=owners.from_own_user,
             setting=setting,
+            movers=partial(HostMovers, root, mover_pids),
             environments=environments if has_environments else NoEnvironments(TURNED_OFF),
             platform=own_platform(),
             build=own_build(),
             installation=HostInstallation(root),
             installer=own_installer(),
-            meter=HostMeter(),
+            meter=HostMeter(mover_pids),
             memory_levels=memory_levels,
             while_slow=while_slow,
             start_exporter=start_exporter,

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 import ssl
-import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from peerdisco.host.tls_contexts import context_of, peer_context
 from peerdisco.security.certificates import (
     authority_certificate,
     browser_chain,
@@ -59,9 +57,8 @@ class MutualTls:
             if name == ANY_NODE:
                 connection.context = ours
 
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        self._load(context, browser_chain(self._private_key, hosts))
+        chain = browser_chain(self._private_key, hosts)
+        context = context_of(ssl.PROTOCOL_TLS_SERVER, chain, self._directory)
         context.sni_callback = choose
         return context
 
@@ -79,28 +76,12 @@ class MutualTls:
             self._identities[certificate] = certificate_node_id(certificate)
         return self._identities[certificate]
 
-    def _context(self, protocol: ssl._SSLMethod, hosts: Sequence[str] = ()) -> ssl.SSLContext:
-        context = ssl.SSLContext(protocol)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    def keys(self, hosts: Sequence[str] = ()) -> tuple[bytes, bytes]:
+        """The authority's certificate, and this node's key with its certificate; both as PEM."""
         authority = authority_certificate(self._secret).public_bytes(Encoding.PEM)
-        context.load_verify_locations(cadata=authority.decode())
         certificate = node_certificate(self._secret, self._private_key, hosts)
         chain = private_key_pem(self._private_key) + certificate.public_bytes(Encoding.PEM)
-        self._load(context, chain)
-        return context
+        return authority, chain
 
-    def _load(self, context: ssl.SSLContext, chain: bytes) -> None:
-        with _private_file(self._directory, chain) as path:
-            context.load_cert_chain(path)
-
-
-@contextlib.contextmanager
-def _private_file(directory: Path | None, content: bytes) -> Iterator[Path]:
-    """A file that only this user may read, for the moment in which OpenSSL loads it."""
-    descriptor, name = tempfile.mkstemp(prefix="peerdisco-", dir=directory)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(content)
-        yield Path(name)
-    finally:
-        Path(name).unlink()
+    def _context(self, protocol: ssl._SSLMethod, hosts: Sequence[str] = ()) -> ssl.SSLContext:
+        return peer_context(protocol, *self.keys(hosts), self._directory)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import TypeVar
 
 from aiohttp import ClientError, WSMsgType, web
 from aiohttp.typedefs import Handler
 
-from peerdisco.machine import TransportSecurity
+from peerdisco.machine import Movers, TransportSecurity
 from peerdisco.peers.calls import PENDING_MAX, CallOutcome, decode_request, encode_response
 from peerdisco.peers.handlers import Handlers
 from peerdisco_webui.http.listener import UNAUTHENTICATED, UnauthenticatedConnections
@@ -37,6 +38,7 @@ OnFrame = Callable[[str, bytes], None]
 def peer_app(
     handlers: Handlers,
     on_frame: OnFrame,
+    movers: Movers,
     security: TransportSecurity,
     open_routes: web.RouteTableDef,
     failures: tuple[type[Exception], ...],
@@ -75,6 +77,7 @@ def peer_app(
     app.router.add_post("/push/{method:.+}", server.push)
     app.router.add_get("/link", server.link)
     app.router.add_get("/calls", server.calls)
+    app.router.add_get("/mover", partial(_hand_over, movers))
     app.on_shutdown.append(server.close_streams)
     return app
 
@@ -206,6 +209,20 @@ class _Server:
         self._is_stopping = True
         for request in self._streams:
             _hang_up(request)
+
+
+async def _hand_over(movers: Movers, request: web.Request) -> web.Response:
+    """Leave a connection to a mover; see `peerdisco/host/movers/connections.py`."""
+    if (transport := request.transport) is None:
+        raise ConnectionResetError("the caller is gone")
+    try:
+        movers.serve(request[SENDER], transport.get_extra_info("socket").fileno())
+    except OSError as error:
+        raise web.HTTPServiceUnavailable(text=str(error)) from None
+    # No await from here on: the next bytes that arrive are the mover's.
+    transport.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
+    transport.abort()
+    return web.Response()
 
 
 def _hang_up(request: web.Request) -> None:

@@ -11,7 +11,7 @@ from types import MappingProxyType
 import aiohttp
 from aiohttp import web
 
-from peerdisco.machine import TransportSecurity
+from peerdisco.machine import Movers, NoMovers, PeerPort, TransportSecurity
 from peerdisco.peers.calls import Calls, OwnCalls
 from peerdisco.peers.handlers import CallHandler, FetchHandler, Handlers, PushHandler
 from peerdisco.peers.links import CONNECT_TIMEOUT_S, Links
@@ -61,13 +61,14 @@ class Peers:
         link_lost: Callable[[str], None],
         *,
         failures: tuple[type[Exception], ...] = (OSError,),
+        movers: Callable[[PeerPort], Movers] = lambda _: NoMovers(),
     ) -> None:
         """`failures` are the exceptions of handlers that are not bugs, such as a disk's."""
-        self._me = me
+        self.me = me
         self._failures = failures
-        self._security = security
+        self.security = security
         self._context = security.client_context()
-        self._address_of = address_of
+        self.address_of = address_of
         self._on_frame = on_frame
         self._handlers = Handlers()
         self._session: aiohttp.ClientSession | None = None
@@ -75,6 +76,7 @@ class Peers:
         self.links = Links(lambda peer: self._socket(peer, "/link", LINK_HEARTBEAT_S), link_lost)
         self._calls = Calls(lambda peer: self._socket(peer, "/calls", None))
         self._own_calls = OwnCalls(me, self._handlers, failures)
+        self.movers = movers(self)
 
     def serve(self, method: str, handler: CallHandler) -> None:
         self._handlers.serve(method, handler)
@@ -90,7 +92,9 @@ class Peers:
         self, hosts: str | None, port: int, open_routes: web.RouteTableDef
     ) -> AsyncIterator[None]:
         """Accept and call peers while the block runs; on all interfaces if `hosts` is None."""
-        app = peer_app(self._handlers, self._on_frame, self._security, open_routes, self._failures)
+        app = peer_app(
+            self._handlers, self._on_frame, self.movers, self.security, open_routes, self._failures
+        )
         runner = web.AppRunner(
             app,
             access_log=None,
@@ -100,7 +104,7 @@ class Peers:
         )
         await runner.setup()
         try:
-            context = self._security.server_context()
+            context = self.security.server_context()
             async with (
                 listening(runner, app[UNAUTHENTICATED], hosts, port, context),
                 _new_session() as self._session,
@@ -108,6 +112,7 @@ class Peers:
                 self.links.running(),
                 self._calls.running(),
                 self._own_calls.running(),
+                self.movers.running(),
             ):
                 yield
         finally:
@@ -115,7 +120,7 @@ class Peers:
 
     async def call(self, peer: str, method: str, body: bytes, *, timeout: float) -> bytes:
         """Send a body, get a body, within `timeout` seconds."""
-        if peer == self._me:
+        if peer == self.me:
             return await self._own_calls.call(method, body, timeout)
         if len(body) > STREAMED_BODY_BYTES_MAX:
             return await self._call(*self._target(peer), method, body, timeout)
@@ -135,8 +140,8 @@ class Peers:
         self, peer: str, method: str, body: bytes, *, timeout: float
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         """Send a body, get a stream; fails after `timeout` seconds without a byte."""
-        if peer == self._me:
-            async with contextlib.aclosing(self._handlers.fetches[method](self._me, body)) as own:  # type: ignore[type-var]  # handlers are async generators
+        if peer == self.me:
+            async with contextlib.aclosing(self._handlers.fetches[method](self.me, body)) as own:  # type: ignore[type-var]  # handlers are async generators
                 yield own
             return
         base, name = self._target(peer)
@@ -162,8 +167,8 @@ class Peers:
 
         With a `size` the stream is sent without chunk framing, which would copy every piece.
         """
-        if peer == self._me:
-            return await self._handlers.pushes[method](self._me, body, source)
+        if peer == self.me:
+            return await self._handlers.pushes[method](self.me, body, source)
         loop = asyncio.get_running_loop()
         base, name = self._target(peer)
         limits = aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S)
@@ -210,7 +215,7 @@ class Peers:
             data=data,
             ssl=self._context or False,
             server_hostname=name,
-            headers={**self._security.request_headers(name), **headers},
+            headers={**self.security.request_headers(name), **headers},
             timeout=limits,
             allow_redirects=False,
         )
@@ -230,7 +235,7 @@ class Peers:
                     base + path,
                     ssl=self._context or False,
                     server_hostname=name,
-                    headers=self._security.request_headers(name),
+                    headers=self.security.request_headers(name),
                     heartbeat=heartbeat_s,
                     timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_TIMEOUT_S),
                     max_msg_size=BODY_BYTES_MAX,
@@ -241,7 +246,7 @@ class Peers:
                 yield socket
 
     def _target(self, peer: str) -> tuple[str, str]:
-        address = self._address_of(peer)
+        address = self.address_of(peer)
         if address is None:
             raise ConnectionError(f"unknown address of node {peer}")
         return _base(address, self._context is not None), host_name(peer)

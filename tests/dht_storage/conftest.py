@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from peerdisco.spec.moves import MoversConfig
 from peerdisco_common.codec import encode
 from peerdisco_dht import (
     AddNodes,
@@ -32,6 +33,8 @@ from peerdisco_dht import (
     StorageConfig,
     StorageNode,
 )
+from peerdisco_dht.blobs.service import PULL
+from peerdisco_sim.world.movers import READ, MoverFaults, SimMovers
 from tests.virtual_time import VirtualLoop
 
 T = TypeVar("T")
@@ -220,8 +223,8 @@ class Network:
         self.tamper: Callable[[str, str, bytes], bytes] = lambda _peer, _method, piece: piece
         self.calls: dict[str, int] = {}
         self.pushes: list[tuple[str, str]] = []
+        """Senders and receivers of copies, pushed or pulled."""
         self.pushed_bytes = 0
-        """Senders and receivers of streams."""
 
     def reaches(self, a, b):
         return self.island.get(a, 0) == self.island.get(b, 0)
@@ -280,12 +283,15 @@ class MemoryRpc:
     @asynccontextmanager
     async def fetch(self, peer, method, body, *, timeout):
         node = await self._arrive(peer, method, timeout)
+        if method == PULL:
+            self.network.pushes.append((self.me, peer))
 
         async def pieces():
             stream = node.rpc.handlers[method](self.me, body)
             try:
                 async for piece in stream:
                     await self._return(node, timeout)
+                    self.network.pushed_bytes += len(piece) if method == READ else 0
                     yield self.network.tamper(node.id, method, piece)
             except OSError:
                 raise
@@ -346,6 +352,8 @@ class Node:
         self.log = MemoryStore(durable[0], cluster.rng)
         self.index = MemoryStore(durable[1], cluster.rng)
         self.disk = disk or MemoryDisk(durable[2])
+        movers = MoversConfig(timeout_s=cluster.config.transfer_timeout_s / 3)
+        self.rpc.movers = SimMovers(self.disk, MoverFaults(), self.rpc, movers)
         self.handling: deque[asyncio.Task[Any]] = deque(maxlen=200)
         self.known_dead: list[str] | None = None
         site = Site(

@@ -13,11 +13,13 @@ from collections.abc import Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
+from peerdisco.spec.moves import MoversConfig
 from peerdisco_dht import Layout, Site, Storage, StorageConfig, StorageError, StorageNode
 from peerdisco_dht.blobs.blob_store import SPOOL
 from peerdisco_dht.blobs.identity import ChunkList
 from peerdisco_dht.blobs.messages import Where
 from peerdisco_sim.world.machine import disk_of, open_store
+from peerdisco_sim.world.movers import MoverFaults, SimMovers
 from peerdisco_sim.world.node import SimNode
 
 LATENCY_S = 0.0005
@@ -41,8 +43,10 @@ class Rpc:
     def __init__(self, storages, sim):
         self._storages = storages
         self._sim = sim
+        self.me = node_id(sim.name)
         self.handlers: dict[str, Callable[..., Any]] = {}
         self.serve = self.serve_fetch = self.serve_push = self._serve
+        self.movers = SimMovers(disk_of(sim), MoverFaults(), self, MoversConfig())
 
     def _serve(self, method, handler):
         self.handlers[method] = handler

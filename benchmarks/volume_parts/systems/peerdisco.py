@@ -18,6 +18,7 @@ from peerdisco.demo.nodes import DaemonProcess
 from peerdisco.functions import parquet_reader
 
 PAIR = ["key", "value"]
+OUTPUT_TAG = "bench:output"
 
 
 @contextmanager
@@ -88,6 +89,12 @@ class _Works:
             partitions=TABLE_PARTITIONS,
             **self._written,
         )
+
+    def write_to_tag(self) -> None:
+        self._written["output"] = f"tag://{OUTPUT_TAG}"
+
+    def download(self) -> None:
+        DDFS(self._peers).download(OUTPUT_TAG, self._output)
 
     def save(self) -> None:
         self._job.result().save(self._output / "saved.parquet", columns=PAIR)

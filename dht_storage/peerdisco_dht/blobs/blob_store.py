@@ -34,8 +34,9 @@ from peerdisco_dht.blobs.messages import (
     Verdict,
     Where,
 )
+from peerdisco_dht.blobs.moving import BlobFile, Steps
 from peerdisco_dht.blobs.pins import Pins, merge, owners_that_end, release
-from peerdisco_dht.ports import Write, Writer
+from peerdisco_dht.ports import NodeId, Write, Writer
 from peerdisco_dht.site import Site
 
 logger = logging.getLogger(__name__)
@@ -67,7 +68,7 @@ class Spool:
 
     def __init__(self, path: str, writer: Writer) -> None:
         self.path = path
-        self._writer = writer
+        self.writer = writer
         self._waiting: list[bytes] = []
         self._waiting_bytes = 0
 
@@ -81,16 +82,16 @@ class Spool:
     async def finish(self) -> None:
         """Sync and close the file."""
         await self._flush()
-        await self._writer.sync()
-        await self._writer.close()
+        await self.writer.sync()
+        await self.writer.close()
 
     async def close(self) -> None:
-        await self._writer.close()
+        await self.writer.close()
 
     async def _flush(self) -> None:
         batch, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if batch:
-            await self._writer.write(batch)
+            await self.writer.write(batch)
 
 
 class BlobStore:
@@ -356,6 +357,22 @@ class BlobStore:
         if row.where is Where.INLINE:
             return chunk_list_of(self._site.index.get(INLINE + blob.encode()) or b"")
         return ChunkList(row.size, self._site.index.get(CHUNKS + blob.encode()) or b"")
+
+    def is_bulk(self, size: int) -> bool:
+        """Whether a blob of this size is left to movers."""
+        return size > INLINE_BYTES_MAX and size >= self._site.rpc.movers.bytes_min
+
+    def file_on(self, node: NodeId, chunks: ChunkList) -> BlobFile:
+        """The file that a node has of a large blob."""
+        return BlobFile(self._site.rpc.movers, node, file_path(chunks.id), chunks)
+
+    async def unverified(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
+        """Let a mover verify a large local copy; return the chunks that are left to the caller."""
+        if not (self.is_bulk(chunks.size) and chunks.matches(blob)):
+            return range(chunks.count)
+        sizes = self.file_on(self._site.me, chunks).copy(0, chunks.size, None, steps)
+        verified = sum([size async for size in sizes])
+        return range(-(-verified // CHUNK_BYTES), chunks.count)
 
     async def read_chunk(self, blob: str, chunks: ChunkList, index: int) -> bytes:
         """Read and verify one chunk of a local copy.

@@ -145,6 +145,17 @@ class Blobs:
         finally:
             reader.close()
 
+    @asynccontextmanager
+    async def open(self, blob: str) -> AsyncIterator[BlobReader]:
+        """Open a blob for a copy: `move` brings what it can, `pieces` the rest. Raises as `get`."""
+        reader = self._reader(check_id(blob))
+        try:
+            with self._traffic.foreground():
+                await reader.open(0, None, moves=True)
+                yield reader
+        finally:
+            reader.close()
+
     async def _in_foreground(
         self, pieces: AsyncGenerator[bytes, None]
     ) -> AsyncGenerator[bytes, None]:

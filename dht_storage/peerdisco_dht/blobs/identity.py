@@ -72,8 +72,10 @@ class ChunkList:
 
     def verifies(self, index: int, chunk: bytes) -> bool:
         """Whether these are the bytes of a chunk."""
-        expected = self.hashes[index * HASH_BYTES : (index + 1) * HASH_BYTES]
-        return blake3(chunk).digest() == expected
+        return blake3(chunk).digest() == self.hash_of(index)
+
+    def hash_of(self, index: int) -> bytes:
+        return self.hashes[index * HASH_BYTES : (index + 1) * HASH_BYTES]
 
 
 class Chunker:

@@ -189,10 +189,11 @@ class Keep(Message, frozen=True, array_like=True):
 
 
 class Offer(Message, frozen=True, array_like=True):
-    """Store the blob whose bytes follow in this stream as a replica.
+    """Store a blob as a replica: its bytes follow in this stream, or a mover pulls them.
 
     Attributes:
         background: Whether no client waits for the copy, so that it must not delay other transfers.
+        step_bytes: In the background: the most that is pulled for one Permit.
     """
 
     id: str
@@ -202,28 +203,43 @@ class Offer(Message, frozen=True, array_like=True):
     lease: float = 0.0
     background: bool = False
     replicas: int = 0
+    step_bytes: int = 0
+
+
+class Permit(Message, frozen=True, array_like=True):
+    """Asks to pull more bytes of an offered blob; it comes back when the sender's rate allows."""
+
+    id: str
+    size: int
 
 
 class Get(Message, frozen=True, array_like=True):
-    """Send a blob's chunks from `first` up to, not including, `end`; its Header comes first."""
+    """Send a blob's chunks from `first` up to, not including, `end`; its Header comes first.
+
+    Attributes:
+        bulk_bytes: Unless 0: the size of blobs from which the reader's mover pulls the chunks.
+    """
 
     id: str
     first: int
     end: int | None = None
+    bulk_bytes: int = 0
 
 
 class Header(Message, frozen=True, array_like=True):
     """The beginning of a stream of chunks, after its own length in 4 bytes.
 
     Attributes:
-        found: Whether chunks follow.
+        found: Whether the node has a copy.
         size: Bytes of the whole blob.
         hashes: The hashes of the blob's chunks.
+        is_bulk: No chunks follow: they are left to the reader's mover.
     """
 
     found: bool
     size: int = 0
     hashes: bytes = b""
+    is_bulk: bool = False
 
 
 class ReplicaRequest(Message, frozen=True, array_like=True):

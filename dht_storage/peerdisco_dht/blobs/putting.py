@@ -2,10 +2,9 @@
 
 The replica set of a stream is unknown until its last byte, so the receiving node spools it while
 hashing. Then it keeps its own copy (a replica if it belongs to the replica set, else a cache) and
-sends copies to the replica set in parallel: pushing needs one message less than requesting a pull,
-and the receiver verifies every chunk either way. A small blob is in memory, so that all nodes sync
-it at the same time. The put is acknowledged as soon as enough nodes have synced copies; the
-remaining ones continue in the background, and repair handles failures.
+sends copies to the replica set in parallel (`sending.py`). A small blob is in memory, so that all
+nodes sync it at the same time. The put is acknowledged as soon as enough nodes have synced copies;
+the remaining ones continue in the background, and repair handles failures.
 
 A vital blob has no client that could try another node. If this node's disk cannot take it, it is
 sent from memory.
@@ -35,6 +34,7 @@ from peerdisco_dht.blobs.identity import (
     partition_of_blob,
 )
 from peerdisco_dht.blobs.messages import Copy, Keep, Role, Stored
+from peerdisco_dht.blobs.moving import hash_file
 from peerdisco_dht.blobs.pins import Pins, pin
 from peerdisco_dht.blobs.sending import Sender
 from peerdisco_dht.errors import Limit, Unavailable
@@ -126,15 +126,22 @@ class Putter:
             _check_size(path, len(data), size)
             return await self._put_whole(data, options)
         async with self._writing:
-            chunker = Chunker()
-            for start in range(0, size, CHUNK_BYTES):
-                list(chunker.push(await disk.read(path, start, CHUNK_BYTES)))
-            chunker.finish()
-            _check_size(path, chunker.size, size)
+            chunks = await self._hash(path, size)
             await disk.sync(path)
-            chunks = chunker.chunk_list()
             kept = await self._keep_file(path, chunks, options)
         return await self._spread(chunks.id, chunks.size, *kept)
+
+    async def _hash(self, path: str, size: int) -> ChunkList:
+        disk, movers = self._site.disk, self._site.rpc.movers
+        if self._blob_store.is_bulk(size) and (chunks := await hash_file(movers, path, size)):
+            _check_size(path, await disk.size(path) or 0, size)
+            return chunks
+        chunker = Chunker()
+        for start in range(0, size, CHUNK_BYTES):
+            list(chunker.push(await disk.read(path, start, CHUNK_BYTES)))
+        chunker.finish()
+        _check_size(path, chunker.size, size)
+        return chunker.chunk_list()
 
     def _check_layout(self) -> None:
         if not self._site.layouts.layout.nodes:

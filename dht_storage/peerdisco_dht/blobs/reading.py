@@ -4,6 +4,8 @@ A *pump* is a background task that reads chunks from one source into a short que
 starts a second pump when the first is slow to begin, takes the first that delivers a verified
 chunk, and when one fails continues from the same chunk with the next source. Only whole verified
 chunks reach the caller, so no byte is ever wrong or repeated.
+
+For a caller that wants a large blob in a file, a pump only finds a copy, and a mover brings it.
 """
 
 from __future__ import annotations
@@ -17,9 +19,10 @@ from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList
 from peerdisco_dht.blobs.messages import Get, Header
+from peerdisco_dht.blobs.moving import BlobFile
 from peerdisco_dht.blobs.service import GET, LENGTH
 from peerdisco_dht.errors import NoSuchBlob, Unavailable
-from peerdisco_dht.ports import NodeId
+from peerdisco_dht.ports import NodeId, Writer
 from peerdisco_dht.site import Site
 
 AHEAD_CHUNKS = 2
@@ -45,6 +48,7 @@ class _Pump:
         self.queue: asyncio.Queue[bytes | Exception | None] = asyncio.Queue(AHEAD_CHUNKS)
         self.error: Exception | None = None
         self.announced = False
+        self.is_bulk = False
         self.task: asyncio.Task[None] | None = None
 
     def stop(self) -> None:
@@ -58,6 +62,10 @@ class BlobReader:
     Args:
         sources: The nodes to ask, best first.
         find_holders: Asked when all of them fail.
+
+    Attributes:
+        size: The blob's size, once it is open.
+        file: The copy that `move` reads; None if the blob is not for movers.
     """
 
     def __init__(
@@ -82,26 +90,50 @@ class BlobReader:
         self._running: list[_Pump] = []
         self._first = 0
         self._end: int | None = None
+        self._moves = False
+        self.size = 0
+        self.file: BlobFile | None = None
 
-    async def open(self, offset: int, size: int | None) -> int:
-        """Find a copy; returns the size of the blob.
+    async def open(self, offset: int, size: int | None, *, moves: bool = False) -> int:
+        """Find a copy; returns the size of the blob. With `moves`, a large one is not read yet.
 
         Raises NoSuchBlob when all responded that they do not hold it, Unavailable when some could
         not be reached.
         """
-        self._first = offset // CHUNK_BYTES
+        self._first, self._moves = offset // CHUNK_BYTES, moves
         if size is not None:
             self._end = max(self._first, -(-(offset + size) // CHUNK_BYTES))
         self._pump = await self._connect()
         assert self._pump.chunks is not None
-        return self._pump.chunks.size
+        self.size = self._pump.chunks.size
+        if self._pump.is_bulk:
+            self.file = self._blob_store.file_on(self._pump.node, self._pump.chunks)
+        return self.size
+
+    async def move(
+        self, offset: int, size: int, target: Writer | None
+    ) -> AsyncGenerator[int, None]:
+        """Let a mover append as much of a range as it can; yield each gain. Works after `close`."""
+        stop = offset + size
+        stop = self.size if stop >= self.size else stop - stop % CHUNK_BYTES
+        if self.file is None or offset % CHUNK_BYTES:
+            return
+        async with aclosing(self.file.copy(offset, stop, target)) as sizes:
+            async for moved in sizes:
+                offset += moved
+                yield moved
+        if offset < stop:
+            self.file = None  # its node may be silent, and must not delay each range
 
     async def pieces(self, offset: int, size: int | None) -> AsyncGenerator[bytes, None]:
         """Yield the bytes of the range; call `open` first."""
         assert self._pump is not None
-        assert self._pump.chunks is not None
-        whole = self._pump.chunks.size
-        stop = whole if size is None else min(whole, offset + size)
+        stop = self.size if size is None else min(self.size, offset + size)
+        if self._pump.is_bulk:
+            if offset >= stop:
+                return
+            self._sources.appendleft(self._pump.node)
+            await self.open(offset, size)
         while self._first * CHUNK_BYTES < stop:
             chunk = await self._next_chunk()
             start = self._first * CHUNK_BYTES
@@ -204,12 +236,16 @@ class BlobReader:
         pump.chunks = chunks = self._blob_store.chunk_list(self._blob)
         if chunks is None:
             raise NotHeld
+        if self._moves and self._blob_store.is_bulk(chunks.size) and chunks.matches(self._blob):
+            pump.is_bulk = True
+            return
         for index in range(self._first, self._last(chunks)):
             yield await self._blob_store.read_chunk(self._blob, chunks, index)
 
     async def _remote(self, pump: _Pump) -> AsyncGenerator[bytes, None]:
         first = self._first
-        body = encode(Get(self._blob, first, self._end))
+        bulk_bytes = self._site.rpc.movers.bytes_min if self._moves else 0
+        body = encode(Get(self._blob, first, self._end, bulk_bytes))
         timeout_s = self._site.config.transfer_timeout_s
         async with self._site.rpc.fetch(pump.node, GET, body, timeout=timeout_s) as pieces:
             stream = _Stream(pieces)
@@ -222,7 +258,10 @@ class BlobReader:
             chunks = ChunkList(header.size, header.hashes)
             if not chunks.matches(self._blob):
                 raise BadMessage("the chunk list does not match the blob")
-            pump.chunks = chunks
+            pump.chunks, pump.is_bulk = chunks, header.is_bulk
+            if header.is_bulk:
+                await anext(pieces, None)  # a connection is kept only if its response was read
+                return
             for index in range(first, self._last(chunks)):
                 length = min(CHUNK_BYTES, chunks.size - index * CHUNK_BYTES)
                 chunk = await stream.take(length)

@@ -1,17 +1,23 @@
-"""Sends one copy of a blob to a peer, from this node's blob store or from memory."""
+"""Sends one copy of a blob to a peer, from this node's blob store or from memory.
+
+The peer's mover pulls a large one. If it fails, or the peer's release has none, the copy is pushed.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import nullcontext
+from functools import partial
+
+from msgspec.structs import replace
 
 from peerdisco_common.codec import BadMessage, decode, encode
 from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, CorruptCopy
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, chunk_list_of
-from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Stored
+from peerdisco_dht.blobs.messages import Copy, Hold, Holds, Keep, Offer, Permit, Stored
 from peerdisco_dht.blobs.pins import Pins
-from peerdisco_dht.blobs.service import HOLD, KEEP, PUSH
+from peerdisco_dht.blobs.service import HOLD, KEEP, PERMIT, PROGRESS, PULL, PUSH
 from peerdisco_dht.calls import complete
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.ports import NodeId
@@ -29,6 +35,9 @@ class Sender:
         self._site = site
         self._blob_store = blob_store
         self._streams = asyncio.Semaphore(site.config.transfers_max)
+        self._paces: dict[tuple[NodeId, str], Callable[[int], Awaitable[None]]] = {}
+        """The throttle of each blob that a peer pulls in the background."""
+        site.serve(PERMIT, self._permit)
 
     async def send(
         self,
@@ -64,6 +73,10 @@ class Sender:
             )
             source = self._unverified(blob, chunks, throttle, hurry=hurry)
             async with nullcontext() if background else self._streams:
+                if self._blob_store.is_bulk(chunks.size):
+                    stored = await self._let_pull(peer, offer, throttle, hurry=hurry)
+                    if stored.copy is not Copy.FAILED:
+                        return stored
                 stored = await self._push(peer, offer, source)
                 if stored.copy is Copy.FAILED:
                     # The receiver verifies the bytes, so the sender need not. But if it fails, our
@@ -104,6 +117,27 @@ class Sender:
         """Merge pins into copies that a peer has; raises OSError or BadMessage."""
         stored = await self._site.call(peer, HOLD, Holds(tuple(items)))
         return complete(peer, stored.items, items)
+
+    async def _let_pull(
+        self, peer: NodeId, offer: Offer, throttle: Throttle | None, *, hurry: bool
+    ) -> Stored:
+        if throttle is not None:
+            offer = replace(offer, step_bytes=throttle.step_bytes)
+            self._paces[peer, offer.id] = partial(throttle.take, hurry=hurry)
+        timeout_s = self._site.config.transfer_timeout_s
+        try:
+            async with self._site.rpc.fetch(peer, PULL, encode(offer), timeout=timeout_s) as pieces:
+                return decode(b"".join([one async for one in pieces]).lstrip(PROGRESS), Stored)
+        except ConnectionError as error:  # also the response of an earlier release
+            return Stored(Copy.FAILED, reason=str(error))
+        finally:
+            if throttle is not None:
+                self._paces.pop((peer, offer.id), None)
+
+    async def _permit(self, peer: NodeId, request: Permit) -> Permit:
+        if (pace := self._paces.get((peer, request.id))) is not None:
+            await pace(request.size)
+        return request
 
     async def _push(self, peer: NodeId, offer: Offer, source: AsyncIterator[bytes]) -> Stored:
         data = await self._site.rpc.push(

@@ -1,8 +1,8 @@
 """The blob service that every node offers to its peers.
 
-Small blobs arrive whole (`keep`), large ones as a stream (`push`) after an Offer whose chunk list
-is verified first, so that a wrong chunk is noticed as it arrives. A response of HELD means: the
-hash was verified, and file, directory and index row are synced.
+Small blobs arrive whole (`keep`). Others come with an Offer, whose chunk list is verified first: a
+mover copies a large one from the sender's file (`pull`), and else it follows as a stream (`push`).
+A response of HELD means: the hash was verified, and file, directory and index row are synced.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
+from functools import partial
 
 from peerdisco_common.codec import BadMessage, decode, encode
-from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore
+from peerdisco_dht.blobs.blob_store import INLINE_BYTES_MAX, BlobStore, Spool
 from peerdisco_dht.blobs.identity import (
     BLOB_BYTES_MAX,
     CHUNK_BYTES,
@@ -34,6 +35,7 @@ from peerdisco_dht.blobs.messages import (
     Ids,
     Keep,
     Offer,
+    Permit,
     Release,
     Role,
     Sizes,
@@ -41,6 +43,7 @@ from peerdisco_dht.blobs.messages import (
     StoredItems,
     Where,
 )
+from peerdisco_dht.blobs.moving import UNPACED, Steps
 from peerdisco_dht.blobs.replica_sets import ReplicaSets
 from peerdisco_dht.blobs.verification import Verifier
 from peerdisco_dht.calls import Method
@@ -53,11 +56,18 @@ SIZES = Method("dht/blob/sizes", Ids, Sizes)
 HOLD = Method("dht/blob/hold", Holds, StoredItems)
 KEEP = Method("dht/blob/keep", Keep, Stored)
 PUSH = "dht/blob/push"
+PULL = "dht/blob/pull"
+PERMIT = Method("dht/blob/permit", Permit, Permit)
 GET = "dht/blob/get"
 RELEASE = Method("dht/blob/release", Release, Stored)
 
 LENGTH = struct.Struct(">I")
 """The length in front of a Header."""
+PROGRESS = b"."
+"""Precedes the response to a pull whenever more has arrived, so that the sender keeps waiting."""
+
+Fill = Callable[[Offer, ChunkList, Spool], AsyncGenerator[None, None]]
+"""Writes an offered blob to a spool and verifies it; yields when it has made progress."""
 
 
 class BlobService:
@@ -96,6 +106,7 @@ class BlobService:
         site.serve(KEEP, self._keep)
         site.serve(RELEASE, self._release)
         site.rpc.serve_push(PUSH, self._push)
+        site.rpc.serve_fetch(PULL, self._pull)
         site.rpc.serve_fetch(GET, self._get)
 
     async def _has(self, _peer: NodeId, request: Ids) -> Held:
@@ -177,65 +188,82 @@ class BlobService:
         return Stored(Copy.RELEASED)
 
     async def _push(self, peer: NodeId, body: bytes, pieces: AsyncIterator[bytes]) -> bytes:
+        responses = self._take_in(peer, body, partial(self._from_stream, pieces))
+        return [response async for response in responses][-1]
+
+    def _pull(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
+        return self._take_in(peer, body, partial(self._from_file, peer))
+
+    async def _take_in(self, peer: NodeId, body: bytes, fill: Fill) -> AsyncGenerator[bytes, None]:
+        """Store an offered blob unless it is here; yield `PROGRESS`, and at last a Stored."""
         try:
             offer = decode(body, Offer)
             chunks = ChunkList(offer.size, offer.hashes)
             _check(0 <= offer.size <= BLOB_BYTES_MAX, "invalid size")
             _check(chunks.matches(offer.id), "the chunk list does not match the blob")
             known = Hold(offer.id, offer.pins, offer.lease, offer.replicas)
-            if (held := await self._hold_one(peer, known)).copy is not Copy.MISSING:
-                return encode(held)
-            if offer.background and offer.id in self._arriving:
-                return encode(self._missing(offer.id))
-            with self._arrival(offer.id):
-                stored = await self._take_in(offer, chunks, pieces)
+            stored = await self._hold_one(peer, known)
+            if stored.copy is Copy.MISSING and not (offer.background and stored.arriving):
+                async with self._spooling(offer) as spool:
+                    async with aclosing(fill(offer, chunks, spool)) as steps:
+                        async for _ in steps:
+                            yield PROGRESS
+                    await spool.finish()
+                    stored = await self._blob_store.keep_file(
+                        spool.path, chunks, offer.pins, Role.REPLICA, offer.lease, offer.replicas
+                    )
         except (BadMessage, OSError) as error:
             stored = Stored(Copy.FAILED, reason=str(error))
-        return encode(stored)
+        yield encode(stored)
 
-    async def _take_in(
-        self, offer: Offer, chunks: ChunkList, pieces: AsyncIterator[bytes]
-    ) -> Stored:
-        """Receive a stream once there is a free slot."""
-        if offer.background:
-            async with self._rebuilding:
-                return await self._receive(offer, chunks, pieces)
-        with self._traffic.foreground():
-            async with self._receiving:
-                return await self._receive(offer, chunks, pieces)
-
-    async def _receive(
-        self, offer: Offer, chunks: ChunkList, pieces: AsyncIterator[bytes]
-    ) -> Stored:
-        """Spool a stream, verifying each chunk as it arrives.
+    @asynccontextmanager
+    async def _spooling(self, offer: Offer) -> AsyncIterator[Spool]:
+        """Wait for a free slot, and lend a spool that is discarded if the block fails.
 
         The file need not stay in the page cache: the sender has the blob in its own already.
         """
-        spool = await self._blob_store.spool(cached=False)
-        kept = False
-        try:
-            chunker = Chunker()
-            while (piece := await _next(pieces, self._site.config.transfer_timeout_s)) is not None:
-                _check(
-                    chunker.size + len(piece) <= chunks.size, "received more bytes than announced"
-                )
-                if offer.background:
-                    await self._throttle.take(len(piece))
-                for parts in chunker.push(piece):
-                    await spool.write(parts)
-            last = chunker.finish()
-            if last:
-                await spool.write(last)
-            _check(chunker.chunk_list() == chunks, "the data does not match the blob's hash")
-            await spool.finish()
-            stored = await self._blob_store.keep_file(
-                spool.path, chunks, offer.pins, Role.REPLICA, offer.lease, offer.replicas
-            )
-            kept = True
-            return stored
-        finally:
-            if not kept:
-                await self._blob_store.discard(spool)
+        traffic = nullcontext() if offer.background else self._traffic.foreground()
+        with self._arrival(offer.id), traffic:
+            async with self._rebuilding if offer.background else self._receiving:
+                spool = await self._blob_store.spool(cached=False)
+                try:
+                    yield spool
+                except BaseException:
+                    await self._blob_store.discard(spool)
+                    raise
+
+    async def _from_stream(
+        self, pieces: AsyncIterator[bytes], offer: Offer, chunks: ChunkList, spool: Spool
+    ) -> AsyncGenerator[None, None]:
+        chunker = Chunker()
+        while (piece := await _next(pieces, self._site.config.transfer_timeout_s)) is not None:
+            _check(chunker.size + len(piece) <= chunks.size, "received more bytes than announced")
+            if offer.background:
+                await self._throttle.take(len(piece))
+            for parts in chunker.push(piece):
+                await spool.write(parts)
+        if last := chunker.finish():
+            await spool.write(last)
+        _check(chunker.chunk_list() == chunks, "the data does not match the blob's hash")
+        yield
+
+    async def _from_file(
+        self, peer: NodeId, offer: Offer, chunks: ChunkList, spool: Spool
+    ) -> AsyncGenerator[None, None]:
+        async def pace(size: int) -> None:
+            timeout_s = self._site.config.transfer_timeout_s
+            await self._site.call(peer, PERMIT, Permit(offer.id, size), timeout_s=timeout_s)
+            await self._throttle.take(size)
+
+        _check(self._blob_store.is_bulk(chunks.size), "too small for this node's movers")
+        step_bytes = min(offer.step_bytes, self._throttle.step_bytes)
+        steps = Steps(step_bytes, pace) if offer.background else UNPACED
+        source, missing = self._blob_store.file_on(peer, chunks), chunks.size
+        async with aclosing(source.copy(0, chunks.size, spool.writer, steps)) as sizes:
+            async for size in sizes:
+                if missing := missing - size:
+                    yield
+        _check(not missing, "the mover stopped")
 
     async def _get(self, peer: NodeId, body: bytes) -> AsyncIterator[bytes]:
         """Stream a header and chunks. Raising aborts the stream, so it never looks complete."""
@@ -245,9 +273,13 @@ class BlobService:
         if chunks is None:
             yield frame(Header(found=False))
             return
-        head = frame(Header(found=True, size=chunks.size, hashes=chunks.hashes))
+        is_bulk = 0 < request.bulk_bytes <= chunks.size and self._blob_store.is_bulk(chunks.size)
+        head = frame(Header(found=True, size=chunks.size, hashes=chunks.hashes, is_bulk=is_bulk))
         for start in range(0, len(head), CHUNK_BYTES):
             yield head[start : start + CHUNK_BYTES]
+        if is_bulk:
+            with self._traffic.foreground():
+                return
         end = chunks.count if request.end is None else min(request.end, chunks.count)
         for index in range(max(0, request.first), end):
             with self._traffic.foreground():

@@ -17,6 +17,7 @@ from collections import Counter
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_dht.blobs.blob_store import BlobStore, CorruptCopy, KeyedLocks
 from peerdisco_dht.blobs.messages import Role
+from peerdisco_dht.blobs.moving import UNPACED, Steps
 from peerdisco_dht.pacing import Throttle
 
 TRUSTED_S = 86400.0
@@ -105,11 +106,15 @@ class Verifier:
         chunks = self._blob_store.chunk_list(blob)
         if chunks is None:
             return False
+
+        async def pace(size: int) -> None:
+            if throttle is not None and blob not in self._hurried:
+                await throttle.take(size)
+
+        steps = Steps(throttle.step_bytes, pace) if throttle else UNPACED
         try:
-            for index in range(chunks.count):
-                chunk = await self._blob_store.read_chunk(blob, chunks, index)
-                if throttle is not None and blob not in self._hurried:
-                    await throttle.take(len(chunk))
+            for index in await self._blob_store.unverified(blob, chunks, steps):
+                await pace(len(await self._blob_store.read_chunk(blob, chunks, index)))
         except CorruptCopy:
             return False
         except OSError:

@@ -21,6 +21,7 @@ from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.blobs.blob_store import SET_ASIDE, BlobStore
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, ChunkList, is_id
 from peerdisco_dht.blobs.messages import Where
+from peerdisco_dht.blobs.moving import Steps
 from peerdisco_dht.pacing import Throttle
 from peerdisco_dht.site import Site
 
@@ -158,7 +159,8 @@ class Scrub:
         """Return the index of the first chunk that does not match its hash, or None."""
         if not chunks.matches(blob):
             return 0
-        for index in range(chunks.count):
+        steps = Steps(self._throttle.step_bytes, self._throttle.take)
+        for index in await self._blob_store.unverified(blob, chunks, steps):
             await self._throttle.take(min(CHUNK_BYTES, chunks.size - index * CHUNK_BYTES))
             if not chunks.verifies(index, await self._blob_store.read_raw(blob, chunks, index)):
                 return index

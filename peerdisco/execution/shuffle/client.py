@@ -29,10 +29,11 @@ from peerdisco.execution.shuffle.messages import (
     Summed,
     SumRequest,
 )
-from peerdisco.execution.shuffle.server import ShuffleServer
+from peerdisco.execution.shuffle.server import ShuffleServer, ranges_in
+from peerdisco.machine import FileWriter
 from peerdisco.messages import Member
 from peerdisco.peers import Peers
-from peerdisco.worker.messages import Stream
+from peerdisco.worker.messages import Extent, Stream
 from peerdisco_common.codec import BadMessage, decode, encode
 
 T = TypeVar("T")
@@ -58,6 +59,7 @@ class ShuffleClient:
     def __init__(self, me: str, rpc: Peers, own: ShuffleServer, config: ExecutionConfig) -> None:
         self._me = me
         self._rpc = rpc
+        self.movers = rpc.movers
         self._own = own
         self._config = config
 
@@ -71,10 +73,16 @@ class ShuffleClient:
             return head.table, downloads.local(selected.extents)
 
         async def begin() -> tuple[bytes, Stream]:
-            request = ReadRequest(selection, 0, downloads.window_bytes, is_first=True)
+            size, bulk_bytes = downloads.window_bytes, self.movers.bytes_min
+            request = ReadRequest(selection, 0, size, is_first=True, bulk_bytes=bulk_bytes)
             pieces = self._exchange(node, READ_METHOD, request, downloads.turns)
             head = await _head(pieces)
-            return head.table, await downloads.add(head.size, read, begun=pieces)
+            if not head.extents:
+                return head.table, await downloads.add(head.size, read, begun=pieces)
+            async for _ in pieces:  # a connection is kept only if its response was read
+                pass
+            move = partial(self._move, node, head.extents, downloads.turns)
+            return head.table, await downloads.add(head.size, read, move=move)
 
         read = partial(self.read, node, selection, turns=downloads.turns)
         return await with_retries(begin, self._config)
@@ -124,6 +132,20 @@ class ShuffleClient:
         if not (index := await self._rpc.call(node, INDEX_METHOD, encode(member), timeout=timeout)):
             raise OutputsMissing([member.task])
         return index
+
+    async def _move(
+        self,
+        node: str,
+        extents: Sequence[Extent],
+        turns: asyncio.Semaphore,
+        offset: int,
+        size: int,
+        file: FileWriter,
+    ) -> AsyncGenerator[int, None]:
+        ranges = ranges_in(extents, offset, offset + size)
+        async with turns, aclosing(self.movers.copy(node, ranges, file)) as sizes:
+            async for moved in sizes:
+                yield moved
 
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None

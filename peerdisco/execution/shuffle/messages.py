@@ -7,6 +7,7 @@ A response is a stream: `WORKING` from time to time, so that a long merge causes
 from __future__ import annotations
 
 from peerdisco.messages import Member, Sums
+from peerdisco.worker.messages import Extent
 from peerdisco_common.codec import Message
 
 READ_METHOD = "shuffle/read"
@@ -40,6 +41,7 @@ class ReadRequest(Message, frozen=True, array_like=True):
         is_first: Whether the reader still needs the table.
         verifies: Whether the node reads the outputs itself, to find the damaged ones.
         was_damaged: Whether the reader has got bytes with a wrong checksum.
+        bulk_bytes: Unless 0: the size of streams from which the reader's mover pulls the bytes.
     """
 
     selection: OutputSelection
@@ -48,6 +50,7 @@ class ReadRequest(Message, frozen=True, array_like=True):
     is_first: bool = False
     verifies: bool = False
     was_damaged: bool = False
+    bulk_bytes: int = 0
 
 
 class Head(Message, frozen=True, array_like=True):
@@ -58,12 +61,14 @@ class Head(Message, frozen=True, array_like=True):
         table: Lists the outputs in the stream; see `peerdisco/spec/output_index.py`.
         lost: The tasks, or numbers of outputs, that are gone or damaged.
         is_unknown: The job's coordinator has no such bundle any more, or does not respond.
+        extents: Where the whole stream is, for the reader's mover; then no bytes follow either.
     """
 
     size: int = 0
     table: bytes = b""
     lost: tuple[int, ...] = ()
     is_unknown: bool = False
+    extents: tuple[Extent, ...] = ()
 
 
 class SumRequest(Message, frozen=True, array_like=True):

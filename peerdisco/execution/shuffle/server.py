@@ -13,6 +13,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from peerdisco.execution.config import ExecutionConfig
 from peerdisco.execution.paths import is_segment_path, merged_directory
 from peerdisco.execution.segments import LocalSegments, SegmentMissing
@@ -35,6 +37,7 @@ from peerdisco.execution.spool import PIECE_BYTES, read_file
 from peerdisco.machine import Disk
 from peerdisco.messages import BundleContents, Member, Sums
 from peerdisco.peers import Peers
+from peerdisco.spec.moves import FileRange
 from peerdisco.spec.output_index import (
     DATA,
     ENTRY,
@@ -118,6 +121,7 @@ class ShuffleServer:
     ) -> None:
         self._disk = disk
         self._segments = segments
+        self._movers = rpc.movers
         self._working_s = config.fetch_timeout_s / 4
         self._bundles: BoundedDict[tuple[str, str], _Bundle] = BoundedDict(BUNDLES_MAX)
         self._merging = asyncio.Lock()
@@ -167,11 +171,14 @@ class ShuffleServer:
             async for sign in signs:
                 yield sign
         head = selected.head(with_table=request.is_first)
+        if request.bulk_bytes and head.size >= max(request.bulk_bytes, self._movers.bytes_min):
+            yield _framed(replace(head, extents=tuple(selected.extents)))
+            return
         pieces = [_framed(head)]
         held, stop = 0, min(head.size, request.offset + request.size)
         try:
-            for path, start, end in _ranges(selected.extents, request.offset, stop):
-                async with aclosing(read_file(self._disk, path, start, end)) as parts:
+            for path, start, size in ranges_in(selected.extents, request.offset, stop):
+                async with aclosing(read_file(self._disk, path, start, start + size)) as parts:
                     async for part in parts:
                         pieces.append(part)
                         held += len(part)
@@ -363,12 +370,12 @@ def _framed(message: Head | Summed) -> bytes:
     return DONE + len(data).to_bytes(LENGTH_BYTES, "big") + data
 
 
-def _ranges(extents: Sequence[Extent], start: int, stop: int) -> list[tuple[str, int, int]]:
-    """Split a range of the joined extents into a path, start and end for each part."""
+def ranges_in(extents: Sequence[Extent], start: int, stop: int) -> list[FileRange]:
+    """Split a range of the joined extents into the ranges of their files."""
     found, at = [], 0
     for extent in extents:
         first, last = max(start - at, 0), min(stop - at, extent.size)
         if first < last:
-            found.append((extent.path, extent.offset + first, extent.offset + last))
+            found.append((extent.path, extent.offset + first, last - first))
         at += extent.size
     return found

@@ -12,7 +12,7 @@ import os
 import sys
 import time
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -34,9 +34,10 @@ _TIMES, _RESIDENT = slice(11, 15), 21
 
 
 class HostMeter:
-    """Measures this process and its machine."""
+    """Measures this process and its machine. The children in `movers` count as the node itself."""
 
-    def __init__(self) -> None:
+    def __init__(self, movers: Collection[int] = ()) -> None:
+        self._movers = movers
         self._lags: deque[float] = deque(maxlen=LAGS_MAX)
         self._tree = ProcessTree()
         self._measuring = asyncio.Lock()
@@ -64,12 +65,12 @@ class HostMeter:
         try:
             own, memory = psutil.Process(), psutil.virtual_memory()
             own_bytes = own.memory_info().rss
-            tasks_cpu_s, tasks_bytes = self._tree.measure()
+            tasks_cpu_s, tasks_bytes = self._tree.measure(tuple(self._movers))
         except (psutil.Error, OSError):  # no /proc, or no descriptor left
             return self._latest
         return MachineUsage(
-            node_cpu_s=time.process_time(),
-            node_memory_bytes=own_bytes,
+            node_cpu_s=time.process_time() + self._tree.apart_cpu_s,
+            node_memory_bytes=own_bytes + self._tree.apart_bytes,
             tasks_cpu_s=tasks_cpu_s,
             tasks_memory_bytes=tasks_bytes,
             cpus=psutil.cpu_count() or 0,
@@ -90,22 +91,33 @@ class ProcessTree:
         self._cpu_s = 0.0
         self._escaped_s = 0.0
         """CPU time of processes that have ended without a parent of ours waiting for them."""
+        self._apart: dict[int, float] = {}
+        self.apart_cpu_s, self.apart_bytes = 0.0, 0
 
-    def measure(self) -> tuple[float, int]:
-        """The descendants' CPU seconds so far, which never fall, and their resident bytes."""
+    def measure(self, apart: Collection[int] = ()) -> tuple[float, int]:
+        """The descendants' CPU seconds so far, which never fall, and their resident bytes.
+
+        What the processes `apart` use goes to `apart_cpu_s` and `apart_bytes` instead.
+        """
         import psutil
 
         self._discover()
         # Parents first: the time of a child that ends meanwhile is missed once, not counted twice.
         mine = os.times()
         cpu_s, memory_bytes, is_complete = mine.children_user + mine.children_system, 0, True
+        before, self._apart, self.apart_bytes = self._apart, {}, 0
         for process in list(self._own.values()):
             try:
                 seconds, resident_bytes = _use_of(process)
                 cpu_s, memory_bytes = cpu_s + seconds, memory_bytes + resident_bytes
+                if process.pid in apart:
+                    self._apart[process.pid] = seconds
+                    self.apart_cpu_s += seconds - before.get(process.pid, 0.0)
+                    self.apart_bytes += resident_bytes
             except (psutil.Error, OSError):
                 is_complete = False
                 self._own.pop(process.pid, None)
+        cpu_s, memory_bytes = cpu_s - self.apart_cpu_s, memory_bytes - self.apart_bytes
         if is_complete:
             self._escaped_s = max(self._escaped_s, self._cpu_s - cpu_s)
         self._cpu_s = max(self._cpu_s, cpu_s + self._escaped_s)

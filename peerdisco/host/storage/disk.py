@@ -202,7 +202,23 @@ class HostWriter:
 
     async def write(self, chunks: Sequence[bytes]) -> None:
         await self._disk.begin(_write_bulk, self._open(), chunks)
-        self._unsynced += sum(map(len, chunks))
+        await self._grown(sum(map(len, chunks)))
+
+    def fileno(self) -> int:
+        """The descriptor, for another process that writes from `tell` on and does not seek."""
+        with self._open().used() as descriptor:
+            return descriptor
+
+    def tell(self) -> int:
+        return os.lseek(self.fileno(), 0, os.SEEK_CUR)
+
+    async def skip(self, size: int) -> None:
+        """Go on behind bytes that another process has written."""
+        os.lseek(self.fileno(), size, os.SEEK_CUR)
+        await self._grown(size)
+
+    async def _grown(self, size: int) -> None:
+        self._unsynced += size
         due = self._durable and self._unsynced >= SYNC_AHEAD_BYTES
         if due and (self._ahead is None or self._ahead.done()):
             await self._synced_ahead()

@@ -30,6 +30,7 @@ from peerdisco_sim.run.trust import Trust
 from peerdisco_sim.scenarios import SCRIPTS
 from peerdisco_sim.workloads import WORKLOADS
 from peerdisco_sim.world.failures import Failure
+from peerdisco_sim.world.machine import mover_faults_of
 from peerdisco_sim.world.recorder import TimedEvent, recorded
 from peerdisco_sim.world.world import World
 
@@ -310,7 +311,14 @@ class _Execution:
             histories=sum(getattr(checker, "histories", 0) for checker in self.checkers),
             undecided=sum(getattr(checker, "undecided", 0) for checker in self.checkers),
             recovery_s=self._recovery_s,
-            marks=merged([*self.checkers, *self.workloads, self.trust]),
+            marks=merged(
+                [
+                    *self.checkers,
+                    *self.workloads,
+                    self.trust,
+                    *map(mover_faults_of, self.world.nodes.values()),
+                ]
+            ),
             facts={k: v for w in self.workloads for k, v in getattr(w, "facts", {}).items()},
         )
 

@@ -56,7 +56,11 @@ SUBSTITUTES = ("foreign", "libraries", "total_order", "written", "resources", "r
 EPHEMERAL_SHARE = 0.15
 """The share of seeds whose clusters get ephemeral nodes in addition."""
 RECLAIMED_EVERY_S = 12.0
-DRAWN_FAULTS = tuple(kind for kind in FAULTS if kind != "reclaim")
+MOVER_FAULTS = ("mover_crash", "mover_hang")
+MOVER_FAULTS_SHARE = 0.3
+"""The share of seeds with `MOVER_FAULTS`, which take no node down and so come on top of others."""
+MOVER_FAULT_EVERY_S = 10.0
+DRAWN_FAULTS = tuple(kind for kind in FAULTS if kind not in ("reclaim", *MOVER_FAULTS))
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
 
@@ -172,6 +176,8 @@ def generate(
     The size of the cluster is drawn too, unless `nodes` is given.
     """
     schedule = _permanent(seed, workloads, duration_s, nodes)
+    if stream(seed, "swarm", "movers").random() < MOVER_FAULTS_SHARE:
+        schedule = _with_mover_faults(schedule)
     if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
         return with_ephemeral(schedule)
     return schedule
@@ -247,13 +253,31 @@ def _permanent(
 
 
 def _with_full_disks(schedule: Schedule) -> Schedule:
-    draws = stream(schedule.seed, "swarm", "full disks")
+    def fault(at: float, draws: Stream) -> Fault:
+        return Fault(at, "disk_full", "worker", {"for_s": _seconds(draws, 0.5, 8.0)})
+
+    return _with_recurring(schedule, "full disks", FILLED_EVERY_S, fault)
+
+
+def _with_mover_faults(schedule: Schedule) -> Schedule:
+    def fault(at: float, draws: Stream) -> Fault:
+        params: dict[str, Value] = {
+            "for_s": _seconds(draws, 1.0, 10.0),
+            "chance": draws.choice((0.1, 0.5, 1.0)),
+        }
+        return Fault(at, draws.choice(MOVER_FAULTS), draws.choice(("any", "all")), params)
+
+    return _with_recurring(schedule, "mover faults", MOVER_FAULT_EVERY_S, fault)
+
+
+def _with_recurring(
+    schedule: Schedule, name: str, every_s: float, fault: Callable[[float, Stream], Fault]
+) -> Schedule:
+    draws = stream(schedule.seed, "swarm", name)
     faults, at = list(schedule.faults), QUIET_START_S
-    while (at := at + draws.uniform(0.0, 2 * FILLED_EVERY_S)) < schedule.duration_s:
-        faults.append(
-            Fault(round(at, 3), "disk_full", "worker", {"for_s": _seconds(draws, 0.5, 8.0)})
-        )
-    return replace(schedule, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
+    while (at := at + draws.uniform(0.0, 2 * every_s)) < schedule.duration_s:
+        faults.append(fault(round(at, 3), draws))
+    return replace(schedule, faults=tuple(sorted(faults, key=lambda one: one.at)))
 
 
 def _with_first(schedule: Schedule, kinds: Sequence[str]) -> Schedule:

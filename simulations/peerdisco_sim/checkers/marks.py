@@ -27,6 +27,8 @@ MARKS: Mapping[str, str] = {
     "blob.repaired": "a copy was sent in place of a missing one",
     "blob.marked": "a garbage collection put a copy into the trash",
     "blob.removed": "a garbage collection removed a copy from the trash",
+    "mover.copied": "a mover copied a blob or outputs from another node",
+    "mover.lost": "a mover died or hung amid a transfer",
     "layout.drained": "an operator drained a node",
     "layout.removed": "an operator removed a node that had nothing left to move",
     "layout.returned": "an operator brought a node back",

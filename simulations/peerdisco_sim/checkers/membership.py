@@ -31,6 +31,8 @@ HARMLESS = (
     "clock_jump",
     "disk_slow",
     "join",
+    "mover_crash",
+    "mover_hang",
     "worker_crash",
     "worker_hang",
     "worker_kill",

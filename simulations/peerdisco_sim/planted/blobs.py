@@ -23,7 +23,7 @@ def missing_sync() -> None:
     """A blob is acknowledged although its bytes were never synced."""
 
     async def finish(self: Spool) -> None:
-        await self._writer.close()
+        await self.writer.close()
 
     put(Spool, "finish", finish)
 

@@ -105,6 +105,7 @@ class Daemon:
             "--data", str(self.data), "--name", self.name, "--slots", str(SLOTS),
             "--listen", format_address(self.peer_address),
             "--http", format_address(self.http_address),
+            "--set", "movers.bytes_min=1K",  # so that the small data of a run meets movers
             *(("--join", "-") if token else ()),
         ]  # fmt: skip
         with self.log.open("ab") as log:

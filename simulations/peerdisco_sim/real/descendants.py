@@ -53,6 +53,13 @@ def send(one: Descendant, number: signal.Signals) -> None:
             deliver(number)
 
 
+def runs(one: Descendant, module: str) -> bool:
+    """Whether a descendant was started as this Python module."""
+    with contextlib.suppress(OSError):
+        return module.encode() in (_PROCESSES / str(one.pid) / "cmdline").read_bytes().split(b"\0")
+    return False
+
+
 def marked(*marks: str) -> dict[int, str]:
     """The command lines of the processes whose initial environment has all these `NAME=value`."""
     wanted = {mark.encode() for mark in marks}

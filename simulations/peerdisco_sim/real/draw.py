@@ -32,8 +32,14 @@ WEIGHTS = {
     "bit_rot": 3,
 }
 WORKER_GAP_S = (1.0, 4.0)
-WORKER_WEIGHTS = {"worker_kill": 8, "worker_crash": 1, "worker_hang": 1}
-"""Faults of one worker process. They take no node down, so they are drawn besides the others."""
+WORKER_WEIGHTS = {
+    "worker_kill": 8,
+    "worker_crash": 1,
+    "worker_hang": 1,
+    "mover_crash": 2,
+    "mover_hang": 2,
+}
+"""Faults of one worker or mover. They take no node down, so they are drawn besides the others."""
 TARGETS = {"any": 5, "coordinator": 4, "follower": 2, "worker": 2}
 LASTING = ("back_s", "for_s")
 

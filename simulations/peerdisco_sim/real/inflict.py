@@ -13,12 +13,13 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from peerdisco.host.movers.pool import MODULE as MOVER
 from peerdisco_dht.blobs.blob_store import BLOBS, file_path
 from peerdisco_dht.blobs.identity import CHUNK_BYTES, Chunker
 from peerdisco_sim.real.abilities import Abilities
 from peerdisco_sim.real.cluster import RealCluster
 from peerdisco_sim.real.daemons import Daemon
-from peerdisco_sim.real.descendants import Descendant, send
+from peerdisco_sim.real.descendants import Descendant, runs, send
 from peerdisco_sim.real.namespaces import Host
 from peerdisco_sim.real.targets import NotNow, RealTargetResolver, Skipped
 from peerdisco_sim.run.faults import FAULTS
@@ -51,6 +52,8 @@ UNUSED: Mapping[str, tuple[str, ...]] = {
     "bit_rot": ("last_copy",),
     "worker_crash": ("chance",),
     "worker_hang": ("chance",),
+    "mover_crash": ("chance", "for_s"),
+    "mover_hang": ("chance",),
 }
 """Parameters that change nothing here: packets are only lost, one worker is hit, once, a disk that
 fails refuses everything, and the last good copy is never corrupted."""
@@ -310,28 +313,45 @@ class RealInjector:
         return self._end_worker(daemons, signal.SIGSEGV)
 
     def _worker_hang(self, daemons: list[Daemon], params: Params) -> str:
-        chosen, words = self._choose_worker(daemons)
+        return self._hang(*self._choose_process(daemons), params)
+
+    def _mover_crash(self, daemons: list[Daemon], _: Params) -> str:
+        chosen, words = self._choose_process(daemons, is_mover=True)
+        send(chosen, signal.SIGKILL)
+        return words
+
+    def _mover_hang(self, daemons: list[Daemon], params: Params) -> str:
+        return self._hang(*self._choose_process(daemons, is_mover=True), params)
+
+    def _hang(self, chosen: Descendant, words: str, params: Params) -> str:
         self._hanging.append(chosen)
         send(chosen, signal.SIGSTOP)
         self._later(float(params["for_s"]), lambda: send(chosen, signal.SIGCONT))
         return words
 
     def _end_worker(self, daemons: list[Daemon], number: signal.Signals) -> str:
-        chosen, words = self._choose_worker(daemons)
+        chosen, words = self._choose_process(daemons)
         if chosen.depth <= TASK_DEPTH_MAX and not self._may_end_task():
             raise NotNow("a job has lost as many processes as a single task may")
         self.depths[chosen.depth] += 1
         send(chosen, number)
         return words
 
-    def _choose_worker(self, daemons: list[Daemon]) -> tuple[Descendant, str]:
-        """A random descendant of the daemons, and its description.
+    def _choose_process(
+        self, daemons: list[Daemon], *, is_mover: bool = False
+    ) -> tuple[Descendant, str]:
+        """A random mover or other descendant of the daemons, and its description.
 
         All depths are equally likely, however many processes each has.
         """
-        found = [(one, daemon.name) for daemon in daemons for one in daemon.descendants()]
+        found = [
+            (one, daemon.name)
+            for daemon in daemons
+            for one in daemon.descendants()
+            if runs(one, MOVER) == is_mover
+        ]
         if not found:
-            raise NotNow("no worker runs")
+            raise NotNow(f"no {'mover' if is_mover else 'worker'} runs")
         depth = self._draws.choice(sorted({one.depth for one, _ in found}))
         chosen, name = self._draws.choice([each for each in found if each[0].depth == depth])
         return chosen, f"{name}, at depth {depth}"
@@ -356,6 +376,8 @@ KINDS: Mapping[str, Callable[[RealInjector, list[Daemon], Params], str | None]] 
     "worker_kill": RealInjector._worker_kill,
     "worker_crash": RealInjector._worker_crash,
     "worker_hang": RealInjector._worker_hang,
+    "mover_crash": RealInjector._mover_crash,
+    "mover_hang": RealInjector._mover_hang,
 }
 
 

@@ -24,7 +24,7 @@ EXCUSES = {
 DELAYS = ("worker_slow", "slow", "pause")
 """Further kinds of faults that may make a task exceed its `timeout`."""
 
-SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump")
+SPARE_DATA = (*ENDS_WORKERS, "worker_lie", "worker_slow", "clock_jump", "mover_crash", "mover_hang")
 """Kinds of faults that never prevent a node from serving its data."""
 
 

@@ -22,7 +22,8 @@ from peerdisco_sim.network.network import Conditions
 from peerdisco_sim.run.schedule import Value
 from peerdisco_sim.run.stored import blobs_in_files, is_last_copy, last_copies
 from peerdisco_sim.world.disk import DiskFaults, SimDisk
-from peerdisco_sim.world.machine import disk_of
+from peerdisco_sim.world.machine import disk_of, mover_faults_of
+from peerdisco_sim.world.movers import MoverFaults
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import SimProcesses, WorkerFaults
 
@@ -349,6 +350,11 @@ def _worker_slow(injector: Injector, names: list[str], params: Params) -> Undo:
     return _workers(injector, names, {"slowness": float(params["factor"])})
 
 
+def _movers(what: str, injector: Injector, names: list[str], params: Params) -> Undo:
+    faults = [mover_faults_of(injector.cluster.node(name)) for name in names]
+    return _set(faults, {what: float(params["chance"])}, MoverFaults())
+
+
 FAULTS: Mapping[str, FaultKind] = {
     "kill": FaultKind("kill -9", _kill, {"back_s": 2.0}, keeps=True),
     "power_cut": FaultKind(
@@ -431,6 +437,15 @@ FAULTS: Mapping[str, FaultKind] = {
     ),
     "disk_loss": FaultKind(
         "back with an empty disk", _lose_disk, {"back_s": 3.0, "last_copy": False}
+    ),
+    "mover_crash": FaultKind(
+        "movers die amid transfers",
+        functools.partial(_movers, "crash"),
+        {"for_s": 4.0, "chance": 0.3},
+        keeps=True,
+    ),
+    "mover_hang": FaultKind(
+        "movers hang", functools.partial(_movers, "hang"), {"for_s": 4.0, "chance": 0.3}
     ),
     "worker_kill": FaultKind("a worker is killed", _worker_kill),
     "worker_crash": FaultKind(

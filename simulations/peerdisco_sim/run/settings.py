@@ -100,6 +100,7 @@ RANGES: Mapping[str, Range] = {
     "storage.scrub_bytes_per_s": Range(1 << 18, 1 << 30),
     "coordination.records_cached_max": Range(1, 128),
     "coordination.summaries_cached_max": Range(1, 20_000),
+    "movers.bytes_min": Range(1, 4 << 20),
 }
 """The range of each varied setting. A test verifies that nodes really look up each name."""
 
@@ -115,9 +116,10 @@ SIMULATOR_DEFAULTS: Mapping[str, Value] = {
     "coordination.garbage_interval_s": 20.0,
     "storage.scrub_period_s": 20.0,
     "coordination.sizes.disk_bytes_min": 1,
+    "movers.bytes_min": 512,
 }
 """The simulator's own defaults. Periodic tasks must run several times in a run of a minute or
-two, and even the small outputs of its jobs must make way on a full disk.
+two, and even the small outputs of its jobs must make way on a full disk, and meet movers.
 """
 
 

@@ -6,10 +6,13 @@ and entropy are new at every boot and follow from `seed/node/boot/name`.
 
 from __future__ import annotations
 
+from functools import partial
+
 from peerdisco.machine import Machine, MetadataStore, SettingLookup, default_setting
 from peerdisco_sim.network.transport_security import PlaintextSecurity
 from peerdisco_sim.world.disk import SimDisk
 from peerdisco_sim.world.libraries import SimInstallation
+from peerdisco_sim.world.movers import MoverFaults, SimMovers
 from peerdisco_sim.world.node import SimNode
 from peerdisco_sim.world.processes import ServiceFactory, SimProcesses, WorkerCosts
 from peerdisco_sim.world.store import StoreFile
@@ -45,6 +48,7 @@ def sim_machine(
         transport_security=PlaintextSecurity,
         from_own_user=lambda *_: True,
         setting=setting,
+        movers=partial(SimMovers, disk, mover_faults_of(node)),
         own_host=lambda _: node.ip,
         environments=installation,
         installation=installation,
@@ -59,6 +63,15 @@ def disk_of(node: SimNode) -> SimDisk:
     disk = node.devices["disk"]
     assert isinstance(disk, SimDisk)
     return disk
+
+
+def mover_faults_of(node: SimNode) -> MoverFaults:
+    """The faults of the node's movers, created on first use."""
+    if "movers" not in node.devices:
+        node.devices["movers"] = MoverFaults(node.world.stream(node.name, "movers").random)
+    faults = node.devices["movers"]
+    assert isinstance(faults, MoverFaults)
+    return faults
 
 
 def open_store(node: SimNode, name: str) -> MetadataStore:

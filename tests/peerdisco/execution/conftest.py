@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import os
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stdout, suppress
 
@@ -16,10 +17,12 @@ from peerdisco.execution import ExecutionConfig, JobServices, Runner
 from peerdisco.host.storage.disk import HostDisk
 from peerdisco.machine import NoEnvironments, SameInstallation
 from peerdisco.messages import Assignment, Finished, Grouping, JobSpec, StageSpec
+from peerdisco.spec.moves import MoversConfig
 from peerdisco.worker.local_files import LocalFiles
 from peerdisco.worker.messages import waits_for_node
 from peerdisco.worker.service import Service
 from peerdisco_common.urls import blob_id
+from peerdisco_sim.world.movers import READ, MoverFaults, SimMovers
 from tests.dht_storage.conftest import CONFIG, Cluster
 
 STAGES = (StageSpec("map", Grouping.SPLIT), StageSpec("reduce", Grouping.GROUP_LABEL))
@@ -90,14 +93,14 @@ class Peer:
 
     def __init__(self, network, me):
         self._network = network
-        self._me = me
+        self.me = me
 
     @asynccontextmanager
     async def fetch(self, peer, method, body, *, timeout):
-        self._network.fetches += 1
+        self._network.fetches += method != READ
         if peer in self._network.refused or (peer, method) not in self._network.handlers:
             raise ConnectionRefusedError(f"{peer} refused")
-        pieces = self._network.handlers[peer, method](self._me, body)
+        pieces = self._network.handlers[peer, method](self.me, body)
         yield self._cut(pieces, self._network.cuts.pop(0) if self._network.cuts else None)
 
     async def _cut(self, pieces, after):
@@ -117,13 +120,13 @@ class Peer:
         if peer in self._network.refused or (peer, method) not in self._network.called:
             raise ConnectionRefusedError(f"{peer} refused")
         async with asyncio.timeout(timeout):
-            return await self._network.called[peer, method](self._me, body)
+            return await self._network.called[peer, method](self.me, body)
 
     def serve(self, method, handler):
-        self._network.called[self._me, method] = handler
+        self._network.called[self.me, method] = handler
 
     def serve_fetch(self, method, handler):
-        self._network.handlers[self._me, method] = handler
+        self._network.handlers[self.me, method] = handler
 
 
 class LocalProcess:
@@ -231,6 +234,7 @@ class Node:
         self.disk = HostDisk(root)
         self.processes = LocalProcesses(root)
         self.rpc = world.network.of(name)
+        self.rpc.movers = SimMovers(self.disk, world.mover_faults, self.rpc, world.movers)
 
     def new_runner(self, config):
         services = JobServices(
@@ -269,6 +273,7 @@ class World:
         self._disks = []
         self.ddfs = ddfs
         self.network = Network()
+        self.movers, self.mover_faults = MoversConfig(), MoverFaults(random.Random(1).random)
 
     async def start(self, name, **settings):
         settings = {"fetch_pause_s": 0.001, "fetch_timeout_s": 5.0} | settings
@@ -339,6 +344,14 @@ async def world(tmp_path):
         stack.callback(world.close)
         await stack.enter_async_context(world.ddfs.running())
         yield world
+
+
+@pytest.fixture(params=["streamed", "moved", "movers die"])
+def any_way(request, world):
+    """Lets outputs of any size take each of the ways that large ones can take."""
+    world.movers = MoversConfig(bytes_min=1 << 40 if request.param == "streamed" else 1)
+    world.mover_faults.crash = 0.2 if request.param == "movers die" else 0.0
+    return request.param
 
 
 @pytest.fixture

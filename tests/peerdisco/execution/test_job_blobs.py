@@ -31,7 +31,7 @@ class Node:
         self.stalls = self.breaks = False
 
     @asynccontextmanager
-    async def get(self, blob):
+    async def open(self, blob):
         async def faulty(pieces):
             async for piece in pieces:
                 yield piece
@@ -42,8 +42,10 @@ class Node:
                     self.stalled.set()
                     await asyncio.Event().wait()
 
-        async with self.blobs.get(blob) as pieces:
-            yield faulty(pieces)
+        async with self.blobs.open(blob) as reader:
+            pieces = reader.pieces
+            reader.pieces = lambda *where: faulty(pieces(*where))
+            yield reader
 
     def held(self, *contents, job="job"):
         return self.copies.held(job, [*map(url_of, contents)])

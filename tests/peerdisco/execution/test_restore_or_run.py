@@ -111,6 +111,23 @@ def why(outcome, beginning=NOT_REUSED):
     return warning
 
 
+async def test_large_cached_outputs_come_back_the_same(world, any_way):
+    def noise(line, params):
+        import random
+
+        for key in range(12):
+            yield key, random.Random(key).randbytes(200_000)
+
+    jobs = Jobs(world, await world.pack({"map": noise, "reduce": unchanged}))
+    one = await jobs.start("one")
+    first = await jobs.run(one)
+    assert {"data", "index"} == {path.name for path in file_of(one, first, "").iterdir()}
+    again = await jobs.run(one)
+    assert again.made_by
+    for name in ("data", "index"):
+        assert file_of(one, first, name).read_bytes() == file_of(one, again, name).read_bytes()
+
+
 async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, one):
     two = await jobs.start("two")
     first = await jobs.run(one)
@@ -129,6 +146,7 @@ async def test_cached_outputs_come_back_on_another_node_without_a_worker(jobs, o
 
 @pytest.mark.parametrize("name", ["one", "two"])
 @pytest.mark.parametrize(("before", "now"), [(0, 2), (2, 0), (2, 2)])
+@pytest.mark.usefixtures("any_way")
 async def test_outputs_of_a_failed_job_are_listed_as_the_new_one_asks(jobs, one, name, before, now):
     node = one if name == "one" else await jobs.start(name)
     first = await jobs.run(one, cached=False, outputs_listed_max=before)
@@ -146,6 +164,7 @@ async def test_outputs_of_a_failed_job_are_listed_as_the_new_one_asks(jobs, one,
 
 @pytest.mark.parametrize("name", ["one", "two"])
 @pytest.mark.parametrize("file", ["data", "index"])
+@pytest.mark.usefixtures("any_way")
 async def test_any_damage_is_a_miss_that_leaves_the_source_alone(jobs, one, name, file):
     node = one if name == "one" else await jobs.start(name)
     first = await jobs.run(one, cached=False)

@@ -104,7 +104,7 @@ def shuffle(world):
 @pytest.mark.parametrize("is_listed", [False, True])
 @pytest.mark.parametrize(("size", "buffer"), [(10, 1 << 30), (3000, 5000), (70_000, 1 << 30)])
 async def test_each_reduce_gets_its_records_in_the_order_of_the_maps(
-    world, shuffle, monkeypatch, size, buffer, is_listed
+    world, shuffle, monkeypatch, size, buffer, is_listed, any_way
 ):
     monkeypatch.setattr(input_streams, "HELD_BYTES_MAX", 50_000)
     job = await shuffle(size, fetch_buffer_bytes=buffer)
@@ -113,7 +113,8 @@ async def test_each_reduce_gets_its_records_in_the_order_of_the_maps(
             await job.reduce(first, is_listed=is_listed)
         )
     assert job.asked == (0 if is_listed else 2)
-    if buffer > size * MAPS * 2:
+    asks_once = {"streamed": buffer > size * MAPS * 2, "moved": size > 10, "movers die": False}
+    if asks_once[any_way]:
         assert world.network.fetches == len(STARTS)
 
 

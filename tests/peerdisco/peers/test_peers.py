@@ -17,7 +17,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from peerdisco.host.tls import MutualTls
-from peerdisco.machine import TransportSecurity
+from peerdisco.machine import NoMovers, TransportSecurity
 from peerdisco.peers import Peers
 from peerdisco.peers import calls as calls_module
 from peerdisco.peers.handlers import Handlers
@@ -405,7 +405,7 @@ async def test_frames_of_a_link_arrive_in_order_and_its_loss_is_told():
 async def test_a_stream_that_opens_while_the_node_stops_ends_at_once():
     """Its request was on the way already. It would be cut off later, with its timers running."""
     everybody = cast("TransportSecurity", SimpleNamespace(identify=lambda *_: "a peer"))
-    app = peer_app(Handlers(), lambda *_: None, everybody, web.RouteTableDef(), ())
+    app = peer_app(Handlers(), lambda *_: None, NoMovers(), everybody, web.RouteTableDef(), ())
     async with TestServer(app) as server, aiohttp.ClientSession() as session:
         async with session.ws_connect(server.make_url("/calls")) as early:
             await app.shutdown()
@@ -433,7 +433,7 @@ async def test_a_question_that_is_cut_short_is_no_error_of_this_node(method, cap
     handlers = Handlers()
     handlers.calls["echo"] = echo
     handlers.pushes["echo"] = cast("Any", echo)
-    app = peer_app(handlers, lambda *_: None, everybody, web.RouteTableDef(), ())
+    app = peer_app(handlers, lambda *_: None, NoMovers(), everybody, web.RouteTableDef(), ())
     runner, port = web.AppRunner(app), free_port()
     await runner.setup()
     try:

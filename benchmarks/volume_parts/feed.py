@@ -1,0 +1,71 @@
+"""What daemons spend on feeding their tasks, beside those of the last release without movers."""
+
+from __future__ import annotations
+
+import runpy
+import shutil
+import subprocess
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+
+from common_parts.system import SystemFailed
+from volume_parts import lines, table
+from volume_parts.checks import Digest
+from volume_parts.run import Figures, Run, ratio
+
+BEFORE = "af11ff38"
+SOURCES = (".", "common", "gossip", "dht_storage", "election", "webui")
+
+
+def measure(run: Run) -> Figures:
+    """The CPU time of event loops, and of daemons with their movers, in a sort and a group-by."""
+    now: Counter[str] = Counter()
+    before: Counter[str] = Counter()
+    releases = [("", [], now)]
+    if paths := _check_out(run.folder / BEFORE):
+        releases.append((" before", paths, before))
+
+    def compare(label: str, store: str, work: str, is_right: Callable[[], bool]) -> None:
+        for suffix, paths, total in releases:
+            with run.system(paths=paths) as system:
+                system.do(store)
+                system.do("write_to_tag")
+                total.update(run.measure(f"feed {label}{suffix}", system, work))
+                run.output.mkdir()
+                system.do("download")
+            if not is_right():
+                raise SystemFailed(f"peerdisco: its result of {label}{suffix} is wrong")
+            shutil.rmtree(run.output)
+        shutil.rmtree(run.input)
+
+    ordered = sum(lines.write(run, lines.LARGE_FILES), Digest()), True
+    compare("sort", "chunk", f"sort {lines.LARGE_FILES}", lambda: lines.read(run.output) == ordered)
+    groups = table.write(run)
+    compare("table", "push", "table", lambda: table.read(run.output) == groups)
+    return {
+        "loop_cpu_x_before": ratio(now["loop_cpu_s"], before["loop_cpu_s"], digits=3),
+        "daemon_cpu_x_before": ratio(now["daemon_cpu_s"], before["daemon_cpu_s"]),
+        "cores_fed": _cores_fed(now),
+        "cores_fed_before": _cores_fed(before),
+    }
+
+
+def _cores_fed(used: Counter[str]) -> float | None:
+    return ratio(used["cpu_s"] - used["daemon_cpu_s"] - used["client_cpu_s"], used["loop_cpu_s"])
+
+
+def _check_out(folder: Path) -> list[Path]:
+    """Build that release in a folder; return its Python paths, or none without git's history."""
+    try:
+        archive = subprocess.check_output(["git", "archive", BEFORE], cwd=Path(__file__).parents[2])
+    except (OSError, subprocess.CalledProcessError):
+        print(f"without {BEFORE}, which is not in this checkout", flush=True)
+        return []
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    native = folder / "peerdisco/native"
+    build = runpy.run_path(str(native / "build.py"))
+    if failure := build["compile_loops"](native, native / build["LIBRARY"]):
+        print(f"{BEFORE} runs without its compiled module: {failure}", flush=True)
+    return [folder / one for one in SOURCES]

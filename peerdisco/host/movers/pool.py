@@ -1,0 +1,243 @@
+"""`HostMovers`: starts mover processes as the load needs them, and ends those that hang or idle."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import sys
+import zlib
+from collections import Counter
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
+from pathlib import Path
+
+from peerdisco.host.hardware.allowance import allowed_cores
+from peerdisco.host.movers.messages import (
+    LENGTH,
+    ORDER,
+    PING,
+    SERVE,
+    Order,
+    Report,
+    Setup,
+    Source,
+    framed,
+)
+from peerdisco.host.processes.task_processes import worker_variables
+from peerdisco.host.storage.disk import HostWriter
+from peerdisco.host.tls import MutualTls
+from peerdisco.machine import FileWriter, PeerPort
+from peerdisco.security.certificates import host_name
+from peerdisco.spec.moves import FileRange, MoversConfig
+from peerdisco_common.background import Spawn, background
+from peerdisco_common.codec import BadMessage, decode
+
+logger = logging.getLogger(__name__)
+
+MODULE = "peerdisco.host.movers.mover"
+BUSY = 2
+"""With that many orders, or connections to serve, a mover gets company: it has only one GIL."""
+RESTART_S = 1.0
+"""No mover is started for this long after one has failed."""
+PINGS_MISSED_MAX = 2
+
+
+class HostMovers:
+    """The `Movers` of a real node. `pids` gets the ids of the running processes."""
+
+    def __init__(self, root: Path, pids: set[int], peers: PeerPort, config: MoversConfig) -> None:
+        self.bytes_min = config.bytes_min
+        self._root = root.absolute()
+        self._pids = pids
+        self._peers = peers
+        self._config = config
+        self._count_max = min(config.processes_max, max(1, allowed_cores() // 2))
+        self._movers: list[_Process] = []
+        self._spawn: Spawn | None = None
+        self._failed_at = -RESTART_S
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        async with background() as self._spawn:
+            try:
+                yield
+            finally:
+                self._spawn = None
+
+    async def copy(
+        self,
+        node: str,
+        ranges: Sequence[FileRange],
+        file: FileWriter | None,
+        hashes: Sequence[bytes] = (),
+    ) -> AsyncGenerator[int, None]:
+        assert isinstance(file, HostWriter | None)
+        async with aclosing(self._order(node, ranges, file, hashes)) as reports:
+            async for report in reports:
+                if file is not None:
+                    await file.skip(report.size)
+                yield report.size
+
+    async def hash(self, ranges: Sequence[FileRange]) -> bytes:
+        async with aclosing(self._order(self._peers.me, ranges, None, [b""] * len(ranges))) as all_:
+            return b"".join([report.hashes async for report in all_])
+
+    def serve(self, peer: str, descriptor: int) -> None:
+        self._choose(SERVE, peer).send(SERVE, [descriptor])
+
+    async def _order(
+        self,
+        node: str,
+        ranges: Sequence[FileRange],
+        file: HostWriter | None,
+        hashes: Sequence[bytes],
+    ) -> AsyncGenerator[Report, None]:
+        """Yield the reports of an order; after a failure they just end."""
+        try:
+            descriptors, offset = ([file.fileno()], file.tell()) if file else ([], 0)
+            order = Order(tuple(ranges), tuple(hashes), self._source(node), offset)
+            async with aclosing(self._choose(ORDER, node).order(order, descriptors)) as reports:
+                async for report in reports:
+                    yield report
+        except (OSError, BadMessage) as error:
+            logger.info("event=move_failed source=%s error=%s", node, error)
+
+    def _source(self, node: str) -> Source | None:
+        if node == self._peers.me:
+            return None
+        if (address := self._peers.address_of(node)) is None:
+            raise ConnectionError(f"unknown address of node {node}")
+        return Source(*address, host_name(node))
+
+    def _choose(self, kind: bytes, node: str) -> _Process:
+        """A mover that has little to do; the same for a node if possible, as it has connections."""
+        least = min((one.load[kind] for one in self._movers), default=BUSY)
+        may_start = asyncio.get_running_loop().time() >= self._failed_at + RESTART_S
+        if least >= BUSY and len(self._movers) < self._count_max and may_start and self._spawn:
+            security = self._peers.security
+            assert isinstance(security, MutualTls)
+            mover = _Process(Setup(str(self._root), *security.keys(), self._config.timeout_s))
+            self._movers.append(mover)
+            self._spawn(self._keep(mover)).add_done_callback(lambda _: self._drop(mover))
+            return mover
+        if not self._movers:
+            raise OSError("no mover is running")
+        first = zlib.crc32(node.encode()) % len(self._movers)
+        in_turn = self._movers[first:] + self._movers[:first]
+        return next(one for one in in_turn if one.load[kind] < least + BUSY)
+
+    async def _keep(self, mover: _Process) -> None:
+        """Run a mover until it is idle or fails. Its orders end when their sockets close."""
+        try:
+            process = await mover.start()
+            self._pids.add(process.pid)
+            try:
+                await mover.watch(self._config)
+            finally:
+                self._drop(mover)
+                self._pids.discard(process.pid)
+                with suppress(ProcessLookupError):
+                    process.kill()
+                with suppress(TimeoutError):  # a hanging disk keeps a process from ending
+                    async with asyncio.timeout(self._config.timeout_s):
+                        await process.wait()
+        except OSError as error:
+            logger.warning("event=mover_lost error=%s", error)
+            self._failed_at = asyncio.get_running_loop().time()
+
+    def _drop(self, mover: _Process) -> None:
+        if mover in self._movers:
+            self._movers.remove(mover)
+            mover.close()
+
+
+class _Process:
+    """One mover. What is sent before it has started waits in its socket.
+
+    Attributes:
+        load: How many orders and connections it has.
+    """
+
+    def __init__(self, setup: Setup) -> None:
+        self.load: Counter[bytes] = Counter()
+        self._loop = asyncio.get_running_loop()
+        self._used_at = self._loop.time()
+        self._ours, self._theirs = socket.socketpair()
+        self._ours.setblocking(False)
+        self._ours.sendall(framed(setup))
+
+    async def start(self) -> asyncio.subprocess.Process:
+        with self._theirs as theirs:
+            return await asyncio.create_subprocess_exec(
+                *(sys.executable, "-P", "-m", MODULE, str(theirs.fileno())),
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.DEVNULL,
+                env=worker_variables(),
+                pass_fds=(theirs.fileno(),),
+            )
+
+    async def watch(self, config: MoversConfig) -> None:
+        """Return when the mover has been idle for long. Raises OSError if it ends or hangs."""
+        missed = 0  # counted, not timed: it may be the daemon that was paused
+        while self.load.total() or self._loop.time() - self._used_at < config.idle_s:
+            try:
+                async with asyncio.timeout(config.timeout_s / (PINGS_MISSED_MAX + 1)):
+                    await _readable(self._ours)
+            except TimeoutError:
+                if (missed := missed + 1) > PINGS_MISSED_MAX:
+                    raise TimeoutError(f"it was silent for {config.timeout_s:g} s") from None
+                with suppress(BlockingIOError):
+                    self._ours.send(PING)
+                continue
+            if not (said := self._ours.recv(4096)):
+                raise ConnectionResetError("it has exited")
+            self.load[SERVE] -= said.count(SERVE)
+            missed = 0
+
+    def send(self, kind: bytes, descriptors: Sequence[int]) -> None:
+        """Hand over an order or a connection. Raises OSError, also if hundreds are waiting."""
+        socket.send_fds(self._ours, [kind], descriptors)
+        self.load[kind] += 1
+        self._used_at = self._loop.time()
+
+    async def order(self, order: Order, descriptors: Sequence[int]) -> AsyncGenerator[Report, None]:
+        ours, theirs = socket.socketpair()
+        with ours:
+            ours.setblocking(False)
+            with theirs:
+                self.send(ORDER, [theirs.fileno(), *descriptors])
+            try:
+                await self._loop.sock_sendall(ours, framed(order))
+                report = Report()
+                while not report.is_last:
+                    (size,) = LENGTH.unpack(await _receive(ours, LENGTH.size))
+                    report = decode(await _receive(ours, size), Report)
+                    if report.error:
+                        raise OSError(report.error)
+                    yield report
+            finally:
+                self.load[ORDER] -= 1
+
+    def close(self) -> None:
+        self._ours.close()
+        self._theirs.close()
+
+
+async def _readable(connection: socket.socket) -> None:
+    """Wait without reading, so that a timeout loses nothing."""
+    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(connection.fileno(), is_readable.set)
+    try:
+        await is_readable.wait()
+    finally:
+        loop.remove_reader(connection.fileno())
+
+
+async def _receive(connection: socket.socket, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        if not (piece := await asyncio.get_running_loop().sock_recv(connection, size - len(data))):
+            raise ConnectionResetError("the mover has ended")
+        data += piece
+    return data

@@ -1,0 +1,27 @@
+"""TLS contexts from keys in memory; not in `tls.py`, whose imports would slow a mover's start."""
+
+from __future__ import annotations
+
+import ssl
+import tempfile
+from pathlib import Path
+
+
+def peer_context(
+    protocol: ssl._SSLMethod, authority: bytes, chain: bytes, directory: Path | None
+) -> ssl.SSLContext:
+    """A context that shows the chain, and trusts only the authority; both are PEM."""
+    context = context_of(protocol, chain, directory)
+    context.load_verify_locations(cadata=authority.decode())
+    return context
+
+
+def context_of(protocol: ssl._SSLMethod, chain: bytes, directory: Path | None) -> ssl.SSLContext:
+    """A context with a key and its certificate, which are in a private file while it loads them."""
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    with tempfile.NamedTemporaryFile(prefix="peerdisco-", dir=directory) as file:
+        file.write(chain)
+        file.flush()
+        context.load_cert_chain(file.name)
+    return context

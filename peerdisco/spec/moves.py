@@ -1,0 +1,49 @@
+"""What real and simulated movers agree on: their settings, and which files peers may read. Pure.
+
+`Movers` in `peerdisco/machine.py` says what a mover is.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+FileRange = tuple[str, int, int]
+"""A path below a data directory, an offset and a size."""
+
+PIECE_BYTES = 1 << 20
+"""What a mover holds in memory for one transfer."""
+
+_NAME = r"(?!\.+(?:/|$))[^/\0]+"
+_SERVED = re.compile(
+    rf"dht/blobs/{_NAME}/{_NAME}|segments/{_NAME}/{_NAME}/data|spool/{_NAME}/merged/\d+/\d+"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class MoversConfig:
+    """Limits of the processes that copy and hash large blobs and outputs for a node.
+
+    Attributes:
+        bytes_min: Smaller blobs and outputs are sent and hashed by the daemon itself.
+        processes_max: Maximum number of movers, which start as the load needs them; never more than
+            one for every two cores.
+        timeout_s: How long a mover, or the node that it reads from, may be silent before the daemon
+            does the rest of the transfer.
+        idle_s: How long a mover without work is kept.
+    """
+
+    bytes_min: int = 1 << 20
+    processes_max: int = 16
+    timeout_s: float = 5.0
+    idle_s: float = 300.0
+
+    def __post_init__(self) -> None:
+        if min(self.bytes_min, self.processes_max, self.timeout_s) <= 0:
+            raise ValueError("bytes_min, processes_max and timeout_s of movers must be above 0")
+
+
+def check_served(path: str) -> None:
+    """Raise PermissionError unless peers may read a file: a blob, or outputs of tasks."""
+    if not _SERVED.fullmatch(path):
+        raise PermissionError(f"{path!r:.200} is not served to other nodes")

@@ -1,0 +1,205 @@
+"""Real and simulated movers between two nodes with mutual TLS on loopback, judged alike."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import random
+import signal
+from functools import partial
+
+import aiohttp
+import psutil
+import pytest
+from aiohttp import web
+from blake3 import blake3
+
+from peerdisco.execution import paths
+from peerdisco.host.free_ports import free_ports
+from peerdisco.host.hardware.meter import ProcessTree
+from peerdisco.host.movers import pool
+from peerdisco.host.storage.disk import HostDisk
+from peerdisco.host.tls import MutualTls
+from peerdisco.peers import Peers
+from peerdisco.security.secrets import node_id_of_private
+from peerdisco.spec.moves import MoversConfig, check_served
+from peerdisco.spec.output_index import DATA
+from peerdisco_dht.blobs.blob_store import file_path
+from peerdisco_sim.world.movers import MoverFaults, SimMovers
+
+MIB = 1 << 20
+BLOB = file_path("b3-" + "a" * 64)
+OUTPUTS = f"{paths.attempt_directory(paths.SEGMENTS, 'ä job/..@1', 1, 0)}/{DATA}"
+MERGED = f"{paths.merged_directory('..', 1)}/7"
+FILES = {path: random.Random(path).randbytes(3 * MIB + 5) for path in (BLOB, OUTPUTS, MERGED)}
+CHUNKS = [(BLOB, at, MIB) for at in range(0, 3 * MIB, MIB)]
+ENDLESS = CHUNKS * 10_000
+
+both_kinds = pytest.mark.parametrize("real", [True, False], ids=["real", "simulated"])
+
+
+class Node:
+    def __init__(self, root, addresses, real, secret, config):
+        key = os.urandom(32)
+        self.id, self.root, self.pids = node_id_of_private(key), root, set()
+        self.disk = HostDisk(root)
+        for path, data in FILES.items():
+            (root / path).parent.mkdir(parents=True)
+            (root / path).write_bytes(data)
+        self.addresses = addresses
+        addresses[self.id] = "127.0.0.1", *free_ports("127.0.0.1", 1)
+        movers = (
+            partial(pool.HostMovers, root, self.pids, config=config)
+            if real
+            else partial(SimMovers, self.disk, MoverFaults(), config=config)
+        )
+        self.peers = Peers(
+            self.id, MutualTls(secret, key), addresses.get, print, print, movers=movers
+        )
+        self.movers = self.peers.movers
+
+    async def copy(self, source, ranges, hashes=()):
+        """What the mover says that it has appended to a file, which is written before and after."""
+        file = await self.disk.create("copy")
+        await file.write([b"<"])
+        size = sum([moved async for moved in self.movers.copy(source.id, ranges, file, hashes)])
+        await file.write([b">"])
+        await file.close()
+        data = await self.disk.read("copy", 0, size + 2)
+        assert data[:1] + data[-1:] == b"<>"
+        return data[1:-1]
+
+
+@pytest.fixture
+async def start(tmp_path):
+    addresses = {}
+    async with asyncio.TaskGroup() as group:
+        tasks = []
+
+        async def serve(node, is_ready):
+            with contextlib.closing(node.disk):
+                async with node.peers.listening(*addresses[node.id], web.RouteTableDef()):
+                    is_ready.set()
+                    await asyncio.Event().wait()
+
+        async def start(real=True, secret=bytes(32), **settings):
+            config = MoversConfig(**{"timeout_s": 30.0} | settings)
+            node = Node(tmp_path / str(len(tasks)), addresses, real, secret, config)
+            node.task = group.create_task(serve(node, is_ready := asyncio.Event()))
+            tasks.append(node.task)
+            await is_ready.wait()
+            return node
+
+        yield start
+        for task in tasks:
+            task.cancel()
+
+
+def contents(ranges):
+    return [FILES[path][offset : offset + size] for path, offset, size in ranges]
+
+
+def digests(ranges):
+    return [blake3(data).digest() for data in contents(ranges)]
+
+
+async def until(condition):
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110 - processes send no event
+            await asyncio.sleep(0.02)
+
+
+@both_kinds
+async def test_any_ranges_are_copied_and_hashed(start, real):
+    here, there, draws = await start(real), await start(real), random.Random(1)
+    for _ in range(12):
+        sizes = draws.choices((0, 1, 999, MIB - 1, MIB, MIB + 1, 2 * MIB), k=draws.randrange(5))
+        ranges = [(draws.choice(list(FILES)), draws.randrange(MIB), size) for size in sizes]
+        hashes = draws.choice([(), digests(ranges), [one[:8] for one in digests(ranges)]])
+        for source in (here, there):
+            assert b"".join(contents(ranges)) == await here.copy(source, ranges, hashes)
+        assert b"".join(digests(ranges)) == await here.movers.hash(ranges)
+
+
+@both_kinds
+async def test_nothing_of_a_damaged_chunk_is_written(start, real):
+    here, there = await start(real), await start(real)
+    damaged = bytearray(FILES[BLOB])
+    damaged[2 * MIB - 1] ^= 1
+    (there.root / BLOB).write_bytes(damaged)
+    assert await here.copy(there, CHUNKS, digests(CHUNKS)) in (b"", FILES[BLOB][:MIB])
+    assert await here.disk.size("copy") <= MIB + len("<>")
+    assert FILES[MERGED][:9] == await here.copy(there, [(MERGED, 0, 9)])
+
+
+@both_kinds
+async def test_a_mover_stops_at_a_file_that_is_missing_short_or_not_served(start, real):
+    here, there = await start(real), await start(real)
+    (there.root / "secret").write_text("secret")
+    for one in ((BLOB + "b", 0, 1), (BLOB, 3 * MIB, 6), ("secret", 0, 6)):
+        assert await here.copy(there, [one]) == b""
+        assert await here.movers.hash([one]) == b""
+
+
+@pytest.mark.parametrize(
+    "path",
+    ["dht/blobs/../../secret", "dht/blobs/../x", "segments/../../data", f"/{BLOB}", "spool/j/pack"],
+)
+def test_only_blobs_and_outputs_are_served(path):
+    with pytest.raises(PermissionError):
+        check_served(path)
+
+
+async def test_only_a_node_of_the_cluster_reaches_a_mover(start):
+    there, stranger = await start(), await start(secret=bytes([1]) * 32)
+    assert await stranger.copy(there, CHUNKS) == b""
+    url = "https://{}:{}/mover".format(*there.addresses[there.id])
+    async with aiohttp.ClientSession() as session, session.get(url, ssl=False) as response:
+        assert response.status == 401
+    assert not there.pids
+
+
+async def test_another_node_at_the_address_is_not_read(start):
+    here, there = await start(), await start()
+    here.addresses[there.id] = here.addresses[here.id]
+    assert await here.copy(there, CHUNKS) == b""
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.parametrize("victim", [0, 1], ids=["reading", "serving"])
+async def test_a_mover_that_dies_or_hangs_ends_its_transfer_and_is_replaced(start, fault, victim):
+    nodes = here, there = await start(timeout_s=3.0), await start(timeout_s=3.0)
+    sizes = here.movers.copy(there.id, ENDLESS, None)
+    await anext(sizes)
+    (pid,) = nodes[victim].pids
+    os.kill(pid, fault)
+    assert sum([size async for size in sizes]) < len(ENDLESS) * MIB // 2
+    await until(lambda: not psutil.pid_exists(pid))
+    await asyncio.sleep(pool.RESTART_S + 0.2)
+    assert FILES[BLOB][: 3 * MIB] == await here.copy(there, CHUNKS)
+
+
+async def test_movers_start_with_the_load_and_end_when_it_is_cancelled(start, monkeypatch):
+    monkeypatch.setattr(pool, "allowed_cores", lambda: 6)
+    node, counts = await start(timeout_s=6.0, idle_s=0.0), []
+    async with contextlib.AsyncExitStack() as stack:
+        for _ in range(7):
+            sizes = node.movers.copy(node.id, ENDLESS, None, digests(CHUNKS) * 10_000)
+            await anext(await stack.enter_async_context(contextlib.aclosing(sizes)))
+            counts.append(len(node.pids))
+        pids = list(node.pids)
+    assert counts == [1, 1, 2, 2, 3, 3, 3]
+    await until(lambda: not any(map(psutil.pid_exists, pids)))
+
+
+async def test_a_mover_counts_as_its_node_and_ends_with_it(start):
+    node, tree = await start(), ProcessTree()
+    tasks_before_s, _ = tree.measure()
+    await node.movers.hash(CHUNKS * 100)
+    (pid,) = node.pids
+    tasks_s, _ = tree.measure(node.pids)
+    assert tree.apart_cpu_s == pytest.approx(sum(psutil.Process(pid).cpu_times()[:2]), abs=0.03)
+    assert tasks_s - tasks_before_s < tree.apart_cpu_s
+    node.task.cancel()
+    await until(lambda: not psutil.pid_exists(pid))
