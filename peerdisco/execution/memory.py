@@ -35,7 +35,9 @@ SHORT_FACTOR = 4
 GROWTH_BYTES_PER_S = 2 << 30
 """How fast a task can fill memory. The next look comes before the tasks can have spent it."""
 LOOK_S_MIN = 0.01
-LOOK_S_MAX = 0.25
+LOOK_S_MAX = 1.0
+SPENT_LOOK_S = 0.25
+"""The pause while memory is spent, and no task is to blame."""
 IDLE_LOOK_S = 1.0
 
 
@@ -97,9 +99,9 @@ class MemoryWatch:
         self._set_intake(short, is_busy=pool.has_tasks.is_set())
         spent = [one for one in levels if self._left_bytes(one) < 0]
         if spent:
-            return LOOK_S_MIN if pool.is_freeing or self._relieve(pool, spent) else LOOK_S_MAX
+            return LOOK_S_MIN if pool.is_freeing or self._relieve(pool, spent) else SPENT_LOOK_S
         left_bytes = min(map(self._left_bytes, levels), default=math.inf)
-        pause_s = left_bytes / GROWTH_BYTES_PER_S / max(1, len(pool.busy))
+        pause_s = left_bytes / GROWTH_BYTES_PER_S / max(1, len(pool.busy), self._config.slots)
         return min(max(pause_s, LOOK_S_MIN), LOOK_S_MAX)
 
     def _spare_bytes(self, level: MemoryLevel) -> int:

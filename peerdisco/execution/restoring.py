@@ -175,7 +175,10 @@ class OutputRestorer:
         finally:
             if file is not None:
                 await file.close()
-        return moved == sum(size for _, _, size in ranges)
+        is_complete = moved == sum(size for _, _, size in ranges)
+        if path and not is_complete:  # a late write must not reach the next file of this name
+            await self._disk.remove(path)
+        return is_complete
 
     async def _copy(
         self, source: Pieces, outcome: Finished, data: str | None, index: bytes = b""

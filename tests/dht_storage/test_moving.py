@@ -77,6 +77,16 @@ async def test_a_corrupt_source_is_set_aside_and_the_rest_comes_from_another(clu
     assert await first.disk.list(SET_ASIDE) == [BLOB]
 
 
+@pytest.mark.parametrize("size", [2 * MIB, 2 * MIB + 17])
+def test_a_file_that_has_grown_is_given_to_no_task(world, size):
+    async def scenario(cluster):
+        blob = (await cluster[0].storage.blobs.put_bytes(DATA[:size])).id
+        cluster[0].disk.files[file_path(blob)] += b"one more line\n"
+        assert await cluster[0].storage.blobs.local_path(blob) is None
+
+    world(scenario, nodes=1)
+
+
 @in_cluster(3)
 async def test_bytes_that_change_on_the_way_never_become_a_replica(cluster):
     cluster.network.tamper = lambda _, method, piece: piece[::-1] if method == READ else piece

@@ -114,6 +114,11 @@ def wait_until_held(job: Job, event: str = "New job") -> None:
         time.sleep(0.1)
 
 
+def file_of(number: int) -> bytes:
+    """Some are large enough for movers, which earlier releases lack."""
+    return b"%d " % number * (1000 if number % 4 else 600_000)
+
+
 class Load:
     """Jobs, appends and files, one after the other until told otherwise, each judged."""
 
@@ -155,7 +160,7 @@ class Load:
         self.ddfs.tag("load:appends", [[f"raw://{number}"]])
 
     def _file(self, number: int) -> None:
-        self.ddfs.push("load:files", [(io.BytesIO(b"%d " % number * 1000), f"file-{number}")])
+        self.ddfs.push("load:files", [(io.BytesIO(file_of(number)), f"file-{number}")])
 
     def check(self) -> None:
         """All that was acknowledged is there, once."""
@@ -164,7 +169,7 @@ class Load:
         told = sorted(self.ddfs.urls("load:appends"), key=str)
         assert sorted(([f"raw://{n}"] for n in range(self.done["append"])), key=str) == told
         found = sorted(file.read() for file in self.ddfs.pull("load:files"))
-        assert sorted(b"%d " % n * 1000 for n in range(self.done["file"])) == found
+        assert sorted(file_of(n) for n in range(self.done["file"])) == found
 
 
 @pytest.mark.timeout(400)

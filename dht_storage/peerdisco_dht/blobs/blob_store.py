@@ -368,7 +368,8 @@ class BlobStore:
 
     async def unverified(self, blob: str, chunks: ChunkList, steps: Steps) -> range:
         """Let a mover verify a large local copy; return the chunks that are left to the caller."""
-        if not (self.is_bulk(chunks.size) and chunks.matches(blob)):
+        is_bulk = self.is_bulk(chunks.size) and chunks.matches(blob)
+        if not is_bulk or await self._site.disk.size(file_path(blob)) != chunks.size:
             return range(chunks.count)
         sizes = self.file_on(self._site.me, chunks).copy(0, chunks.size, None, steps)
         verified = sum([size async for size in sizes])
@@ -428,7 +429,8 @@ class BlobStore:
             row = self.row(blob)
             if row is not None and row.where is Where.INLINE:
                 return self._site.index.get(INLINE + blob.encode()) or b""
-        return await self._read_file(blob, index)
+        # One byte more, so that a file that is too long has a corrupt last chunk.
+        return await self._read_file(blob, index, CHUNK_BYTES + (index == chunks.count - 1))
 
     async def path(self, blob: str) -> str | None:
         """A file with the content of a copy that is here, for readers in other processes.
@@ -509,10 +511,10 @@ class BlobStore:
             for listener in self._claimed:
                 listener(owner)
 
-    async def _read_file(self, blob: str, index: int) -> bytes:
+    async def _read_file(self, blob: str, index: int, size: int) -> bytes:
         """Read a chunk from a blob's file; a missing file reads as empty, and so as corrupt."""
         try:
-            return await self._site.disk.read(file_path(blob), index * CHUNK_BYTES, CHUNK_BYTES)
+            return await self._site.disk.read(file_path(blob), index * CHUNK_BYTES, size)
         except FileNotFoundError:
             return b""
 

@@ -205,6 +205,7 @@ class BlobService:
             stored = await self._hold_one(peer, known)
             if stored.copy is Copy.MISSING and not (offer.background and stored.arriving):
                 async with self._spooling(offer) as spool:
+                    yield PROGRESS  # ends the work if the sender has not waited for the slot
                     async with aclosing(fill(offer, chunks, spool)) as steps:
                         async for _ in steps:
                             yield PROGRESS

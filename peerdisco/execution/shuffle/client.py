@@ -81,7 +81,7 @@ class ShuffleClient:
                 return head.table, await downloads.add(head.size, read, begun=pieces)
             async for _ in pieces:  # a connection is kept only if its response was read
                 pass
-            move = partial(self._move, node, head.extents, downloads.turns)
+            move = partial(self._move, node, list(head.extents), downloads.turns)
             return head.table, await downloads.add(head.size, read, move=move)
 
         read = partial(self.read, node, selection, turns=downloads.turns)
@@ -136,16 +136,20 @@ class ShuffleClient:
     async def _move(
         self,
         node: str,
-        extents: Sequence[Extent],
+        extents: list[Extent],
         turns: asyncio.Semaphore,
         offset: int,
         size: int,
         file: FileWriter,
     ) -> AsyncGenerator[int, None]:
-        ranges = ranges_in(extents, offset, offset + size)
+        if not (ranges := ranges_in(extents, offset, offset + size)):
+            return
         async with turns, aclosing(self.movers.copy(node, ranges, file)) as sizes:
             async for moved in sizes:
+                size -= moved
                 yield moved
+        if size:
+            extents.clear()  # they may be outdated, and must not delay each window
 
     async def _exchange(
         self, node: str, method: str, request: object, turns: asyncio.Semaphore | None = None

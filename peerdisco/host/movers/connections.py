@@ -15,6 +15,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 from peerdisco.host.movers.messages import LENGTH, Source
 from peerdisco_common.codec import decode
@@ -28,6 +29,8 @@ MESSAGE_BYTES_MAX = 64 << 20
 IDLE_S = 30.0
 """How long an unused connection is kept. The serving side waits twice as long."""
 IDLE_MAX = 128
+OPENING_MAX = 2
+"""Handshakes with one node at a time: it drops the oldest beyond 50, counting all movers."""
 
 
 class Connections:
@@ -37,6 +40,7 @@ class Connections:
         self._context = context
         self._timeout_s = timeout_s
         self._lock = threading.Lock()
+        self._opening: WeakValueDictionary[Source, threading.Semaphore] = WeakValueDictionary()
         self._idle: dict[ssl.SSLSocket, tuple[Source, float]] = {}
         """Whom each leads to, and since when it is unused; the oldest first."""
 
@@ -78,6 +82,16 @@ class Connections:
         return False
 
     def _open(self, source: Source) -> ssl.SSLSocket:
+        with self._lock:
+            turns = self._opening.setdefault(source, threading.Semaphore(OPENING_MAX))
+        if not turns.acquire(timeout=self._timeout_s):
+            raise TimeoutError("the node is slow to accept connections")
+        try:
+            return self._take(source) or self._connect(source)
+        finally:
+            turns.release()
+
+    def _connect(self, source: Source) -> ssl.SSLSocket:
         with socket.create_connection((source.host, source.port), self._timeout_s) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with self._context.wrap_socket(plain.dup(), server_hostname=source.name) as daemon:

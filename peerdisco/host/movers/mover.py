@@ -1,7 +1,8 @@
 """A mover process: `python -m peerdisco.host.movers.mover DESCRIPTOR`.
 
 It has a thread for each order of its daemon and for each connection from another node. It decides
-nothing, creates no file and syncs none, and exits when the daemon's socket closes.
+nothing, creates no file and syncs none, and exits when the daemon's socket closes. If the system
+refuses it something, its exit status is that error's number.
 """
 
 from __future__ import annotations
@@ -160,6 +161,9 @@ class _Files:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the daemon
-    with suppress(OSError):  # the daemon is gone, or logs that its mover is
-        Mover(socket.socket(fileno=int(sys.argv[1]))).run()
-    os._exit(0)  # threads may be inside OpenSSL, which an orderly exit would tear down
+    status, daemon = 0, socket.socket(fileno=int(sys.argv[1]))
+    try:
+        Mover(daemon).run()
+    except OSError as error:
+        status = error.errno or 0
+    os._exit(status)  # threads may be inside OpenSSL, which an orderly exit would tear down

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import signal
 import socket
 import sys
 import zlib
@@ -31,16 +33,19 @@ from peerdisco.machine import FileWriter, PeerPort
 from peerdisco.security.certificates import host_name
 from peerdisco.spec.moves import FileRange, MoversConfig
 from peerdisco_common.background import Spawn, background
+from peerdisco_common.backoff import Backoff
 from peerdisco_common.codec import BadMessage, decode
 
 logger = logging.getLogger(__name__)
 
 MODULE = "peerdisco.host.movers.mover"
-BUSY = 2
-"""With that many orders, or connections to serve, a mover gets company: it has only one GIL."""
-RESTART_S = 1.0
-"""No mover is started for this long after one has failed."""
+BUSY = {ORDER: 2, SERVE: 6}
+"""With that many orders, or connections (mostly idle ones), a mover's one GIL is in demand."""
+RESTART_S, RESTART_S_MAX = 1.0, 60.0
+"""No mover is started for a while after one has failed; it doubles until an order succeeds."""
 PINGS_MISSED_MAX = 2
+PINGS_AT_START = 10
+"""How many more pings a mover may miss while it starts."""
 
 
 class HostMovers:
@@ -55,7 +60,8 @@ class HostMovers:
         self._count_max = min(config.processes_max, max(1, allowed_cores() // 2))
         self._movers: list[_Process] = []
         self._spawn: Spawn | None = None
-        self._failed_at = -RESTART_S
+        self._backoff = Backoff(RESTART_S, RESTART_S_MAX)
+        self._may_start_at = 0.0
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -100,8 +106,9 @@ class HostMovers:
             async with aclosing(self._choose(ORDER, node).order(order, descriptors)) as reports:
                 async for report in reports:
                     yield report
+            self._backoff.reset()
         except (OSError, BadMessage) as error:
-            logger.info("event=move_failed source=%s error=%s", node, error)
+            logger.info("event=move_failed source=%s error=%s", node, str(error) or "no progress")
 
     def _source(self, node: str) -> Source | None:
         if node == self._peers.me:
@@ -112,9 +119,10 @@ class HostMovers:
 
     def _choose(self, kind: bytes, node: str) -> _Process:
         """A mover that has little to do; the same for a node if possible, as it has connections."""
-        least = min((one.load[kind] for one in self._movers), default=BUSY)
-        may_start = asyncio.get_running_loop().time() >= self._failed_at + RESTART_S
-        if least >= BUSY and len(self._movers) < self._count_max and may_start and self._spawn:
+        least = min((one.load[kind] for one in self._movers), default=BUSY[kind])
+        may_start = asyncio.get_running_loop().time() >= self._may_start_at
+        is_needed = least >= BUSY[kind] and len(self._movers) < self._count_max
+        if is_needed and may_start and self._spawn:
             security = self._peers.security
             assert isinstance(security, MutualTls)
             mover = _Process(Setup(str(self._root), *security.keys(), self._config.timeout_s))
@@ -125,10 +133,11 @@ class HostMovers:
             raise OSError("no mover is running")
         first = zlib.crc32(node.encode()) % len(self._movers)
         in_turn = self._movers[first:] + self._movers[:first]
-        return next(one for one in in_turn if one.load[kind] < least + BUSY)
+        return next(one for one in in_turn if one.load[kind] // BUSY[kind] == least // BUSY[kind])
 
     async def _keep(self, mover: _Process) -> None:
         """Run a mover until it is idle or fails. Its orders end when their sockets close."""
+        process = None
         try:
             process = await mover.start()
             self._pids.add(process.pid)
@@ -138,13 +147,16 @@ class HostMovers:
                 self._drop(mover)
                 self._pids.discard(process.pid)
                 with suppress(ProcessLookupError):
-                    process.kill()
+                    if process.returncode is None:  # `process.kill` might reap it, and lose that
+                        os.kill(process.pid, signal.SIGKILL)
                 with suppress(TimeoutError):  # a hanging disk keeps a process from ending
                     async with asyncio.timeout(self._config.timeout_s):
                         await process.wait()
         except OSError as error:
-            logger.warning("event=mover_lost error=%s", error)
-            self._failed_at = asyncio.get_running_loop().time()
+            status = process.returncode if process else None
+            why = os.strerror(status) if status and status > 1 else error
+            logger.warning("event=mover_lost status=%s error=%s", status, why)
+            self._may_start_at = asyncio.get_running_loop().time() + self._backoff.next()
 
     def _drop(self, mover: _Process) -> None:
         if mover in self._movers:
@@ -163,9 +175,11 @@ class _Process:
         self.load: Counter[bytes] = Counter()
         self._loop = asyncio.get_running_loop()
         self._used_at = self._loop.time()
+        self._stuck_s = 2 * setup.timeout_s
+        """For an order that hangs in a disk, while its mover answers pings."""
         self._ours, self._theirs = socket.socketpair()
         self._ours.setblocking(False)
-        self._ours.sendall(framed(setup))
+        self._ours.sendall(framed(setup) + PING)
 
     async def start(self) -> asyncio.subprocess.Process:
         with self._theirs as theirs:
@@ -179,7 +193,7 @@ class _Process:
 
     async def watch(self, config: MoversConfig) -> None:
         """Return when the mover has been idle for long. Raises OSError if it ends or hangs."""
-        missed = 0  # counted, not timed: it may be the daemon that was paused
+        missed = -PINGS_AT_START  # counted, not timed: it may be the daemon that was paused
         while self.load.total() or self._loop.time() - self._used_at < config.idle_s:
             try:
                 async with asyncio.timeout(config.timeout_s / (PINGS_MISSED_MAX + 1)):
@@ -211,8 +225,9 @@ class _Process:
                 await self._loop.sock_sendall(ours, framed(order))
                 report = Report()
                 while not report.is_last:
-                    (size,) = LENGTH.unpack(await _receive(ours, LENGTH.size))
-                    report = decode(await _receive(ours, size), Report)
+                    async with asyncio.timeout(self._stuck_s):
+                        (size,) = LENGTH.unpack(await _receive(ours, LENGTH.size))
+                        report = decode(await _receive(ours, size), Report)
                     if report.error:
                         raise OSError(report.error)
                     yield report

@@ -180,6 +180,20 @@ async def test_a_mover_that_dies_or_hangs_ends_its_transfer_and_is_replaced(star
     assert FILES[BLOB][: 3 * MIB] == await here.copy(there, CHUNKS)
 
 
+async def test_an_order_that_hangs_in_its_disk_ends(start):
+    node = await start(timeout_s=1.0)
+    os.mkfifo(node.root / "stuck")
+    assert await node.copy(node, [("stuck", 0, 1)]) == b""
+
+
+async def test_the_log_says_why_a_mover_cannot_start(start, caplog):
+    node = await start()
+    node.root.rename(node.root.with_name("elsewhere"))
+    assert await node.movers.hash(CHUNKS) == b""
+    await until(lambda: "mover_lost" in caplog.text)
+    assert "No such file or directory" in caplog.text
+
+
 async def test_movers_start_with_the_load_and_end_when_it_is_cancelled(start, monkeypatch):
     monkeypatch.setattr(pool, "allowed_cores", lambda: 6)
     node, counts = await start(timeout_s=6.0, idle_s=0.0), []
