@@ -41,11 +41,13 @@ from peerdisco.peers import Peers
 from peerdisco.reuse.entries import EntryTags
 from peerdisco.reuse.sweeper import ReuseConfig, Sweeper
 from peerdisco.spec.moves import MoversConfig
+from peerdisco.status.exempt_tags import announce_exempt_tags
 from peerdisco.status.facts import (
     BUILD_KEY,
     FACTS_KEY,
     LAYOUT_GROUP,
     NodeFacts,
+    facts_of,
     facts_of_workers,
     says_ephemeral,
 )
@@ -55,7 +57,6 @@ from peerdisco.status.lookout import Lookout
 from peerdisco.status.member_log import MemberLog
 from peerdisco.status.pauses import Pauses
 from peerdisco.status.reports import Outlook, Reports
-from peerdisco.status.single_copies import announce_single_copies
 from peerdisco.status.slots import Slots
 from peerdisco.status.usage import UsageReader
 from peerdisco_common.addresses import Address, format_address, is_loopback
@@ -210,17 +211,25 @@ class Node:
         rebuilders = {LAYOUT_GROUP: self.layout_group.recreate_log}
         alive, damaged = self.membership.alive, partial(is_damaged, log)
         self._raft = Inspector(self.groups, self.peers, alive, damaged, rebuilders)
-        self.loads = Loads(me, self.membership, datagrams, self.runner, self.storage, self._weakest)
-        self._make_observers()
+        self._make_observers(datagrams)
         self.api = self._make_api()
 
-    def _make_observers(self) -> None:
+    def _make_observers(self, datagrams: Datagrams) -> None:
         """Create the components that report on this node and the others to monitoring and pages."""
         machine, me, jobs = self._machine, self.identity.node_id, self.coordination.groups
 
         def outlook() -> Outlook:
             return Outlook(tuple(self.membership.permanent()), self.storage.layout.epoch)
 
+        self.loads = Loads(
+            me,
+            self.membership,
+            datagrams,
+            self.runner,
+            self.storage,
+            self._weakest,
+            self._needs_zone,
+        )
         self.usage = UsageReader(machine, self.runner, self.storage, jobs, self.groups)
         self._reports = Reports(machine, self.peers, self.runner, jobs, self.usage, outlook)
         self._lookout = Lookout(
@@ -361,6 +370,17 @@ class Node:
             return -1, sorted({*voterless, *(groups if spare < 0 else ())})
         return spare, groups
 
+    def _needs_zone(self) -> bool:
+        """Whether a Raft group that this node leads would lose its majority with some zone."""
+        zones = {node.id: node.zone for node in self.storage.layout.nodes}
+
+        def zone_of(node: str) -> str:
+            member = None if node in zones else self.membership.member(node)
+            facts = facts_of(member.metadata.get(FACTS_KEY) if member else None)
+            return zones.get(node) or facts.zone or node
+
+        return any(zones.values()) and self._raft.needs_zone(zone_of)
+
     def _make_api(self) -> Api:
         return Api(
             machine=self._machine,
@@ -413,7 +433,7 @@ class Node:
                     self._machine.meter.run(),
                     self._reports.run(),
                     self._lookout.run(),
-                    announce_single_copies(self.storage, self.membership),
+                    announce_exempt_tags(self.storage, self.membership),
                     self.pauses.run(),
                     self.access.tokens.run(),
                     watch(me, self.membership, self._machine.own_host, self._on_moved),

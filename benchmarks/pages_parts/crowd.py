@@ -150,7 +150,7 @@ class Crowd:
         vars(node.storage).update(kademlia=None)
         vars(node.storage._repair).update(_scan=scan_nothing)
         vars(node.storage.health._scrub).update(run=_nothing)
-        vars(node.storage.single_copies).update(load=_nothing)
+        vars(node.storage.few_copies).update(load=_nothing)
 
 
 async def main(folder: str, seed: str, count: str, result: str) -> None:

@@ -38,6 +38,7 @@ from peerdisco_dht.blobs.messages import BlobRow, Role, Where
 from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.keys import partition_of_name
 from peerdisco_dht.layout.cache import LAYOUT_ROW
+from peerdisco_dht.layout.layout import decode_layout, encode_layout
 from peerdisco_dht.layout.placement import place
 from peerdisco_dht.registers import rows
 from peerdisco_dht.registers.messages import RegisterValue
@@ -121,9 +122,10 @@ def is_archived(node: DaemonProcess, job: str) -> bool:
 async def _fill(folder: Path, size: Size, ready: str, failed: str) -> None:
     names = await _identities(folder, size.nodes)
     log, index = (_store(folder / MEASURED, name) for name in ("log", "index"))
-    old = decode(log.get(LAYOUT_ROW) or b"", Layout)
+    old = decode_layout(log.get(LAYOUT_ROW) or b"")
     nodes = tuple(StorageNode(node) for node in sorted(names))
     layout = replace(old, epoch=old.epoch + 1, since=old.epoch + 1, nodes=nodes, previous=())
+    layout = replace(layout, requested=layout.replicas)  # registers stay where they are written
     cluster = _Rows(layout, log, index)
     cluster.add_existing()
     now = time.time()
@@ -136,7 +138,7 @@ async def _fill(folder: Path, size: Size, ready: str, failed: str) -> None:
     await log.close()
     await index.close()
     for node, name in names.items():
-        cluster.writes[node, "log"].append((LAYOUT_ROW, encode(layout)))
+        cluster.writes[node, "log"].append((LAYOUT_ROW, encode_layout(layout)))
         for kind in ("log", "index"):
             store = _store(folder / name, kind)
             await store.commit(sorted(cluster.writes.pop((node, kind), ()), key=lambda w: w[0]))
@@ -172,7 +174,7 @@ class _Rows:
 
     def add_existing(self) -> None:
         """Move the originals to their nodes; the first has them until it is written."""
-        [first] = decode(self._log.get(LAYOUT_ROW) or b"", Layout).voters
+        [first] = decode_layout(self._log.get(LAYOUT_ROW) or b"").voters
         for key, _ in self._log.scan(rows.NAMES, rows.NAMES + b"\xff", limit=10**6):
             name = key.removeprefix(rows.NAMES).decode()
             self.writes[first, "log"] += [(key, None), (rows.row_key(name), None)]

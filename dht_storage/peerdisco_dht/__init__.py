@@ -43,13 +43,24 @@ from peerdisco_dht.layout.layout import (
     LayoutMachine,
     NodeState,
     RemoveNodes,
+    RequestRegisterReplicas,
     Resume,
     SetReplicas,
     SetState,
     SetVoters,
     StorageNode,
+    decode_layout,
+    encode_layout,
 )
-from peerdisco_dht.layout.planner import LostNodes, MemberView, PlannerConfig, choose_voters, plan
+from peerdisco_dht.layout.planner import (
+    LostNodes,
+    MemberView,
+    PlannerConfig,
+    choose_voters,
+    plan,
+    register_replicas_wanted,
+    spread_voters,
+)
 from peerdisco_dht.registers.registers import Registers
 from peerdisco_dht.repair.backlog import RepairProgress
 from peerdisco_dht.repair.scrub import ScrubPass
@@ -59,15 +70,15 @@ from peerdisco_dht.tags.tags import Tag, TagHistory, TagInfo, TagPage, Tags
 from peerdisco_dht.tags.tokens import Caller, TokenKind
 
 __all__ = [
-    "AddNodes", "BadName", "Blobs", "Caller", "CollectionProgress", "Command", "Condition",
-    "Conflict", "Denied", "Durability", "FinishHandover", "Forgotten", "GiveUp", "Inventory",
-    "Kademlia", "Layout", "LayoutChange", "LayoutMachine", "Limit", "LookupResult", "LostNodes",
-    "MemberView", "NoSuchBlob", "NoSuchTag", "NodeInventory", "NodeState", "OverQuota",
-    "PARTITIONS", "PlannerConfig", "Quota", "QuotaKind", "Registers", "RemoveNodes",
-    "RepairProgress", "Resume", "ScrubPass", "SetReplicas", "SetState", "SetVoters", "Site",
-    "SpaceState", "Storage", "StorageConfig", "StorageError", "StorageFull", "StorageNode",
-    "TAG_OWNER", "Tag", "TagHistory", "TagInfo", "TagPage", "Tags", "TokenKind", "Unavailable",
-    "TagTree", "Usage",
-    "UsageQuery", "Used", "check_replicas", "choose_voters", "durability_of", "key_of_blob",
-    "key_of_name", "partition_of_key", "plan",
+    "PARTITIONS", "TAG_OWNER", "AddNodes", "BadName", "Blobs", "Caller", "CollectionProgress",
+    "Command", "Condition", "Conflict", "Denied", "Durability", "FinishHandover", "Forgotten",
+    "GiveUp", "Inventory", "Kademlia", "Layout", "LayoutChange", "LayoutMachine", "Limit",
+    "LookupResult", "LostNodes", "MemberView", "NoSuchBlob", "NoSuchTag", "NodeInventory",
+    "NodeState", "OverQuota", "PlannerConfig", "Quota", "QuotaKind", "Registers", "RemoveNodes",
+    "RepairProgress", "RequestRegisterReplicas", "Resume", "ScrubPass", "SetReplicas", "SetState",
+    "SetVoters", "Site", "SpaceState", "Storage", "StorageConfig", "StorageError", "StorageFull",
+    "StorageNode", "Tag", "TagHistory", "TagInfo", "TagPage", "TagTree", "Tags", "TokenKind",
+    "Unavailable", "Usage", "UsageQuery", "Used", "check_replicas", "choose_voters",
+    "decode_layout", "durability_of", "encode_layout", "key_of_blob", "key_of_name",
+    "partition_of_key", "plan", "register_replicas_wanted", "spread_voters",
 ]  # fmt: skip

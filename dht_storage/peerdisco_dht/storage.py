@@ -42,7 +42,7 @@ from peerdisco_dht.config import StorageConfig
 from peerdisco_dht.errors import StorageError, Unavailable
 from peerdisco_dht.health import Health
 from peerdisco_dht.kademlia.service import Kademlia
-from peerdisco_dht.keys import PARTITIONS
+from peerdisco_dht.keys import PARTITIONS, partition_of_key
 from peerdisco_dht.layout.layout import Command, Layout
 from peerdisco_dht.layout.movement import Movement, movement, shares_of
 from peerdisco_dht.pacing import Throttle, Traffic
@@ -59,6 +59,7 @@ from peerdisco_dht.registers.rows import AcceptorRows
 from peerdisco_dht.registers.service import serve_registers
 from peerdisco_dht.registers.value import Kind
 from peerdisco_dht.registers.watching import Watch
+from peerdisco_dht.repair.lost import LostBlobs
 from peerdisco_dht.repair.repair import Repair
 from peerdisco_dht.repair.requests import ReplicaRequests
 from peerdisco_dht.site import Site
@@ -79,7 +80,7 @@ class Storage:
         busy: Whether the node has other foreground work, so that repair must yield.
 
     Attributes:
-        single_copies: The tags on this node that request only one copy.
+        few_copies: The tags on this node that request only one or two copies, with that number.
     """
 
     def __init__(
@@ -127,7 +128,7 @@ class Storage:
         segments = _Segments(self.blobs)
         self._compactor = Compactor(router, site.background, segments)
         self.tags = Tags(site, router, segments, pinner)
-        self.single_copies = Watch(self._rows, router, TAG_PREFIX, _asks_for_one_copy)
+        self.few_copies = Watch(self._rows, router, TAG_PREFIX, _few_copies)
         self.usage = Usage(site, self.tags)
         self.tree = TagTree(self.usage, site.background)
         self.quotas = Quotas(self.registers, self.usage, site.background)
@@ -141,6 +142,7 @@ class Storage:
         self._quarantine = Quarantine(router, site.wall_time, config.quarantine_s)
         Marker(site, router, self._references)
         self.collector = Collector(site, self.registers, self.health.is_low)
+        self.lost_blobs = LostBlobs(site, self.tags, self.collector.is_first)
         self.kademlia = (
             Kademlia(site.me, datagrams, site.members, site.layouts, site.rng)
             if datagrams is not None
@@ -165,8 +167,9 @@ class Storage:
             group.create_task(self._handover.run())
             group.create_task(self._repair.run())
             group.create_task(self.health.run())
+            group.create_task(self.lost_blobs.run())
             group.create_task(self.collector.run())
-            group.create_task(self.single_copies.load())
+            group.create_task(self.few_copies.load())
             if self.kademlia is not None:
                 group.create_task(self.kademlia.run())
 
@@ -189,6 +192,10 @@ class Storage:
     def replica_set(self, key: bytes) -> tuple[NodeId, ...]:
         """The replica set of a 160-bit key, first choice first; empty without a layout."""
         return self._layouts.replica_set_of_key(key)
+
+    def register_set(self, key: bytes) -> tuple[NodeId, ...]:
+        """Like `replica_set`, for the key of a register instead of a blob."""
+        return self._layouts.register_set(partition_of_key(key))
 
     async def put(
         self,
@@ -287,13 +294,14 @@ class Storage:
             self._requests.observe(name, content)
 
 
-def _asks_for_one_copy(data: bytes) -> bool | None:
-    """True for a tag that keeps one copy of its blobs, or whose puts wait for one only."""
+def _few_copies(data: bytes) -> int | None:
+    """The copies of a tag that asks for one or two; also 1 if its puts wait for one only."""
     if RESERVED.encode() not in data:  # most heads need not be decoded
         return None
     head = decode(data, TagHead)
-    asks = replicas_of(head.attributes) == 1 or durability_of(head.attributes) is Durability.LOCAL
-    return True if asks and not head.deleted else None
+    is_local = durability_of(head.attributes) is Durability.LOCAL
+    copies = 1 if is_local else replicas_of(head.attributes)
+    return copies if copies in (1, 2) and not head.deleted else None
 
 
 def _throttle(traffic: Traffic, config: StorageConfig) -> Throttle:

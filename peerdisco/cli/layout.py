@@ -45,7 +45,11 @@ def show(cluster: Cluster, output: Printer) -> None:
     output.table(headers, rows, view)
     if not output.json:
         moving = "; data is being moved" if view.moving else ""
-        click.echo(f"epoch {view.epoch}, {view.replicas} replicas{moving}", err=True)
+        replicas = f"{view.replicas} replicas"
+        if view.requested or view.register_replicas > view.replicas:
+            chosen = f"{view.requested} requested" if view.requested else "automatic"
+            replicas += f" of blobs, {view.register_replicas} of tags and jobs ({chosen})"
+        click.echo(f"epoch {view.epoch}, {replicas}{moving}", err=True)
         if view.given_up:
             names = ", ".join(view.given_up)
             click.echo(
@@ -125,6 +129,30 @@ def add(node: str, dry_run: bool, cluster: Cluster, output: Printer) -> None:
 def replicas(number: int, dry_run: bool, cluster: Cluster, output: Printer) -> None:
     """Change the number of copies of all data."""
     _change(_request("replicas", str(number)), dry_run, cluster, output)
+
+
+@layout.command("register-replicas")
+@click.argument("number", type=click.Choice(["3", "5", "auto"]))
+@client_command
+def register_replicas(number: str, cluster: Cluster, output: Printer) -> None:
+    """Change the replicas of tags and jobs: with 5, any two nodes may be down at once.
+
+    Blobs keep their copies. The default, auto, means 5 from seven storing nodes on. A number stays
+    whatever the cluster's size. The change begins when all nodes that store data are up.
+    """
+    from peerdisco_common.rest.upkeep import LayoutAction, LayoutRequest
+
+    count = 0 if number == "auto" else int(number)
+    view = cluster.change_layout(
+        LayoutRequest(action=LayoutAction.REGISTER_REPLICAS, replicas=count)
+    )
+    if (up := sum(node.state == "up" for node in view.nodes)) < count:
+        click.echo(
+            f"This takes effect when {count} nodes store data; now there are {up}.", err=True
+        )
+    if 0 < count < view.replicas:
+        click.echo(f"Tags and jobs keep {view.replicas} replicas, as many as blobs have.", err=True)
+    output.value(view, "`peerdisco status` shows how many nodes may be lost")
 
 
 @click.group()

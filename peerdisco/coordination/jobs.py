@@ -212,7 +212,7 @@ class Jobs:
             able = members.without_ephemeral(supporting_nodes(members.alive(), wires, wire))
             unable = [node for node in wires if node not in supporting_nodes(wires, wires, wire)]
             known = members.without_ephemeral(one for one in members.known() if one not in unable)
-            zones, size = members.zones(), self._config.voters
+            zones, size = members.zones(), self._config.voters or members.group_size()
             voters = choose_voters(me, able, known, zones, size, self._ports.rng)
             has_majority = 2 * sum(node in able for node in voters) > len(voters)
             if voters and (has_majority or not supports(wire, Feature.VERSIONED_GROUPS)):

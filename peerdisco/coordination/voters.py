@@ -1,4 +1,4 @@
-"""Chooses and maintains the voters of a job's group: replaces dead ones, grows one to three.
+"""Chooses and maintains the voters of a job's group: replaces dead ones, grows small groups.
 
 A voter that was unreachable when the group was formed is asked again once it is alive: until it has
 joined, the group survives one failure less than its size suggests. Those that have acknowledged the
@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import count
 
@@ -25,6 +26,7 @@ from peerdisco.coordination.scheduling.config import CoordinationConfig
 from peerdisco.coordination.state.messages import Form, ResponseCode
 from peerdisco.spec.wire_versions import supporting_nodes
 from peerdisco_common.codec import BadMessage
+from peerdisco_dht import spread_voters
 from peerdisco_election import Group
 
 logger = logging.getLogger(__name__)
@@ -47,7 +49,7 @@ def choose_voters(
     size: int,
     rng: random.Random,
 ) -> tuple[str, ...]:
-    """Choose `size` voters for a new group, or 1 in a smaller cluster; the leader comes first.
+    """Choose `size` voters for a new group, fewer in a smaller cluster; the leader is first.
 
     `zones` has the nodes that store data. This node leads, unless it stores none and others do.
     Ephemeral nodes are left out of `alive` and `known`, this one too.
@@ -59,10 +61,10 @@ def choose_voters(
     mine = [me] if me in alive or me in known else []
     others = [node for node in alive if node != me]
     away = [node for node in known if node != me and node not in others]
-    if len(mine) + len(others) + len(away) < size:
-        size = 1
-    living = _filled((), [*mine, *rng.sample(others, len(others))], zones, size)
-    voters = _filled(living, rng.sample(away, len(away)), zones, size)
+    size = _attainable(size, len(mine) + len(others) + len(away))
+    living = spread_voters((), [*mine, *rng.sample(others, len(others))], zones, size)
+    away = rng.sample(away, len(away))
+    voters = [*living, *spread_voters((), away, zones, size - len(living))]
     return tuple(sorted(voters, key=lambda node: node != me))
 
 
@@ -77,35 +79,28 @@ def plan_voters(
 ) -> tuple[str, ...] | None:
     """The voters that a group should have, or None when no change is needed or possible.
 
-    `missing` are the voters that count as dead. They are only replaced, never just removed.
+    `missing` are the voters that count as dead. They are only replaced, never just removed. So
+    are some voters of a zone that has the majority, once there are enough nodes in other zones.
     """
-    target = size if len(alive) >= size else len(voters)
-    if not missing and len(voters) >= target:
+    target = _attainable(size, len(alive))
+    taken = Counter(zones.get(node, node) for node in voters)
+    is_lopsided = 2 * max(taken.values()) > len(voters) > 1 and len({*zones.values()}) > 2
+    if not missing and len(voters) >= target and not is_lopsided:
         return None
-    kept = [node for node in voters if node not in missing]
+    kept = sorted((node for node in voters if node not in missing), key=lambda node: node != me)
     candidates = [node for node in alive if node not in voters]
     rng.shuffle(candidates)
-    filled = _filled(kept, candidates, zones, max(target, len(voters)))
-    if filled == kept or len(filled) < len(voters) or me not in filled:
+    filled = spread_voters(kept, candidates, zones, max(target, len(voters)))
+    if {*filled} == {*kept} or len(filled) < len(voters) or me not in filled:
         return None
     if len(filled) % 2 == 0:
         return None
     return (me, *(node for node in filled if node != me))
 
 
-def _filled(
-    voters: Sequence[str], candidates: Sequence[str], zones: Mapping[str, str], size: int
-) -> list[str]:
-    """Fill the voters up to `size` with candidates; ties go to the earlier candidate.
-
-    Nodes that store data are preferred, since others come and go, and then those in new zones.
-    """
-    filled, left = list(voters), list(candidates)
-    while left and len(filled) < size:
-        taken = [zones[node] for node in filled if node in zones]
-        filled.append(min(left, key=lambda node: (node not in zones, zones.get(node) in taken)))
-        left.remove(filled[-1])
-    return filled
+def _attainable(size: int, nodes: int) -> int:
+    """The size of a group among so many nodes: `size`, or else the largest odd number."""
+    return size if nodes >= size else max(1, nodes - 1 + nodes % 2)
 
 
 class VoterUpkeep:
@@ -152,7 +147,7 @@ class VoterUpkeep:
                 self._missing(alive, asyncio.get_running_loop().time()),
                 alive,
                 members.zones(),
-                self._config.voters,
+                self._size(),
                 self._ports.rng,
             )
             if voters is None and may_call and not self._settled:
@@ -162,13 +157,16 @@ class VoterUpkeep:
             if may_call:
                 await self._complete(alive)
 
+    def _size(self) -> int:
+        return self._config.voters or self._ports.members.group_size()
+
     def _seems_complete(self) -> bool:
         """Whether all voters are alive, as at the last check, and no more are wanted.
 
         A node leads hundreds of groups, and a full check looks at what all nodes support.
         """
         voters, alive = self._group.voters, self._ports.members.alive()
-        is_full = len(voters) >= self._config.voters and all(node in alive for node in voters)
+        is_full = len(voters) >= self._size() and all(node in alive for node in voters)
         return is_full and not self._missing_since and not self._unfit
 
     async def _complete(self, alive: Sequence[str]) -> None:

@@ -230,6 +230,10 @@ class ClusterMembers:
         nodes = self._layout().nodes
         return {node.id: node.zone or node.id for node in nodes if node.state is NodeState.UP}
 
+    def group_size(self) -> int:
+        """The voters with which a job survives as many lost nodes as the data does."""
+        return self._layout().group_size
+
     def unfit(self, python: str) -> list[str]:
         """Ids of living nodes with another Python version; empty if that is all of them.
 

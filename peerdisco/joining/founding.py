@@ -16,9 +16,9 @@ from peerdisco.joining.names import resolve
 from peerdisco.joining.reachability import Reachability
 from peerdisco.peers import Peers
 from peerdisco_common.addresses import Address, format_address
-from peerdisco_common.codec import BadMessage, decode
+from peerdisco_common.codec import BadMessage
 from peerdisco_common.connection_errors import reason_of
-from peerdisco_dht import Layout
+from peerdisco_dht import Layout, decode_layout
 
 logger = logging.getLogger(__name__)
 
@@ -112,7 +112,7 @@ class Founding:
         call = self._peers.call_address
         try:
             # Every release serves "layout/get"; only newer ones serve `WHO`.
-            layout = decode(await call(address, "layout/get", b"", timeout=CALL_TIMEOUT_S), Layout)
+            layout = decode_layout(await call(address, "layout/get", b"", timeout=CALL_TIMEOUT_S))
             if layout.epoch > 0:
                 return _Response(address, has_cluster=True)
             node = await call(address, WHO, b"", timeout=CALL_TIMEOUT_S)

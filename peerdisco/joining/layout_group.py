@@ -2,8 +2,8 @@
 
 The first node of a cluster founds the group alone. Its leader regularly checks the members and
 proposes what `peerdisco_dht.plan` returns: nodes that were alive long enough store data, nodes that
-did not respond for too long are removed, and the group itself grows to three voters. The other
-nodes learn the epoch of a new layout from gossip, and fetch it from a node that announces it.
+did not respond for too long are removed, and the group itself grows to three or five voters. The
+other nodes learn the epoch of a new layout from gossip, and fetch it from a node that announces it.
 """
 
 from __future__ import annotations
@@ -23,9 +23,12 @@ from peerdisco.status.facts import (
     has_left,
     is_drained,
     is_permanent,
+    lacks_register_sets,
+    name_of,
 )
 from peerdisco_common.addresses import format_address
 from peerdisco_common.codec import BadMessage, Message, decode, encode
+from peerdisco_common.display import few
 from peerdisco_dht import (
     AddNodes,
     Layout,
@@ -35,11 +38,14 @@ from peerdisco_dht import (
     MemberView,
     NodeState,
     PlannerConfig,
+    RequestRegisterReplicas,
     Resume,
     SetVoters,
     Storage,
     StorageNode,
     choose_voters,
+    decode_layout,
+    encode_layout,
     plan,
 )
 from peerdisco_dht import Command as LayoutCommand
@@ -169,6 +175,10 @@ class LayoutGroup:
 
         Raises OSError when no leader can be reached, or when the outcome is unknown.
         """
+        if isinstance(command, RequestRegisterReplicas):
+            voters = self._storage.layout.voters  # these apply the command even if they are down
+            if old := self._outdated(also=voters):
+                return f"upgrade these nodes to 0.4.0 or later first: {few(old)}"
         reasons: list[str] = []
         for voter in dict.fromkeys([self._me.id, *self._storage.layout.voters]):
             try:
@@ -186,6 +196,11 @@ class LayoutGroup:
             f"the layout's Raft group has no leader at the moment ({'; '.join(reasons)})"
         )
 
+    def _outdated(self, also: Sequence[str] = ()) -> list[str]:
+        """The names of the living nodes, and of `also`, that keep registers with blobs."""
+        members = (m for m in self._membership.members() if m.state in LIVING or m.id in also)
+        return [name_of(member) for member in members if lacks_register_sets(member)]
+
     async def _on_change(self, _: str, body: bytes) -> bytes:
         group = self._groups.get(LAYOUT_GROUP)
         if group is None or not group.is_leader or self._is_orphaned(group):
@@ -194,6 +209,8 @@ class LayoutGroup:
         try:
             await self._resume(group)
             change = await group.propose(encode(command), timeout=PROPOSE_TIMEOUT_S)
+            if isinstance(command, RequestRegisterReplicas):
+                await self._restate(group)
         except NotLeader:
             return encode(ChangeResponse(leads=False))
         except (Dropped, Unknown) as error:
@@ -241,7 +258,7 @@ class LayoutGroup:
     async def _fetch(self, peer: str) -> None:
         try:
             response = await self._peers.call(peer, "layout/get", b"", timeout=CALL_TIMEOUT_S)
-            self._storage.adopt(decode(response, Layout))
+            self._storage.adopt(decode_layout(response))
         except (OSError, BadMessage) as error:
             logger.info("layout_fetch_failed peer=%s error=%s", peer, error)
 
@@ -277,7 +294,7 @@ class LayoutGroup:
         return int(value) if value.isdigit() else 0
 
     async def _on_get(self, _: str, __: bytes) -> bytes:
-        return encode(self._storage.layout)
+        return encode_layout(self._storage.layout)
 
     async def _on_form(self, _: str, body: bytes) -> bytes:
         """Start a replica of the log; the leader sends the voters."""
@@ -400,6 +417,11 @@ class LayoutGroup:
         if self._machine.layout.epoch < self._storage.layout.epoch:
             await self._propose(group, Resume(self._storage.layout))
 
+    async def _restate(self, group: Group) -> None:
+        """Repeat the layout in the log, for voters of earlier releases: they skip new commands."""
+        if not self._machine.layout.has_register_sets:
+            await self._propose(group, Resume(self._machine.layout))
+
     async def _is_out(self, voters: Sequence[str]) -> bool:
         """Ask the voters whether one of them leads a group that excludes this node."""
         for voter in voters:
@@ -417,14 +439,24 @@ class LayoutGroup:
         layout = self._machine.layout
         handed_over = bool(layout.previous) and await self._storage.handed_over(layout.since)
         lost = self._lost.recent(now, self._upkeep)
-        command = plan(layout, members, now, self._upkeep, lost=lost, handed_over=handed_over)
+        is_mixed = bool(self._outdated())
+        command = plan(
+            layout,
+            members,
+            now,
+            self._upkeep,
+            lost=lost,
+            handed_over=handed_over,
+            is_mixed=is_mixed,
+        )
         if isinstance(command, AddNodes):
             command = await self._within_reach(command.nodes, now)
         if command is not None:
             await self._propose(group, command)
+        if layout.has_register_sets and not self._machine.layout.has_register_sets:
+            await self._restate(group)
         able = self._electable(members, now)
-        # The group must survive as many lost nodes as the data does.
-        size = max(self._upkeep.voters, 2 * layout.failures_tolerated + 1)
+        size = max(self._upkeep.voters, layout.group_size)
         voters = choose_voters(group.voters, able, now, replace(self._upkeep, voters=size))
         if set(voters) != set(group.voters):
             await self._change_voters(group, voters)
@@ -454,12 +486,22 @@ class LayoutGroup:
         return AddNodes(reached) if reached else None
 
     def _electable(self, members: Sequence[MemberView], now: float) -> list[MemberView]:
-        """The members, except those that an operator removed: they may be switched off."""
-        gone = {node.id for node in self._machine.layout.nodes if node.state is NodeState.GONE}
+        """The members, except those that an operator removed: they may be switched off.
+
+        Each has its zone in the layout, which it may have inherited.
+        """
+        layout = self._machine.layout
+        entries = {node.id: node for node in layout.nodes}
+        gone = {node.id for node in layout.nodes if node.state is NodeState.GONE}
         return [
-            replace(member, alive=member.alive and self._unfit.get(member.node.id, now) <= now)
+            replace(
+                member,
+                node=entries.get(member.node.id, member.node),
+                alive=member.alive and self._unfit.get(member.node.id, now) <= now,
+            )
             for member in members
             if member.node.id not in gone
+            if member.is_upgraded or member.node.id in entries or not layout.has_register_sets
         ]
 
     async def _change_voters(self, group: Group, voters: Sequence[str]) -> None:
@@ -521,7 +563,8 @@ class LayoutGroup:
             facts = facts_of(member.metadata.get(FACTS_KEY))
             node = StorageNode(member.id, facts.zone, facts.capacity)
             is_empty = not alive and bool(is_drained(member))
-            views.append(MemberView(node, alive, known[1], facts.stores, is_empty))
+            is_upgraded = FACTS_KEY in member.metadata and not lacks_register_sets(member)
+            views.append(MemberView(node, alive, known[1], facts.stores, is_empty, is_upgraded))
         for node in self._storage.layout.nodes:
             if node.id not in self._since:
                 # Not seen since this node started, or forgotten.

@@ -49,6 +49,7 @@ class Feature(enum.Enum):
     TABLES = 3, "Parquet files have partition columns, and the stages of pipelines write tables."
 
     SNAPSHOTS = 4, "A call gets its own copy of its arguments and of the variables sent with it."
+    REGISTER_SETS = 4, "Registers may have other replicas than blobs: more, or in more zones."
     HOLDERS = 4, "A job that gets no slot says what holds them."
     EVICTIONS = 4, "A node ends a task that spends its memory, and the task's stage reserves more."
 

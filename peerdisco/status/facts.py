@@ -6,6 +6,7 @@ import functools
 from collections.abc import Iterable
 
 from peerdisco.messages import Capacity
+from peerdisco.spec.wire_versions import Feature, supports
 from peerdisco_common.codec import BadMessage, Message, decode
 from peerdisco_dht import Layout, NodeState
 from peerdisco_gossip import Member, MemberState
@@ -79,8 +80,7 @@ class NodeLoad(Message, frozen=True, array_like=True):
         rebuild_s: How long that takes at the present speed; -1 while it is unknown.
         since: The epoch of the placement for which it has scanned all its files; -1 from a version
             that reports neither this nor the following fields.
-        copies: The fewest copies of any of its files that lacks a majority of its copies; 0 if none
-            does.
+        copies: The fewest copies of any of its files that has too few; 0 if none has.
         spare: How many more voters the weakest of its Raft groups can lose; -1 if they have lost
             their majority.
         groups: Names of some weakest groups, if they can lose fewer nodes than the files can.
@@ -90,6 +90,9 @@ class NodeLoad(Message, frozen=True, array_like=True):
         memory_taken_bytes: What its running attempts have reserved.
         gpus_taken: The thousandths of each device that its running attempts have reserved.
         is_drained: Whether all its data has moved to others; None unless it is to be drained.
+        needs_zone: Whether one zone has all copies of one of its files, or the majority of a group
+            that it leads; true for an earlier release, which does not know.
+        scarce: A few blobs that have too few copies; only in a `NodeUse`.
     """
 
     slots_busy: int = 0
@@ -106,6 +109,8 @@ class NodeLoad(Message, frozen=True, array_like=True):
     memory_taken_bytes: int = 0
     gpus_taken: tuple[int, ...] = ()
     is_drained: bool | None = None
+    needs_zone: bool = True
+    scarce: tuple[str, ...] = ()
 
 
 class NodeUse(Message, frozen=True, array_like=True):
@@ -121,6 +126,7 @@ class NodeUse(Message, frozen=True, array_like=True):
     ended: tuple[int, int, int] = (0, 0, 0)
     memory_taken_bytes: int = 0
     gpus_taken: tuple[int, ...] = ()
+    scarce: tuple[str, ...] = ()
 
 
 class NodeClock(Message, frozen=True, array_like=True):
@@ -152,6 +158,12 @@ def is_permanent(member: Member, layout: Layout) -> bool:
     if FACTS_KEY in member.metadata:
         return not member.is_ephemeral
     return layout.node(member.id) is not None or member.id in layout.voters
+
+
+def lacks_register_sets(member: Member) -> bool:
+    """Whether a member is known to run a release that keeps registers with blobs."""
+    facts = member.metadata.get(FACTS_KEY)
+    return facts is not None and not supports(facts_of(facts).wire[1], Feature.REGISTER_SETS)
 
 
 def has_vanished(member: Member) -> bool:

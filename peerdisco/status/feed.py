@@ -125,6 +125,9 @@ class Feed:
                 self._add(_STORAGE[state], node)
         if layout.replicas != before.replicas:
             self._add(_News("layout", f"Files now get {layout.replicas} copies"))
+        if layout.register_replicas != before.register_replicas:
+            count = layout.placement.register_set_size
+            self._add(_News("layout", f"Tags and jobs now get {count} replicas"))
         if before.previous and not layout.previous:
             text = f"All tags are handed over (layout {layout.epoch})"
             self._add(_News("layout", text, Level.GOOD))

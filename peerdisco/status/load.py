@@ -34,7 +34,7 @@ SECONDS_STEP = 5
 GROUPS_MAX = 3
 GROUPS_CHARACTERS_MAX = 100
 """Total length of the group names after the first: a gossip value has half a kilobyte at most."""
-NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken")
+NOT_GOSSIPED = ("ended", "memory_taken_bytes", "gpus_taken", "scarce")
 
 Weakest = tuple[int, Sequence[str]]
 """How many more voters the weakest groups of a node can lose, -1 when they have lost their
@@ -70,7 +70,9 @@ class Loads:
         runner: TaskCounts,
         storage: Storage,
         weakest: Callable[[], Weakest],
+        needs_zone: Callable[[], bool] = bool,
     ) -> None:
+        self._needs_zone = needs_zone
         self._me = me
         self._membership = membership
         self._datagrams = datagrams
@@ -92,17 +94,19 @@ class Loads:
         while True:
             taken, since = self._runner.taken(), self._storage.layout.since
             is_drained = await health.is_drained()
+            free_bytes, condition = (await health.space()).free, health.condition()
             load = load_now(
                 taken.slots,
-                (await health.space()).free,
-                health.condition(),
+                free_bytes,
+                condition,
                 self._storage.layout,
                 self._storage.handover_s(),
                 self._weakest(),
             )
             if since != self._storage.layout.since:
                 continue  # the layout changed while measuring
-            load = replace(load, is_drained=is_drained)
+            needs_zone = condition.repair.needs_zone or self._needs_zone()
+            load = replace(load, is_drained=is_drained, needs_zone=needs_zone)
             if gossiped_part(load) != reported:
                 reported, announced = gossiped_part(load), encode(load)
                 self._membership.set_metadata(LOAD_KEY, announced)
@@ -114,6 +118,7 @@ class Loads:
                 self._runner.ended,
                 taken.memory_bytes,
                 taken.gpus,
+                condition.repair.scarce,
             )
             self._reports[self._me] = PolledLoad(use, announced)
             health.news.clear()

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from peerdisco.status.facts import (
     FACTS_KEY,
     LAYOUT_GROUP,
@@ -16,16 +18,18 @@ from peerdisco.status.facts import (
     NodeLoad,
     facts_of,
     is_drained,
+    lacks_register_sets,
     load_of,
     name_of,
 )
 from peerdisco_common.display import few
-from peerdisco_common.rest.messages import Lack
-from peerdisco_dht import Layout, NodeState
-from peerdisco_gossip import Member
+from peerdisco_common.rest.messages import Lack, ZoneFacts
+from peerdisco_dht import Layout, NodeState, register_replicas_wanted
+from peerdisco_gossip import Member, MemberState
 
 SETTLE_S = 4.0
 """For this time after a node joined or left, some nodes may not have reported the effects."""
+ZONES_MIN = 3
 UNREPORTED = -1
 """The `since` of a node whose version does not report it."""
 
@@ -42,6 +46,39 @@ def lacking(layout: Layout, living: Sequence[Member], quiet_s: float) -> tuple[L
         left_s = max(1, round(SETTLE_S - quiet_s))
         lacks.append(Lack(what="a node has just joined or left", seconds=left_s))
     return tuple(sorted(lacks, key=lambda lack: lack.can_lose))
+
+
+def zone_facts(layout: Layout, living: Sequence[Member]) -> ZoneFacts | None:
+    """Whether a whole zone may be lost; None unless nodes name zones, and there are several."""
+    placement = layout.placement
+    count = len(placement.zone_sizes())
+    if count < 2 or not any(node.zone for node in placement.candidates()):
+        return None
+    alive = {member.id for member in living if member.state is MemberState.ALIVE}
+    down = [node.id for node in placement.candidates() if node.id not in alive]
+    planned = replace(placement, register_replicas=register_replicas_wanted(layout))
+    obstacle = ""
+    if count < ZONES_MIN:
+        obstacle = f"that takes {ZONES_MIN} zones, and there are {count}"
+    elif not placement.survives_zone and planned.survives_zone:
+        obstacle = "tags and jobs are not spread over the zones yet"
+    elif not placement.survives_zone:
+        obstacle = (
+            f"one zone has too many of the {placement.register_set_size} replicas of a tag; "
+            "add nodes to the smaller zones, or another zone"
+        )
+    elif names := [name for name, load in _loads(living).items() if load.needs_zone]:
+        obstacle = f"some files or Raft groups may depend on one zone, as reported by {few(names)}"
+    survives = all(one.survives(down) for one in (placement, *layout.previous))
+    return ZoneFacts(count=count, obstacle=obstacle, survives_outage=survives)
+
+
+def held_back(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
+    """A notice that names the nodes whose release keeps the cluster from surviving more."""
+    names = [name_of(member) for member in living if lacks_register_sets(member)]
+    if not names or not register_replicas_wanted(layout):
+        return ()
+    return (f"Tags and jobs will survive more failures when these are upgraded: {few(names)}.",)
 
 
 def drained(layout: Layout, living: Sequence[Member]) -> tuple[str, ...]:
@@ -119,7 +156,10 @@ def _unsettled(layout: Layout, loads: Mapping[str, NodeLoad]) -> Iterator[Lack]:
         what = f"some files have copies on {nodes} only; more copies are being made"
         yield Lack(what=what, can_lose=copies - 1, seconds=_longest(rare))
     for spare in range(layout.failures_tolerated):
-        if weak := _groups(load for load in loads.values() if load.spare == spare):
+        weak = _groups(load for load in loads.values() if load.spare == spare)
+        if (len(layout.voters) - 1) // 2 == spare and LAYOUT_GROUP not in weak:
+            weak = (*weak, LAYOUT_GROUP)  # during an election no node reports it
+        if weak:
             yield Lack(what=f"too few Raft voters for {few(weak)}", can_lose=spare)
 
 

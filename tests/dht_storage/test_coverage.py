@@ -66,3 +66,23 @@ def test_what_is_too_much_to_remember_is_looked_for_again(monkeypatch):
     coverage.note(B, 1, 3)
     coverage.scan_ends()
     assert told(coverage).since == 7
+
+
+def test_third_copies_count_where_two_nodes_may_be_lost_even_if_too_many_lack_one(monkeypatch):
+    monkeypatch.setattr(coverage_module, "SCARCE_MAX", 1)
+    coverage = Coverage()
+    for blob, copies in ((A, 2), (B, 2), (C, 1)):
+        coverage.note(blob, copies, 3, 2)
+    assert (1, (C, A)) == (told(coverage).fewest, told(coverage).scarce)
+    coverage.scan_begins(0.0, 7)
+    assert told(coverage, A, C).fewest == 2
+    coverage.scan_ends()
+    assert told(coverage).fewest == 0
+
+
+def test_copies_in_one_zone_are_reported():
+    coverage = Coverage()
+    coverage.note_zones(A, 1, 3)
+    assert told(coverage).needs_zone
+    coverage.note_zones(A, 2, 3)
+    assert not told(coverage).needs_zone

@@ -41,7 +41,7 @@ async def handed_over(replicas, alive):
         layout=SimpleNamespace(since=1),
         subscribe=lambda _callback: None,
         moving_partitions=lambda: tuple(OLD),
-        replica_set=lambda _partition: NEW,
+        register_set=lambda _partition: NEW,
         quorum_sets=lambda partition: (NEW, OLD[partition]),
     )
     members = SimpleNamespace(alive=lambda: ["me", *alive])

@@ -21,7 +21,7 @@ from peerdisco_dht.blobs.identity import (
 from peerdisco_dht.blobs.messages import BlobRow, Keep, Role, Trashed, Where
 from peerdisco_dht.blobs.pins import GONE_MAX, LIVE_MAX, SHARED, Pins, merge, pin, release
 from peerdisco_dht.keys import key_of_node, node_of_key, partition_of_key
-from peerdisco_dht.layout.layout import Placement
+from peerdisco_dht.layout.layout import Placement, decode_layout
 from peerdisco_dht.registers.messages import Accept, Ballot, Refusal, RegisterValue, Session
 
 
@@ -123,7 +123,7 @@ def test_durability_decides_how_many_copies_are_waited_for():
 GOLDEN = [
     (
         Layout(2, (StorageNode("n", "z"),), ("n",), 3, 2, (Placement(1, (), 3),)),
-        "87028184616e617a01627570 81616e 0302 81 8301 80 03 80",
+        "89 02 81 84616e617a01627570 81616e 03 02 81 8401800300 80 00 00",
     ),
     (
         Accept("r/x", Ballot(1, "n"), b"v", Ballot(2, "n"), True),
@@ -151,6 +151,12 @@ GOLDEN = [
 def test_messages_keep_their_bytes(message, golden):
     assert encode(message).hex() == golden.replace(" ", "")
     assert decode(encode(message), type(message)) == message
+
+
+def test_a_layout_of_an_earlier_release_is_read():
+    (layout,) = (message for message, _ in GOLDEN if isinstance(message, Layout))
+    stored = bytes.fromhex("87028184616e617a01627570 81616e 0302 81 8301 80 03 80")
+    assert layout == decode_layout(stored)
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff", b"\x01", b"\x81\x81", b"\x9f" * 3000])

@@ -32,6 +32,7 @@ ASKED_FOR = (
     "greedy-purge",
     "shallow-purge",
     "summed-gpus",
+    "two-promised-early",
 )
 
 

@@ -1,8 +1,9 @@
 """Which failures the cluster can survive, in one line. A pure function of what a node knows.
 
 A change is acknowledged by a majority of the replicas of its key, and by at least two nodes if
-there are two. In the worst case all lost nodes are replicas of the same key, so with R replicas the
-cluster survives the loss of (R - 1) // 2 of them; fewer while data still has to be copied.
+there are two. In the worst case all lost nodes are replicas of the same key, so with R replicas of
+each register the cluster survives the loss of (R - 1) // 2 nodes. A blob needs only one copy, and
+has enough for that. The number is lower while data still has to be copied.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from peerdisco_common.rest.messages import (
     MemberState,
     MemberView,
     Verdict,
+    ZoneFacts,
 )
 from peerdisco_common.units import span
 
@@ -65,6 +67,11 @@ def _of_permanent(facts: ClusterFacts, members: Sequence[MemberView]) -> Verdict
     verdict = replace(_base_verdict(facts, alive, stores, silent), copies=max(0, copies))
     if facts.single_copies:
         verdict = _with_single_copies(verdict, facts.single_copies)
+    if facts.double_copies and verdict.can_lose and verdict.can_lose + len(silent) > 1:
+        verdict = _with_double_copies(verdict, facts)
+    if facts.zones is not None and verdict.level is not Level.DANGER:
+        verdict = _with_zones(verdict, facts.zones, silent)
+    verdict = _with_blobs(verdict, facts)
     full = [member.name or member.id[:8] for member in alive if member.space == READ_ONLY]
     return _with_full_disks(verdict, full) if full else verdict
 
@@ -75,7 +82,7 @@ def _base_verdict(
     stores: Sequence[MemberView],
     silent: Sequence[MemberView],
 ) -> Verdict:
-    usual = (min(facts.replicas, len(stores)) - 1) // 2 - len(silent)
+    usual = (min(max(facts.replicas, facts.register_replicas), len(stores)) - 1) // 2 - len(silent)
     margin = min([usual, *(lack.can_lose for lack in facts.lacking)])
     count = plural(len(alive), "node") + " alive"
     if facts.stuck:
@@ -83,6 +90,8 @@ def _base_verdict(
     if facts.awaited:
         return _incomplete(count, facts.awaited)
     if silent:
+        if facts.zones is not None and facts.zones.survives_outage:
+            margin = max(margin, 0)
         return _degraded(count, silent, margin, facts.lacking)
     if len(stores) + len(facts.joining) < NODES_FOR_SAFETY:
         return _small(count, stores, facts)
@@ -107,13 +116,59 @@ def _base_verdict(
 
 def _with_single_copies(verdict: Verdict, tags: Sequence[str]) -> Verdict:
     """Exempt tags with one copy from the guarantee. Their owners chose that: it is no warning."""
-    names = ", ".join(tags[:TAGS_SHOWN_MAX]) + (" and others" if tags[TAGS_SHOWN_MAX:] else "")
+    names = _tag_names(tags)
     if verdict.can_lose:
         but = f"except in tags that asked for one copy: {names}"
         detail = verdict.detail.replace("Every file", "Every other file")
         return replace(verdict, headline=f"{verdict.headline}, {but}", detail=detail)
     what = f"Tags that asked for one copy may lose data with any node: {names}"
     return replace(verdict, detail=f"{verdict.detail} {what}.".lstrip())
+
+
+def _with_double_copies(verdict: Verdict, facts: ClusterFacts) -> Verdict:
+    but = "or for" if facts.single_copies else "except in tags that asked for"
+    return replace(
+        verdict,
+        headline=f"{verdict.headline}, {but} two copies: {_tag_names(facts.double_copies)}",
+        detail=verdict.detail.replace("Every file", "Every other file"),
+    )
+
+
+def _tag_names(tags: Sequence[str]) -> str:
+    return ", ".join(tags[:TAGS_SHOWN_MAX]) + (" and others" if tags[TAGS_SHOWN_MAX:] else "")
+
+
+def _with_zones(verdict: Verdict, zones: ZoneFacts, silent: Sequence[MemberView]) -> Verdict:
+    """Say whether a whole zone may be lost."""
+    if silent or not verdict.can_lose:
+        return _adding(verdict, "For now it cannot lose a whole zone.")
+    if zones.obstacle:
+        return _adding(verdict, f"It cannot lose a whole zone: {zones.obstacle}.")
+    verdict = _adding(verdict, f"It can lose any one of its {zones.count} zones instead.")
+    return replace(verdict, can_lose_zone=True)
+
+
+def _with_blobs(verdict: Verdict, facts: ClusterFacts) -> Verdict:
+    """Name blobs that have too few copies, and those that have none."""
+    if facts.scarce_blobs:
+        verdict = _adding(verdict, f"Among the files that lack copies: {few(facts.scarce_blobs)}.")
+    if not facts.lost_blobs:
+        return verdict
+    verdict = replace(verdict, detail=verdict.detail.replace("Every file", "Every other file"))
+    what = (
+        f"Among the files without a copy: {few(facts.lost_blobs)}. If their nodes do not return, "
+        "store these files again, or replace or delete their tags."
+    )
+    return replace(
+        _adding(verdict, what),
+        level=Level.WARNING if verdict.level is Level.GOOD else verdict.level,
+        headline=f"{verdict.headline}; however, some files are on no responding node",
+        copies=0,
+    )
+
+
+def _adding(verdict: Verdict, sentence: str) -> Verdict:
+    return replace(verdict, detail=f"{verdict.detail} {sentence}".lstrip())
 
 
 def _with_full_disks(verdict: Verdict, names: Sequence[str]) -> Verdict:

@@ -129,6 +129,20 @@ class Lack(View, frozen=True, kw_only=True):
     seconds: int = -1
 
 
+class ZoneFacts(View, frozen=True, kw_only=True):
+    """How the cluster's data is spread over its zones.
+
+    Attributes:
+        obstacle: Why the loss of some zone would make something unavailable; empty if nothing but
+            other pending work and absent nodes stand in the way.
+        survives_outage: Whether all tags have a majority without the nodes that are down now.
+    """
+
+    count: int
+    obstacle: str = ""
+    survives_outage: bool = False
+
+
 class ClusterFacts(View, frozen=True, kw_only=True):
     """What one node knows of itself and of the cluster.
 
@@ -143,8 +157,7 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         awaited: Names of unresponsive nodes without which some tags are unavailable.
         python: The `major.minor` Python version of the jobs that the node takes; empty if unknown.
         lacking: Pending work of the living nodes, the most urgent first.
-        copies: The fewest copies of any file that lacks a majority of its copies; -1 if no file
-            does.
+        copies: The fewest copies of any file that has too few; -1 if no file has.
         notices: Messages for the operator.
         single_copies: The first few tags that asked for one copy, by `ddfs:replicas` or
             `ddfs:durability`; no guarantee covers their data.
@@ -153,6 +166,11 @@ class ClusterFacts(View, frozen=True, kw_only=True):
         joining: Names of the living nodes that will store data soon.
         joining_s: The longest time until the `joining` nodes store data, if they can be reached.
         build: The hash of the responding node's code, as `peerdisco version` prints it.
+        register_replicas: The replicas of each tag and job record; 0 from an earlier release.
+        double_copies: The first few tags that asked for two copies, which survive one loss only.
+        scarce_blobs: A few of the blobs that have too few copies at the moment.
+        lost_blobs: A few blobs that no responding node has, each as `BLOB in TAG`.
+        zones: None unless the nodes that store data name several zones.
     """
 
     cluster: str
@@ -175,6 +193,11 @@ class ClusterFacts(View, frozen=True, kw_only=True):
     joining: tuple[str, ...] = ()
     joining_s: int = 0
     build: str = ""
+    register_replicas: int = 0
+    double_copies: tuple[str, ...] = ()
+    scarce_blobs: tuple[str, ...] = ()
+    lost_blobs: tuple[str, ...] = ()
+    zones: ZoneFacts | None = None
 
 
 class Level(enum.StrEnum):
@@ -191,9 +214,10 @@ class Verdict(View, frozen=True, kw_only=True):
     Attributes:
         detail: What to expect or to do; may be empty.
         can_lose: How many more nodes may be lost without losing anything, except in the tags of
-            `ClusterFacts.single_copies`.
+            `ClusterFacts.single_copies` and `double_copies`.
         copies: The minimum number of copies of every file on responding nodes.
         caution: A warning that the network may be split; empty if this node sees a majority.
+        can_lose_zone: Whether all nodes of any one zone may be lost instead.
     """
 
     level: Level
@@ -202,6 +226,7 @@ class Verdict(View, frozen=True, kw_only=True):
     can_lose: int = 0
     copies: int = 0
     caution: str = ""
+    can_lose_zone: bool = False
 
 
 class ClusterView(View, frozen=True, kw_only=True):

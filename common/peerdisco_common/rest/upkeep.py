@@ -116,6 +116,8 @@ class LayoutView(View, frozen=True, kw_only=True):
         awaited: Names of unresponsive nodes without which the move cannot finish.
         given_up: Names of nodes that were given up, which never store data again.
         voters: Names of the voters of the layout's Raft group.
+        register_replicas: The replicas that each tag and job record has now.
+        requested: The `register_replicas` that an operator has asked for; 0 if they are automatic.
     """
 
     epoch: int
@@ -125,6 +127,8 @@ class LayoutView(View, frozen=True, kw_only=True):
     nodes: tuple[LayoutNode, ...]
     awaited: tuple[str, ...] = ()
     given_up: tuple[str, ...] = ()
+    register_replicas: int = 0
+    requested: int = 0
 
 
 class LayoutAction(enum.StrEnum):
@@ -140,14 +144,16 @@ class LayoutAction(enum.StrEnum):
     """Store data again on a node that was drained or removed."""
     REPLICAS = "replicas"
     """Change how many copies there are of everything."""
+    REGISTER_REPLICAS = "register-replicas"
+    """Ask for 3 or 5 replicas of tags and jobs; with 0, the size of the cluster decides."""
 
 
 class LayoutRequest(View, frozen=True, kw_only=True):
     """Body of `POST /api/v1/layout` and `/api/v1/layout/plan`.
 
     Attributes:
-        node: The id or name of the node to change; unused by the action `replicas`.
-        replicas: The new number of copies, for the action `replicas`.
+        node: The id or name of the node to change; unused by the actions on replicas.
+        replicas: The new number of copies, for the actions `replicas` and `register-replicas`.
         force: Remove a node although it still has copies to move.
     """
 

@@ -128,7 +128,10 @@ class Pinner:
                 enough = min(QUORUM_COPIES, len(replica_sets[blob]))
                 if copies >= enough or (not copies and missing_ok):
                     continue
-                if silent:
+                # Repair gives a last copy a stand-in, if the layout survives the silent nodes.
+                placement = self._site.layouts.layout.placement
+                is_mended = copies and len(silent) > 1 and placement.survives(silent)
+                if silent and (missing_ok or not is_mended):
                     raise Unavailable(
                         f"only {copies} replicas of {blob} are reachable; "
                         f"{silent[0]} does not respond"

@@ -310,7 +310,7 @@ class Collector:
         """Assign each partition to the first of its replicas that takes part."""
         alike: dict[tuple[NodeId, ...], list[int]] = {}
         for partition in range(PARTITIONS):
-            alike.setdefault(self._site.layouts.replica_set(partition), []).append(partition)
+            alike.setdefault(self._site.layouts.register_set(partition), []).append(partition)
         work: dict[NodeId, list[int]] = {}
         # Keeps partitions with equal replicas together.
         for replica_set in sorted(alike, key=sorted):

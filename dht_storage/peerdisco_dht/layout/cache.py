@@ -12,10 +12,9 @@ import asyncio
 import functools
 from collections.abc import Callable, Sequence
 
-from peerdisco_common.codec import decode, encode
 from peerdisco_dht.keys import partition_of_key
-from peerdisco_dht.layout.layout import Layout, Placement
-from peerdisco_dht.layout.placement import Table, place
+from peerdisco_dht.layout.layout import Layout, Placement, decode_layout, encode_layout
+from peerdisco_dht.layout.placement import Table
 from peerdisco_dht.ports import NodeId, Store, Write
 
 LAYOUT_ROW = b"dht/layout"
@@ -63,10 +62,11 @@ class LayoutCache:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._tables: dict[Placement, Table] = {}
+        self._register_tables: dict[Placement, Table] = {}
         self._moving: list[int] | None = None
         self._listeners: list[Callable[[Layout], None]] = []
         row = store.get(LAYOUT_ROW)
-        self.layout = decode(row, Layout) if row is not None else Layout()
+        self.layout = decode_layout(row) if row is not None else Layout()
         self._saved_epoch = self.layout.epoch
         self._news = asyncio.Event()
         self._compute()
@@ -98,8 +98,12 @@ class LayoutCache:
         return True
 
     def replica_set(self, partition: int) -> tuple[NodeId, ...]:
-        """The replica set of a partition, first choice first; empty without a layout."""
+        """The replica set of a partition's blobs, first choice first; empty without a layout."""
         return self._current[partition]
+
+    def register_set(self, partition: int) -> tuple[NodeId, ...]:
+        """The replica set of a partition's registers, first choice first."""
+        return self._joint[0][partition]
 
     def replica_set_of_key(self, key: bytes) -> tuple[NodeId, ...]:
         return self.replica_set(partition_of_key(key))
@@ -131,14 +135,18 @@ class LayoutCache:
 
     def zone(self, node: NodeId) -> str:
         """The zone of a node: its own id when it names none."""
-        entry = self.layout.node(node)
-        return entry.zone or node if entry is not None else node
+        return self._zones.get(node) or node
+
+    def down(self, alive: Sequence[NodeId]) -> list[NodeId]:
+        """The nodes that should store data, and are not among the living."""
+        living = set(alive)
+        return [one.id for one in self.layout.placement.candidates() if one.id not in living]
 
     def unsaved(self) -> list[Write]:
         """The row that must be committed before anything is promised under the layout."""
         if self._saved_epoch >= self.layout.epoch:
             return []
-        return [(LAYOUT_ROW, encode(self.layout))]
+        return [(LAYOUT_ROW, encode_layout(self.layout))]
 
     async def save(self) -> None:
         """Make the adopted layout survive a restart."""
@@ -153,14 +161,21 @@ class LayoutCache:
     def _compute(self) -> None:
         """Compute the tables of new placements, and drop the oldest that nothing needs."""
         self._moving = None
+        self._zones = {node.id: node.zone for node in self.layout.nodes}
         wanted = [*self.layout.previous, self.layout.placement]
         for placement in wanted:
             table = self._tables.pop(placement, None)
             if table is None:
-                table = place(placement.candidates(), placement.replicas)
+                table = placement.blob_table()
             self._tables[placement] = table
         self._current = self._tables[self.layout.placement]
-        self._joint = [self._current, *(self._tables[each] for each in self.layout.previous)]
+        known = self._register_tables
+        self._register_tables = {
+            each: known.get(each) or each.register_table()
+            for each in (self.layout.placement, *self.layout.previous)
+        }
+        self._joint = list(self._register_tables.values())
+        self.failures_tolerated = self.layout.failures_tolerated
         for placement in list(self._tables)[: max(0, len(self._tables) - TABLES_MAX)]:
             if placement not in wanted:
                 del self._tables[placement]

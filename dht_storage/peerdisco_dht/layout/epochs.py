@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from peerdisco_common.codec import BadMessage, Message, decode, encode
 from peerdisco_dht.calls import A, Method, Q, pack, unpack
 from peerdisco_dht.layout.cache import LayoutCache
-from peerdisco_dht.layout.layout import Layout
+from peerdisco_dht.layout.layout import decode_layout, encode_layout
 from peerdisco_dht.ports import NodeId, Rpc
 
 logger = logging.getLogger(__name__)
@@ -89,7 +89,7 @@ class EpochRpc:
                     self._adopt(peer, response.layout)
                     raise StaleEpoch
                 case Status.BEHIND:
-                    layout = encode(self._layouts.layout)
+                    layout = encode_layout(self._layouts.layout)
                 case Status.MALFORMED:
                     break
         raise ConnectionError(f"{peer} refused {method.name}")
@@ -113,16 +113,16 @@ class EpochRpc:
     def _refusal(self, request: EpochRequest) -> EpochResponse | None:
         """Adopt a request's newer layout; return a refusal if the epochs still differ, or None."""
         if request.epoch > self._layouts.epoch and request.layout:
-            self._layouts.adopt(decode(request.layout, Layout))
+            self._layouts.adopt(decode_layout(request.layout))
         if request.epoch > self._layouts.epoch:
             return EpochResponse(Status.BEHIND)
         if request.epoch < self._layouts.epoch:
-            return EpochResponse(Status.STALE, layout=encode(self._layouts.layout))
+            return EpochResponse(Status.STALE, layout=encode_layout(self._layouts.layout))
         return None
 
     def _adopt(self, peer: NodeId, data: bytes) -> None:
         try:
-            layout = decode(data, Layout)
+            layout = decode_layout(data)
         except BadMessage as error:
             raise ConnectionError(f"invalid layout from {peer}") from error
         if not self._layouts.adopt(layout):

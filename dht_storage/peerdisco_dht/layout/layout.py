@@ -14,17 +14,24 @@ from __future__ import annotations
 
 import enum
 import sys
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 import msgspec
 
-from peerdisco_common.codec import BadMessage, Message, decode, encode
-from peerdisco_dht.layout.placement import Candidate
+from peerdisco_common.codec import BadMessage, Message, convert, decode, encode, load
+from peerdisco_dht.layout.placement import Candidate, Table, place
 
 REPLICAS_MIN = 3
 """The smallest configurable replica set, so that one lost node leaves a majority."""
 REPLICAS_MAX = 7
+REGISTER_REPLICAS = (3, 5)
+"""The replicas that registers can have apart from blobs: enough for one lost node, or for two."""
+WITH_BLOBS = 0
+"""As `register_replicas`: registers are on the replica sets of blobs, as before release 0.4.0."""
+AUTOMATIC = 0
+"""As `requested`: the size of the cluster decides how many replicas registers have."""
 CAPACITY_MAX = 64
 PREVIOUS_MAX = 8
 """Placements that may wait for their handover at the same time."""
@@ -61,12 +68,14 @@ class Placement(Message, frozen=True, array_like=True):
     Attributes:
         since: The epoch in which the placement took effect.
         nodes: Sorted by id.
-        replicas: Size of a replica set when there are enough nodes.
+        replicas: Size of a blob's replica set when there are enough nodes.
+        register_replicas: Size of a register's replica set, unless `replicas` is larger.
     """
 
     since: int
     nodes: tuple[StorageNode, ...]
     replicas: int
+    register_replicas: int = WITH_BLOBS
 
     def candidates(self) -> list[Candidate]:
         """The nodes that may hold partitions."""
@@ -76,6 +85,45 @@ class Placement(Message, frozen=True, array_like=True):
             if node.state is NodeState.UP
         ]
 
+    def blob_table(self) -> Table:
+        return place(self.candidates(), self.replicas)
+
+    def register_table(self) -> Table:
+        size = max(self.replicas, self.register_replicas)
+        return place(self.candidates(), size, self._zone_max())
+
+    @property
+    def register_set_size(self) -> int:
+        storing = sum(node.state is NodeState.UP for node in self.nodes)
+        return min(max(self.replicas, self.register_replicas), storing)
+
+    @property
+    def failures_tolerated(self) -> int:
+        """How many nodes may be lost at a time, once all data is on its replica sets."""
+        return (self.register_set_size - 1) // 2
+
+    def zone_sizes(self) -> Counter[str]:
+        """How many nodes store data in each zone."""
+        return Counter(node.zone or node.id for node in self.nodes if node.state is NodeState.UP)
+
+    @property
+    def survives_zone(self) -> bool:
+        """Whether every register keeps a majority without any one zone."""
+        largest = max(self.zone_sizes().values(), default=0)
+        return largest <= self.failures_tolerated or bool(self._zone_max())
+
+    def survives(self, nodes: Collection[str]) -> bool:
+        """Whether every register keeps a majority without these nodes."""
+        zones = [one.zone or one.id for one in self.candidates() if one.id in nodes]
+        return len(zones) <= self.failures_tolerated or (len({*zones}) == 1 and self.survives_zone)
+
+    def _zone_max(self) -> int:
+        """The most replicas of a register in one zone; 0 if a limit is needless or impossible."""
+        most, sizes = self.failures_tolerated, self.zone_sizes().values()
+        if self.register_replicas == WITH_BLOBS or max(sizes, default=0) <= most:
+            return 0
+        return most if sum(min(size, most) for size in sizes) >= self.register_set_size else 0
+
 
 class Layout(Message, frozen=True, array_like=True):
     """The agreed state of the storage; epoch 0 on a node that has not received any.
@@ -84,11 +132,14 @@ class Layout(Message, frozen=True, array_like=True):
         epoch: Grows by one with every change.
         nodes: Sorted by id.
         voters: Members of the layout's own Raft group.
-        replicas: Size of a replica set when there are enough nodes.
-        since: The epoch in which `nodes` and `replicas` took effect.
+        replicas: Size of a blob's replica set when there are enough nodes.
+        since: The epoch in which the placement took effect.
         previous: Older placements, oldest first, that are not handed over yet.
         lost: Nodes that an operator gave up. They never hold data again: others continued without
             what they remember, and their newer ballots would overrule it.
+        register_replicas: Size of a register's replica set, unless `replicas` is larger.
+        requested: The `register_replicas` that an operator has asked for. The planner follows it
+            while there are enough nodes, and all of them support it.
     """
 
     epoch: int = 0
@@ -98,19 +149,50 @@ class Layout(Message, frozen=True, array_like=True):
     since: int = 0
     previous: tuple[Placement, ...] = ()
     lost: tuple[str, ...] = ()
+    register_replicas: int = WITH_BLOBS
+    requested: int = AUTOMATIC
 
     @property
     def placement(self) -> Placement:
         """The placement that new data follows."""
-        return Placement(self.since, self.nodes, self.replicas)
+        return Placement(self.since, self.nodes, self.replicas, self.register_replicas)
 
     @property
     def failures_tolerated(self) -> int:
         """How many nodes may be lost at a time, once all data is on its replica sets."""
-        return (min(self.replicas, len(self.placement.candidates())) - 1) // 2
+        return self.placement.failures_tolerated
+
+    @property
+    def group_size(self) -> int:
+        """The voters that a Raft group needs to survive as many losses as the data; at least 3."""
+        return max(REPLICAS_MIN, 2 * self.failures_tolerated + 1)
+
+    @property
+    def has_register_sets(self) -> bool:
+        """Whether registers have replica sets of their own, or are still moving off them."""
+        return any(one.register_replicas for one in (self.placement, *self.previous))
 
     def node(self, node: str) -> StorageNode | None:
         return next((entry for entry in self.nodes if entry.id == node), None)
+
+
+def encode_layout(layout: Layout) -> bytes:
+    """Encode a layout for a node that will route by it.
+
+    An earlier release would ignore `register_replicas`, and take a minority for a quorum. So it
+    must fail to decode such a layout: that is wrapped in a map.
+    """
+    return encode(_Wrapped(layout) if layout.has_register_sets else layout)
+
+
+def decode_layout(data: bytes) -> Layout:
+    """The reverse of `encode_layout`; raises BadMessage."""
+    value = load(data)
+    return convert(value, _Wrapped).layout if isinstance(value, dict) else convert(value, Layout)
+
+
+class _Wrapped(msgspec.Struct, frozen=True):
+    layout: Layout
 
 
 class AddNodes(Message, frozen=True, array_like=True, tag="add"):
@@ -154,6 +236,18 @@ class SetReplicas(Message, frozen=True, array_like=True, tag="replicas"):
     replicas: int
 
 
+class SetRegisterReplicas(Message, frozen=True, array_like=True, tag="register-replicas"):
+    """Change the size of the registers' replica sets. Only the planner knows when that is safe."""
+
+    replicas: int
+
+
+class RequestRegisterReplicas(Message, frozen=True, array_like=True, tag="request"):
+    """Tell the planner how many replicas registers should have."""
+
+    replicas: int
+
+
 class FinishHandover(Message, frozen=True, array_like=True, tag="finish"):
     """Everything is handed over to the placement that began in epoch `since`."""
 
@@ -167,7 +261,16 @@ class Resume(Message, frozen=True, array_like=True, tag="resume"):
 
 
 Command = (
-    AddNodes | RemoveNodes | GiveUp | SetState | SetVoters | SetReplicas | FinishHandover | Resume
+    AddNodes
+    | RemoveNodes
+    | GiveUp
+    | SetState
+    | SetVoters
+    | SetReplicas
+    | SetRegisterReplicas
+    | RequestRegisterReplicas
+    | FinishHandover
+    | Resume
 )
 
 
@@ -193,10 +296,10 @@ def change(layout: Layout, command: Command) -> LayoutChange:
             added = [node.id for node in nodes]
             kept = tuple(node for node in layout.nodes if node.id not in added)
             nodes = tuple(node for node in nodes if node.id not in layout.lost)
-            return _placed(layout, (*kept, *nodes), layout.replicas)
+            return _placed(layout, (*kept, *nodes))
         case RemoveNodes(ids):
             kept = tuple(node for node in layout.nodes if node.id not in ids)
-            return _placed(layout, kept, layout.replicas)
+            return _placed(layout, kept)
         case GiveUp(ids):
             return _without(layout, ids)
         case SetState(node, state):
@@ -206,13 +309,17 @@ def change(layout: Layout, command: Command) -> LayoutChange:
                 msgspec.structs.replace(entry, state=state) if entry.id == node else entry
                 for entry in layout.nodes
             )
-            return _placed(layout, nodes, layout.replicas)
+            return _placed(layout, nodes)
         case SetReplicas(replicas):
             if not REPLICAS_MIN <= replicas <= REPLICAS_MAX:
                 return LayoutChange(
                     layout, f"invalid number of replicas: use {REPLICAS_MIN} to {REPLICAS_MAX}"
                 )
-            return _placed(layout, layout.nodes, replicas)
+            return _placed(layout, layout.nodes, replicas=replicas)
+        case SetRegisterReplicas(replicas):
+            return _placed(layout, layout.nodes, register_replicas=replicas)
+        case RequestRegisterReplicas(replicas):
+            return _requested(layout, replicas)
         case SetVoters(voters):
             if voters == layout.voters:
                 return LayoutChange(layout)
@@ -227,23 +334,32 @@ def change(layout: Layout, command: Command) -> LayoutChange:
             return LayoutChange(known if known.epoch > layout.epoch else layout)
 
 
+def _requested(layout: Layout, replicas: int) -> LayoutChange:
+    if replicas not in (AUTOMATIC, *REGISTER_REPLICAS):
+        return LayoutChange(layout, "invalid number of replicas of registers: use 3, 5 or auto")
+    # Always a new epoch: a voter does not know the earlier request if an earlier release has made
+    # its snapshot, and all voters must count alike.
+    return LayoutChange(msgspec.structs.replace(layout, epoch=layout.epoch + 1, requested=replicas))
+
+
 def _placed(
     layout: Layout,
     nodes: tuple[StorageNode, ...],
-    replicas: int,
     previous_max: int = PREVIOUS_MAX,
+    **sizes: int,
 ) -> LayoutChange:
-    """Replace a layout's nodes and replica count, keeping the old placement for the handover."""
+    """Replace a layout's nodes and replica counts, keeping the old placement for the handover."""
     nodes = tuple(sorted(nodes, key=lambda node: node.id))
-    if (nodes, replicas) == (layout.nodes, layout.replicas):
+    resized = msgspec.structs.replace(layout, **sizes)
+    if nodes == layout.nodes and resized == layout:
         return LayoutChange(layout)
     epoch = layout.epoch + 1
-    placement = Placement(epoch, nodes, replicas)
-    if not placement.candidates():
+    new = msgspec.structs.replace(resized, epoch=epoch, since=epoch, nodes=nodes)
+    if not new.placement.candidates():
         return LayoutChange(layout, "at least one node must store data")
     previous = layout.previous
     old = layout.placement
-    moves = (old.candidates(), old.replicas) != (placement.candidates(), replicas)
+    moves = old.candidates() != new.placement.candidates() or resized != layout
     if old.candidates() and moves:
         previous = (*previous, old)
     if len(previous) > previous_max:
@@ -251,14 +367,14 @@ def _placed(
             layout,
             f"{previous_max} layout changes are still in progress; wait until they are complete",
         )
-    return LayoutChange(Layout(epoch, nodes, layout.voters, replicas, epoch, previous, layout.lost))
+    return LayoutChange(msgspec.structs.replace(new, previous=previous))
 
 
 def _without(layout: Layout, ids: tuple[str, ...]) -> LayoutChange:
     """Remove nodes that were given up, so that no handover waits for them any more."""
     kept = tuple(node for node in layout.nodes if node.id not in ids)
     # No limit on pending handovers: most likely they are waiting for these very nodes.
-    result = _placed(layout, kept, layout.replicas, previous_max=sys.maxsize)
+    result = _placed(layout, kept, previous_max=sys.maxsize)
     lost = tuple(dict.fromkeys((*layout.lost, *ids)))
     if result.refused or lost == layout.lost:
         return result
@@ -287,6 +403,7 @@ class LayoutMachine:
         return result
 
     def snapshot(self) -> bytes:
+        # Not wrapped: a node of an earlier release becomes a voter only once it has a newer layout.
         return encode(self.layout)
 
     def restore(self, data: bytes) -> None:

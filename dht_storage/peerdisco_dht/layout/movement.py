@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from peerdisco_dht.keys import PARTITIONS
 from peerdisco_dht.layout.cache import remaining_of
 from peerdisco_dht.layout.layout import Command, GiveUp, Layout, change
-from peerdisco_dht.layout.placement import Table, place
+from peerdisco_dht.layout.placement import Table
 from peerdisco_dht.ports import NodeId
 
 Size = tuple[int, int]
@@ -72,7 +72,7 @@ def movement(layout: Layout, command: Command, sizes: Mapping[int, Size]) -> Mov
     changed = change(layout, command)
     if changed.refused:
         return Movement(changed.refused)
-    moved = between(_table(layout), _table(changed.layout), sizes)
+    moved = between(layout.placement.blob_table(), changed.layout.placement.blob_table(), sizes)
     stale, lost = _given_up(changed.layout) if isinstance(command, GiveUp) else (0, 0)
     return replace(moved, stale=stale, lost=lost)
 
@@ -98,7 +98,7 @@ def between(before: Table, after: Table, sizes: Mapping[int, Size]) -> Movement:
 
 def _given_up(layout: Layout) -> tuple[int, int]:
     """Count the partitions that lost most of their replicas, and those that lost all."""
-    tables = [place(each.candidates(), each.replicas) for each in layout.previous]
+    tables = [each.register_table() for each in layout.previous]
     stale = lost = 0
     for replica_sets in zip(*tables, strict=True):
         left = [remaining_of(replica_set, layout.lost) for replica_set in replica_sets]
@@ -119,7 +119,3 @@ def shares_of(table: Sequence[Sequence[NodeId]]) -> dict[NodeId, int]:
         for node in replica_set:
             counts[node] = counts.get(node, 0) + 1
     return counts
-
-
-def _table(layout: Layout) -> Table:
-    return place(layout.placement.candidates(), layout.replicas)

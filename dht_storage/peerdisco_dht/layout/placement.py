@@ -4,7 +4,9 @@ Every node owns 32 virtual ids for each unit of its capacity. A partition walks 
 XOR order (Kademlia's metric, Maymounkov & Mazieres 2002, section 2.1) and takes the first R
 distinct nodes with free capacity: a node may hold at most 1.05 times its fair share, which plain
 XOR order would exceed two or three times over. The first two nodes are always in two zones when
-there are two; a third zone is preferred as long as its nodes have free capacity.
+there are two; a third zone is preferred as long as its nodes have free capacity. That suffices for
+blobs, which need one copy. Registers need a majority, so `zone_max` limits what a zone gets of each
+replica set, whatever the load.
 
 First all partitions choose their first node, then all their second, and so on, in an order fixed by
 hashing; so the result depends on the set of nodes only. No I/O and no state. The layout that feeds
@@ -49,16 +51,19 @@ class Candidate:
     capacity: int
 
 
-def place(candidates: Sequence[Candidate], replicas: int) -> Table:
-    """Compute the replica sets of all 4096 partitions, of min(replicas, nodes) nodes each."""
-    return _table(tuple(sorted(candidates, key=lambda candidate: candidate.id)), replicas)
+def place(candidates: Sequence[Candidate], replicas: int, zone_max: int = 0) -> Table:
+    """Compute the replica sets of all 4096 partitions, of min(replicas, nodes) nodes each.
+
+    With `zone_max`, no set has more nodes of one zone; there must be enough zones for that.
+    """
+    return _table(tuple(sorted(candidates, key=lambda candidate: candidate.id)), replicas, zone_max)
 
 
 @functools.lru_cache(TABLES_CACHED_MAX)
-def _table(nodes: tuple[Candidate, ...], replicas: int) -> Table:
+def _table(nodes: tuple[Candidate, ...], replicas: int, zone_max: int) -> Table:
     if len(nodes) < 2:
         return (tuple(node.id for node in nodes),) * PARTITIONS
-    return _TableBuilder(nodes, min(replicas, len(nodes))).run()
+    return _TableBuilder(nodes, min(replicas, len(nodes)), zone_max).run()
 
 
 class _TableBuilder:
@@ -68,7 +73,8 @@ class _TableBuilder:
     the eligible nodes of a partition. Lists of partitions are in the order in which they choose.
     """
 
-    def __init__(self, nodes: Sequence[Candidate], replicas: int) -> None:
+    def __init__(self, nodes: Sequence[Candidate], replicas: int, zone_max: int) -> None:
+        self._zone_max = zone_max
         self._replicas = replicas
         self._names = {1 << number: node.id for number, node in enumerate(nodes)}
         zones = [node.zone or node.id for node in nodes]
@@ -143,7 +149,12 @@ class _TableBuilder:
         """Choose a node although all zones that are new to the partition are full."""
         if len(self._chosen) <= min(ZONES_ALWAYS, self._zones):
             return self._least_loaded(self._apart[turn])
-        others = sum(self._names) - sum(chosen[turn] for chosen in self._chosen[:-1])
+        members = [chosen[turn] for chosen in self._chosen[:-1]]
+        taken = sum(members)
+        others = (1 << len(self._names)) - 1 - taken
+        for member in members if self._zone_max else ():
+            if (taken & ~self._elsewhere[member]).bit_count() >= self._zone_max:
+                others &= self._elsewhere[member]
         if eligible := others & self._open:
             near = (node for node in self._ranked[turn] if node & eligible)
             return next(near, 0) or self._search_further(turn, eligible)

@@ -7,18 +7,22 @@ the result. Commands are safe to propose twice.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import msgspec
 
 from peerdisco_dht.layout.layout import (
+    REGISTER_REPLICAS,
+    WITH_BLOBS,
     AddNodes,
     Command,
     FinishHandover,
     Layout,
     NodeState,
     RemoveNodes,
+    SetRegisterReplicas,
     SetState,
     StorageNode,
 )
@@ -28,6 +32,9 @@ AUTO_REMOVED_SHARE = 5
 """At most one node in this many may be missing at a time through automatic removal."""
 REBUILD_TIMEOUTS = 6
 """A removed node counts as missing for this multiple of `dead_after_s`, while it is rebuilt."""
+LARGE_FROM, LARGE_UNTIL = 7, 6
+"""The storing nodes with which registers get five replicas, and the fewest with which they keep
+them. The gap keeps a node that comes and goes from resizing every replica set."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +47,7 @@ class MemberView:
         since: Since when it has been alive, or dead.
         stores: Whether it offers storage.
         is_drained: Whether its last report said that all its data has moved to others.
+        is_upgraded: Whether it is known to understand replica sets of registers.
     """
 
     node: StorageNode
@@ -47,6 +55,7 @@ class MemberView:
     since: float
     stores: bool = True
     is_drained: bool = False
+    is_upgraded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +65,7 @@ class PlannerConfig:
     Attributes:
         join_after_s: How long a node must be alive before it stores data.
         dead_after_s: How long a node must be silent before its data is rebuilt elsewhere.
-        voters: Size of the layout's group in a cluster of at least as many nodes, 3 or 5.
+        voters: Least size of the layout's group in a cluster of at least as many nodes, 3 or 5.
     """
 
     join_after_s: float = 30.0
@@ -101,11 +110,13 @@ def plan(
     *,
     lost: Sequence[StorageNode] = (),
     handed_over: bool = False,
+    is_mixed: bool = False,
 ) -> Command | None:
     """The next command that is due, or None.
 
     `now` is on the clock of the members' `since`. `lost` are the nodes that were removed recently
-    (`LostNodes`), and `handed_over` is the result of `Storage.handed_over`.
+    (`LostNodes`), and `handed_over` is the result of `Storage.handed_over`. `is_mixed` says that a
+    living node, even an ephemeral one, runs a release without replica sets of registers.
     """
     if layout.previous and handed_over:
         return FinishHandover(layout.since)
@@ -118,7 +129,38 @@ def plan(
             # A removed node would be added again after a reboot.
             return SetState(entry.id, NodeState.GONE)
     silent = _silent(layout, members, now, config, lost)
-    return RemoveNodes(silent) if silent else None
+    return RemoveNodes(silent) if silent else _resize(layout, members, is_mixed=is_mixed)
+
+
+def _resize(layout: Layout, members: Sequence[MemberView], *, is_mixed: bool) -> Command | None:
+    """The command that gives registers the replicas that they should have, if it is safe now.
+
+    It waits while a node is down: two nodes that are a minority of five are a majority of three.
+    """
+    wanted = WITH_BLOBS if is_mixed else register_replicas_wanted(layout)
+    if wanted == layout.register_replicas or layout.previous:
+        return None
+    ready = {one.node.id for one in members if one.alive and (one.is_upgraded or is_mixed)}
+    needed = [*(one.id for one in layout.placement.candidates()), *layout.voters]
+    return SetRegisterReplicas(wanted) if all(node in ready for node in needed) else None
+
+
+def register_replicas_wanted(layout: Layout) -> int:
+    """The `register_replicas` that suit a layout's nodes, and an operator's request."""
+    few, many = REGISTER_REPLICAS
+    large = LARGE_UNTIL if layout.register_replicas == many else LARGE_FROM
+    storing = len(layout.placement.candidates())
+    is_large = (
+        storing >= many and layout.requested == many if layout.requested else storing >= large
+    )
+    if is_large and layout.replicas < many:
+        return many
+    # No more replicas than blobs have: sets of their own are worth it only if they save a zone.
+    shared, apart = (
+        msgspec.structs.replace(layout.placement, register_replicas=one)
+        for one in (WITH_BLOBS, few)
+    )
+    return few if apart.survives_zone and not shared.survives_zone else WITH_BLOBS
 
 
 def _joining(
@@ -133,6 +175,7 @@ def _joining(
         (member.since, _with_zone(layout, member.node))
         for member in sorted(members, key=lambda member: member.node.id)
         if member.alive and member.stores and member.node.id not in layout.lost
+        if member.is_upgraded or not layout.has_register_sets
     ]
     waiting = [(since, node) for since, node in offers if _is_news(layout.node(node.id), node)]
     if not any(now - since >= config.join_after_s for since, _ in waiting):
@@ -175,19 +218,22 @@ def _silent(
         if member.node.id in up and not member.alive and now - member.since >= config.dead_after_s
     )
     all_nodes = [*up.values(), *lost]
+    promised = (max(layout.replicas, layout.register_replicas) - 1) // 2
     chosen: list[str] = []
     for _, name in silent[: max(0, len(up) - layout.replicas)]:
-        if _is_tolerable([*lost, *(up[each] for each in chosen), up[name]], all_nodes):
+        if _is_tolerable([*lost, *(up[each] for each in chosen), up[name]], all_nodes, promised):
             chosen.append(name)
     return tuple(sorted(chosen))
 
 
-def _is_tolerable(lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode]) -> bool:
-    """Whether these nodes may be missing at once: up to a fifth, or one of at least three zones.
+def _is_tolerable(
+    lost: Sequence[StorageNode], all_nodes: Sequence[StorageNode], promised: int
+) -> bool:
+    """Whether these nodes may be missing at once: as `promised`, a fifth, or one of three zones.
 
     More silent nodes suggest a network failure, and the rest could not store all their data.
     """
-    if len(lost) <= max(1, len(all_nodes) // AUTO_REMOVED_SHARE):
+    if len(lost) <= max(promised, len(all_nodes) // AUTO_REMOVED_SHARE):
         return True
     return len({*map(_zone, lost)}) == 1 and len({*map(_zone, all_nodes)}) > 2
 
@@ -197,9 +243,11 @@ def choose_voters(
 ) -> tuple[str, ...]:
     """The voters of the layout's group: one below three live nodes, else three or five.
 
-    Current voters that are alive are kept, so that the group changes only when it must; then come
-    nodes in zones without a voter, then the longest alive. When no node is alive, the current
-    voters stay. The group does not shrink for a voter that was silent for less than `dead_after_s`,
+    Current voters that are alive are kept, so the group changes only when it must, unless their
+    zone would have a majority; then come nodes in the zones with the fewest voters, then the
+    longest alive. When no node is alive, the current voters stay.
+
+    The group does not shrink for a voter that was silent for less than `dead_after_s`,
     since it may only be restarting; and it never shrinks to one for a silent voter that is not
     forgotten, however long: the disk of the remaining voter would be the only copy of the layout,
     although another node is alive.
@@ -209,14 +257,37 @@ def choose_voters(
     silent_s = [now - m.since for m in members if m.node.id in present and not m.alive]
     if size < len(present) and silent_s and (size == 1 or min(silent_s) < config.dead_after_s):
         return tuple(present)
-    chosen = [node for node in present if node in living][:size]
-    rest = sorted((m for m in living.values() if m.node.id not in chosen), key=_seniority)
-    while len(chosen) < size:
-        zones = [_zone(living[node].node) for node in chosen]
-        best = min(rest, key=lambda m: (_zone(m.node) in zones, *_seniority(m)))
-        rest.remove(best)
-        chosen.append(best.node.id)
+    zones = {m.node.id: _zone(m.node) for m in sorted(living.values(), key=_seniority)}
+    kept = [node for node in present if node in living]
+    chosen = spread_voters(kept, [node for node in zones if node not in kept], zones, size)
     return tuple(sorted(chosen)) if chosen else tuple(present)
+
+
+def spread_voters(
+    voters: Sequence[str], candidates: Sequence[str], zones: Mapping[str, str], size: int
+) -> list[str]:
+    """Choose up to `size` voters, so that no zone has a majority if that can be avoided.
+
+    Apart from that, current voters stay. Candidates without an entry in `zones` come last, those
+    in the zones with the fewest voters first, and ties go to the earlier one.
+    """
+    left = [*voters, *candidates]
+    most = (size - 1) // 2
+    offered = Counter(zones.get(node, node) for node in left if node in zones or node in voters)
+    can_spread = sum(min(count, most) for count in offered.values()) >= size
+    chosen: list[str] = []
+    taken: Counter[str] = Counter()
+
+    def rank(node: str) -> tuple[int, ...]:
+        count = taken[zones.get(node, node)]
+        is_crowded = can_spread and count >= most
+        return (is_crowded,) if node in voters else (is_crowded, node not in zones, count)
+
+    while left and len(chosen) < size:
+        chosen.append(best := min(left, key=rank))
+        left.remove(best)
+        taken[zones.get(best, best)] += 1
+    return chosen
 
 
 def _voters_wanted(living: int, voters: int) -> int:

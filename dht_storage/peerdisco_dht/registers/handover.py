@@ -138,7 +138,7 @@ class Handover:
         # Thousands of partitions share a few replica sets: each is evaluated once.
         is_mine = functools.cache(lambda replica_set: self._is_mine(replica_set, alive))
         mine = [
-            p for p in moving if p not in self._done and is_mine(self._site.layouts.replica_set(p))
+            p for p in moving if p not in self._done and is_mine(self._site.layouts.register_set(p))
         ]
         self._left = len(mine)
         for start in range(0, len(mine), PARTITIONS_AT_A_TIME):

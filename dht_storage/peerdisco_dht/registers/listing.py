@@ -78,7 +78,8 @@ async def list_names(
         responses = await ask_all(some, ask)
         return {node: page for node, page in responses.items() if isinstance(page, NamesPage)}
 
-    share = SHARE_SLACK * request.limit * layouts.layout.replicas // max(len(nodes), 1) + SHARE_MIN
+    replicas = layouts.layout.placement.register_set_size
+    share = SHARE_SLACK * request.limit * replicas // max(len(nodes), 1) + SHARE_MIN
     pages = await ask_for(min(share, request.limit), list(nodes))
     if share < request.limit and (cut := _cut_short(pages, request.limit)):
         pages |= await ask_for(request.limit, cut)

@@ -107,7 +107,7 @@ class Router:
 
     def _order(self, name: str) -> list[NodeId]:
         """Replicas to try: those that seem alive, or all when none does."""
-        replica_set = self._site.layouts.replica_set(partition_of_name(name))
+        replica_set = self._site.layouts.register_set(partition_of_name(name))
         if not replica_set:
             raise Unavailable("this node has not received the storage layout yet")
         alive = self._site.members.alive()

@@ -57,8 +57,10 @@ class RepairProgress(Message, frozen=True, array_like=True):
         bytes_per_s: The average speed since the repair was last idle.
         since: The epoch of the newest placement for which it has scanned all its blobs; -1 from an
             older version.
-        fewest: The fewest copies of any blob here that has at most half of its copies; 0 if none.
+        fewest: The fewest copies of any blob here that has too few; 0 if none has.
         walk_s: How long the rest of the scan takes; -1 while that is unknown.
+        scarce: A few of the blobs with the fewest copies.
+        needs_zone: Whether a blob here has all its copies in one zone, and should not.
     """
 
     walking: bool = False
@@ -71,6 +73,8 @@ class RepairProgress(Message, frozen=True, array_like=True):
     since: int = -1
     fewest: int = 0
     walk_s: float = 0.0
+    scarce: tuple[str, ...] = ()
+    needs_zone: bool = False
 
     @property
     def left_s(self) -> float | None:

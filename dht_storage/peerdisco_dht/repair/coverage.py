@@ -6,7 +6,8 @@ node knows how many machines can be lost without losing any of its blobs.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 
 import msgspec
 
@@ -16,27 +17,28 @@ from peerdisco_dht.repair.backlog import RepairProgress
 
 CHECKED_MAX = 1000
 SCARCE_MAX = 100_000
-"""Maximum number of blobs with few copies that are remembered."""
+"""Maximum number of blobs that are remembered for each number of copies."""
+NAMED_MAX = 3
 
 
 class ScarceBlobs:
-    """Blobs with few copies: no more than half of those wanted.
-
-    The cluster tolerates the loss of a minority of a replica set. Blobs with more copies survive
-    that; these may not.
-    """
+    """Blobs that lack copies, and have at most half of them or as many as nodes may be lost."""
 
     def __init__(self) -> None:
         self._copies: dict[str, int] = {}
         self._scarce: dict[int, dict[str, None]] = {}
         """Blobs by the number of their copies."""
 
-    def note(self, blob: str, copies: int, wanted: int) -> bool:
+    def __iter__(self) -> Iterator[str]:
+        """The blobs, the rarest first."""
+        return chain.from_iterable(self._scarce[copies] for copies in sorted(self._scarce))
+
+    def note(self, blob: str, copies: int, wanted: int, tolerated: int = 0) -> bool:
         """Record a blob's number of copies if it is scarce; False if there is no room for it."""
         self._forget(blob)
-        if copies > wanted // 2:
+        if copies >= wanted or copies > max(wanted // 2, tolerated):
             return True
-        if len(self._copies) >= SCARCE_MAX:
+        if len(self._scarce.get(copies, ())) >= SCARCE_MAX:
             return False
         self._copies[blob] = copies
         self._scarce.setdefault(copies, {})[blob] = None
@@ -79,12 +81,16 @@ class Coverage:
         self._next_since = 0
         self._since = 0
         self._overflowed = False
+        self._unlisted = self._unlisted_before = 0
+        """The fewest copies, above one, of blobs for which this scan or the last had no room."""
         self._rarest = ScarceBlobs()
+        self._in_one_zone = ScarceBlobs()
 
     def scan_begins(self, now: float, since: int) -> None:
         """Record that a scan of all blobs begins, under the placement of the epoch `since`."""
         self._scanning, self._checked = True, 0
         self._began, self._passed, self._next_since = now, 0.0, since
+        self._unlisted_before, self._unlisted = self._unlisted, 0
         self._overflowed = False
 
     def scan_passes(self, blob: str, count: int) -> None:
@@ -94,19 +100,36 @@ class Coverage:
 
     def scan_ends(self) -> None:
         """Record the end of a scan; it counts for its placement unless scarce blobs overflowed."""
-        self._scanning = False
+        self._scanning, self._unlisted_before = False, 0
         if not self._overflowed:
             self._since = self._next_since
 
-    def note(self, blob: str, copies: int, wanted: int) -> None:
-        if not self._rarest.note(blob, copies, wanted):
+    def note(self, blob: str, copies: int, wanted: int, tolerated: int = 0) -> None:
+        """Record how many nodes have a blob, in a cluster that may lose `tolerated` nodes."""
+        if self._rarest.note(blob, copies, wanted, tolerated):
+            return
+        if copies == 1:
+            self._overflowed = True
+        else:
+            self._unlisted = min(copies, self._unlisted or copies)
+
+    def note_zones(self, blob: str, zones: int, wanted: int) -> None:
+        """Record how many zones have a blob, and how many should."""
+        if not self._in_one_zone.note(blob, zones, min(wanted, 2)):
             self._overflowed = True
 
-    def sent(self, blob: str, wanted: int) -> None:
+    def is_at_risk(self, blob: str) -> bool:
+        return bool(self._rarest.copies(blob) or self._in_one_zone.copies(blob))
+
+    def at_risk(self) -> list[str]:
+        """The blobs that are on too few nodes or in too few zones, the rarest first."""
+        return list(dict.fromkeys(chain(self._rarest, self._in_one_zone)))
+
+    def sent(self, blob: str, wanted: int, tolerated: int = 0) -> None:
         """Record that one more node has a copy of the blob."""
         copies = self._rarest.copies(blob)
         if copies is not None:
-            self.note(blob, copies + 1, wanted)
+            self.note(blob, copies + 1, wanted, tolerated)
 
     def complete(
         self, progress: RepairProgress, now: float, matters: Callable[[str], bool], lost: int = 0
@@ -119,12 +142,14 @@ class Coverage:
         left_s = 0.0
         if self._scanning:
             left_s = (now - self._began) * (1 / self._passed - 1) if self._passed else -1.0
-        fewest = [copies for copies in (self._rarest.fewest(matters), lost) if copies]
+        counts = (self._rarest.fewest(matters), lost, self._unlisted, self._unlisted_before)
         return msgspec.structs.replace(
             progress,
             walking=self._scanning,
             checked=self._checked,
             since=self._since,
-            fewest=min(fewest, default=0),
+            fewest=min(filter(None, counts), default=0),
             walk_s=left_s,
+            scarce=tuple(filter(matters, islice(self._rarest, NAMED_MAX))),
+            needs_zone=bool(self._in_one_zone.fewest(matters)),
         )

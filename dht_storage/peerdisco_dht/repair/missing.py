@@ -123,7 +123,7 @@ class MissingCopies:
     def _note(self, blob: str, copies: int) -> bool:
         """Record how many other nodes have a lost blob; return whether that is too few."""
         replica_set = self._site.layouts.replica_set(partition_of_blob(blob))
-        self._rarest.note(blob, copies, len(replica_set))
+        self._rarest.note(blob, copies, len(replica_set), self._site.layouts.failures_tolerated)
         return self._rarest.copies(blob) is not None
 
     async def _ask(

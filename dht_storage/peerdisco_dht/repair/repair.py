@@ -15,6 +15,11 @@ foreground; only a blob with one copy left does not yield. Several checks of one
 the backlog prevents duplicate transfers. Nothing has to be saved: after a restart the scan asks
 again, and what has arrived is not sent again.
 
+Where several nodes may be lost at once, the two copies that acknowledge a put are too few, and its
+writer may die before it has sent the third. So each replica confirms a new blob with the others a
+moment later. There, a blob with one copy left also gets a second on a stand-in at once, without
+waiting until the layout drops its dead replicas.
+
 A node outside the replica set removes its copy once all replicas have theirs (`ExcessCopies`), and
 a copy whose pins were all released elsewhere is deleted. Blobs that a garbage collection marked for
 deletion are not repaired.
@@ -25,7 +30,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -107,6 +112,12 @@ class Repair:
         self._since = site.layouts.layout.since
         self.missing = MissingCopies(site, blob_store)
         self._excess = ExcessCopies(site, blob_store, sender, replica_sets, self._try_again)
+        self._new: list[str] = []
+        """Copies that were written here, and are not yet confirmed with the other replicas."""
+        self._survives_several = asyncio.Event()
+        """Set while the layout promises to survive more than the loss of one node."""
+        self._on_layout(site.layouts.layout)
+        blob_store.on_stored(self._on_stored)
         site.layouts.subscribe(self._on_layout)
         site.serve(CHECK, self._serve_check)
 
@@ -131,6 +142,8 @@ class Repair:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._scan_periodically())
             group.create_task(self._check_reported())
+            group.create_task(self._confirm_new())
+            group.create_task(self._follow_members())
             group.create_task(self.missing.run())
             group.create_task(self._excess.run())
             for _ in range(self._site.config.repair_concurrency):
@@ -141,6 +154,16 @@ class Repair:
         if layout.since != self._since:
             self._since = layout.since
             self._scan_due.set()
+        if layout.register_replicas or layout.failures_tolerated > 1:
+            self._survives_several.set()
+        else:
+            self._survives_several.clear()
+
+    def _on_stored(self, blob: str) -> None:
+        if len(self._new) >= URGENT_MAX:
+            self._scan_due.set()
+        elif self._survives_several.is_set():
+            self._new.append(blob)
 
     async def _serve_check(self, _peer: NodeId, request: CheckRequest) -> Held:
         """Queue a peer's blobs for a check, unless `report_only`; return which of them are here."""
@@ -184,11 +207,7 @@ class Repair:
         while True:
             self._news.clear()
             urgent, self._urgent = list(self._urgent), {}
-            for start in range(0, len(urgent), BATCH_MAX):
-                some = urgent[start : start + BATCH_MAX]
-                rows = [
-                    (blob, row) for blob in some if (row := self._blob_store.row(blob)) is not None
-                ]
+            for rows in self._batches(urgent):
                 await self._check(rows)
             if not self._urgent:
                 backoff.reset()
@@ -198,13 +217,46 @@ class Repair:
                 backoff.reset()
             await asyncio.sleep(retry_s)
 
+    def _batches(self, blobs: Sequence[str]) -> Iterator[list[tuple[str, BlobRow]]]:
+        for start in range(0, len(blobs), BATCH_MAX):
+            some = blobs[start : start + BATCH_MAX]
+            yield [(blob, row) for blob in some if (row := self._blob_store.row(blob)) is not None]
+
+    async def _confirm_new(self) -> None:
+        """Ask the other replicas of new copies whether they have theirs, and check the rest."""
+        while await self._survives_several.wait():
+            await asyncio.sleep(self._site.config.retry_s)
+            new, self._new = self._new, []
+            for rows in self._batches(new):
+                alive = set(self._site.members.alive())
+                others = {b: self._others(b, row) for b, row in rows if row.role is Role.REPLICA}
+                held = await self.missing.replicas_among(
+                    {blob: nodes for blob, nodes in others.items() if alive.issuperset(nodes)}
+                )
+                for blob, nodes in others.items():
+                    if len(held.get(blob, ())) < len(nodes):
+                        self.check_soon(blob)
+
+    async def _follow_members(self) -> None:
+        """Count scarce blobs again when nodes die or return; scan all when several are down."""
+        before: list[NodeId] = []
+        while await self._survives_several.wait():
+            await asyncio.sleep(self._site.config.retry_s)
+            down = self._site.layouts.down(self._site.members.alive())
+            if down != before:
+                before = down
+                if len(down) > 1:
+                    self._scan_due.set()
+                for rows in self._batches(self._coverage.at_risk()):
+                    await self._check(rows)
+
     async def _wait_for_news(self, seconds: float) -> bool:
-        """Wait up to `seconds` for a reported blob; return whether the live nodes have changed."""
+        """Wait up to `seconds` for a reported blob; True if live nodes or placement changed."""
         loop, alive = asyncio.get_running_loop(), self._site.members.alive()
-        until = loop.time() + seconds
+        until, since = loop.time() + seconds, self._since
         while not self._news.is_set() and loop.time() < until:
             await set_within(self._news, min(self._site.config.retry_s, until - loop.time()))
-            if self._site.members.alive() != alive:
+            if self._site.members.alive() != alive or self._since != since:
                 return True
         return False
 
@@ -243,7 +295,8 @@ class Repair:
         }
         asked = asyncio.get_running_loop().time()
         responses = await self._ask_replicas(mine)
-        stand_ins = await self._standing_in(mine, responses)
+        stranded = self._stranded(mine)
+        stand_ins = await self._standing_in(mine, responses, stranded)
         others: dict[NodeId, list[str]] = {}
         for blob, row in mine.items():
             # A replica of a new layout was not asked and counts as silent.
@@ -252,9 +305,12 @@ class Repair:
             }
             holding = [h for h, s in state.items() if s and s.copy is Copy.HELD]
             holders = (*holding, *stand_ins.get(blob, ()))
-            self._coverage.note(blob, 1 + len(holders), len(self._nodes(blob, row)))
-            if scanning and holding and row.role is Role.CACHE:
+            self._note(blob, row, holders)
+            is_safe = not self._coverage.is_at_risk(blob)
+            if scanning and holding and row.role is Role.CACHE and is_safe:
                 continue
+            if blob in stranded and not holders and self._site.me in self._nodes(blob, row):
+                self._spill(blob, row, holders, 1, asked)
             sender = self._site.me if take_over else self._sender_of(blob, row, holding)
             try:
                 if await self._act(blob, row, state, holders, sender, asked):
@@ -267,6 +323,26 @@ class Repair:
             list(others),
             lambda node: self._site.call(node, CHECK, CheckRequest(tuple(others[node]))),
         )
+
+    def _note(self, blob: str, row: BlobRow, holders: Sequence[NodeId]) -> None:
+        """Record which other nodes have a blob."""
+        layouts, nodes = self._site.layouts, self._nodes(blob, row)
+        self._coverage.note(blob, 1 + len(holders), len(nodes), layouts.failures_tolerated)
+        zones = {*map(layouts.zone, (self._site.me, *holders))}
+        wanted = len({*map(layouts.zone, nodes)}) if self._survives_several.is_set() else 1
+        self._coverage.note_zones(blob, len(zones), wanted)
+
+    def _stranded(self, rows: Mapping[str, BlobRow]) -> dict[str, None]:
+        """The blobs of which several replicas are down, and at most one is not.
+
+        There are none if more nodes are down than the layout survives: the network may be split.
+        """
+        layouts = self._site.layouts
+        down = set(layouts.down(self._site.members.alive()))
+        if len(down) < 2 or not layouts.layout.placement.survives(down):
+            return {}
+        sets = ((blob, self._nodes(blob, row)) for blob, row in rows.items())
+        return {b: None for b, nodes in sets if len(down & {*nodes}) >= max(2, len(nodes) - 1)}
 
     async def _act(
         self,
@@ -310,18 +386,21 @@ class Repair:
         elif full:
             if sender == self._site.me:
                 self._spill(blob, row, holding, len(full), asked)
-            if self._excess.leaves:
+            if self._excess.leaves or self._must_recount(blob):
                 self._try_again(blob)
         return False
 
     async def _standing_in(
-        self, rows: Mapping[str, BlobRow], responses: Mapping[NodeId, Mapping[str, Stored]]
+        self,
+        rows: Mapping[str, BlobRow],
+        responses: Mapping[NodeId, Mapping[str, Stored]],
+        stranded: Iterable[str],
     ) -> Mapping[str, Sequence[NodeId]]:
-        """Ask which other nodes store each blob in place of its full replicas."""
+        """Ask which other nodes store each blob in place of its full or dead replicas."""
         reported = [each for response in responses.values() for each in response.items()]
         full = dict.fromkeys(blob for blob, stored in reported if stored.copy is Copy.FULL)
         return await self.missing.replicas_among(
-            {blob: self._stand_ins(blob, rows[blob]) for blob in full}
+            {blob: self._stand_ins(blob, rows[blob]) for blob in (*full, *stranded)}
         )
 
     async def _adopted(self, blob: str, state: Mapping[NodeId, Stored | None]) -> bool:
@@ -374,6 +453,11 @@ class Repair:
         else:
             self._overflowed = True
 
+    def _must_recount(self, blob: str) -> bool:
+        """Whether a blob would count as scarce until the next scan, even with all its copies."""
+        is_watched = self._survives_several.is_set() and self._coverage.is_at_risk(blob)
+        return is_watched and blob not in self._backlog
+
     def _leave_to_others(self, blob: str) -> None:
         """Leave a blob for another node to send, and check it again when this node is idle."""
         if len(self._left_to_others) < URGENT_MAX:
@@ -422,7 +506,7 @@ class Repair:
     def _add(self, transfers: Iterable[Transfer]) -> None:
         now = asyncio.get_running_loop().time()
         for transfer in transfers:
-            if not self._backlog.add(transfer, now):
+            if not self._backlog.add(transfer, now) or self._must_recount(transfer.blob):
                 self._try_again(transfer.blob)
         self._filled.set()
 
@@ -449,7 +533,11 @@ class Repair:
                 self._try_again(transfer.blob)
             elif row := self._blob_store.row(transfer.blob):
                 nodes = self._nodes(transfer.blob, row)
-                self._coverage.sent(transfer.blob, len(nodes))
+                self._coverage.sent(
+                    transfer.blob, len(nodes), self._site.layouts.failures_tolerated
+                )
+                if self._must_recount(transfer.blob):
+                    self._try_again(transfer.blob)
                 if not transfer.stand_in and self._site.me not in nodes:
                     # Once all replicas have it, this node's copy may be unnecessary.
                     self.check_soon(transfer.blob)

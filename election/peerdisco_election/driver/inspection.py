@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
@@ -203,6 +204,18 @@ class Inspector:
                 spare[one.name] = -1
         least = min(spare.values(), default=SPARE_MAX)
         return least, [name for name, number in spare.items() if number == least]
+
+    def needs_zone(self, zone_of: Callable[[str], str]) -> bool:
+        """Whether a group that this node leads would lose its majority with some zone."""
+        alive = set(self.alive())
+        groups = filter(None, map(self._groups.get, self._groups.names()))
+        for core in (group.status().core for group in groups if group.is_leader):
+            for half in filter(None, (core.configuration.voters, core.configuration.outgoing)):
+                there = [v for v in half if v in alive and (v == core.me or core.match.get(v))]
+                largest = max(Counter(map(zone_of, there)).values(), default=0)
+                if len(there) - largest <= len(half) // 2:
+                    return True
+        return False
 
     async def all(self) -> dict[str, Overview]:
         """Ask all live nodes, and return an overview of each group that they report, by name."""

@@ -18,6 +18,7 @@ from peerdisco.joining.identity import Identity
 from peerdisco.joining.layout_group import LIVING
 from peerdisco.messages import GPU
 from peerdisco.security.certificates import authority_certificate
+from peerdisco.status.exempt_tags import DOUBLE, LOST, SINGLE, exempt_tags
 from peerdisco.status.facts import (
     FACTS_KEY,
     FACTS_MAX,
@@ -30,8 +31,15 @@ from peerdisco.status.facts import (
 )
 from peerdisco.status.load import Loads
 from peerdisco.status.pauses import pause_of, paused
-from peerdisco.status.safety import drained, fewest_copies, joining, lacking, unavailable_groups
-from peerdisco.status.single_copies import single_copies
+from peerdisco.status.safety import (
+    drained,
+    fewest_copies,
+    held_back,
+    joining,
+    lacking,
+    unavailable_groups,
+    zone_facts,
+)
 from peerdisco_common.addresses import format_address, is_loopback
 from peerdisco_common.bounded import BoundedDict
 from peerdisco_common.rest.errors import NotFound, Unavailable
@@ -168,18 +176,29 @@ class ClusterApi:
             platforms=tuple(sorted({one.platform for one in workers} - {""})),
             lacking=lacking(layout, permanent, quiet_s),
             copies=fewest_copies(permanent),
-            single_copies=single_copies(permanent),
+            single_copies=exempt_tags(permanent, SINGLE),
+            double_copies=exempt_tags(permanent, DOUBLE),
+            lost_blobs=exempt_tags(permanent, LOST),
+            scarce_blobs=self._scarce_blobs(permanent),
+            register_replicas=layout.placement.register_set_size,
+            zones=zone_facts(layout, permanent),
             notices=(
                 *left_open(living),
                 *open_to_network(living),
                 *differing(living),
                 *paused(living),
+                *held_back(layout, living),
                 *drained(layout, permanent),
             ),
             joining=waiting,
             joining_s=math.ceil(max(1.0, self._join_after_s - quiet_s)) if waiting else 0,
             build=self._build,
         )
+
+    def _scarce_blobs(self, living: Sequence[Member]) -> tuple[str, ...]:
+        """The rarest blobs of the node that has the rarest."""
+        loads = [load for load in map(self._load_of, living) if load.copies and load.scarce]
+        return min(loads, key=lambda load: load.copies).scarce if loads else ()
 
     def _on_member(self, change: MemberChanged) -> None:
         member = change.member

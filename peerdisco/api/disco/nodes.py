@@ -241,7 +241,7 @@ async def _hosted_tags(storage: Storage, node: str) -> list[str]:
 
 
 async def _is_hosted(storage: Storage, name: str, node: str) -> bool:
-    if node in storage.replica_set(key_of_name(PREFIX + name)):
+    if node in storage.register_set(key_of_name(PREFIX + name)):
         return True
     try:
         entries = (await storage.tags.get(name)).urls

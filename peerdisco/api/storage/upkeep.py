@@ -51,6 +51,7 @@ from peerdisco_dht import (
     Quota,
     RemoveNodes,
     RepairProgress,
+    RequestRegisterReplicas,
     ScrubPass,
     SetReplicas,
     SetState,
@@ -214,6 +215,8 @@ class StorageApi:
         return LayoutView(
             epoch=layout.epoch,
             replicas=layout.replicas,
+            register_replicas=layout.placement.register_set_size,
+            requested=layout.requested,
             moving=bool(layout.previous),
             awaited=tuple(map(self._name_of, self._storage.awaited())),
             given_up=tuple(map(self._name_of, layout.lost)),
@@ -294,6 +297,8 @@ class StorageApi:
                 return SetState(node, NodeState.UP)
             case LayoutAction.REPLICAS:
                 return SetReplicas(change.replicas)
+            case LayoutAction.REGISTER_REPLICAS:
+                return RequestRegisterReplicas(change.replicas)
             case LayoutAction.GIVE_UP:
                 node = self._node(change.node)
                 if node in self._alive():
@@ -467,6 +472,9 @@ class StorageApi:
                 reporter, nearest = self._name_of(found.reported_by), found.nearest
                 if found.epoch > epoch:
                     epoch, replicas = found.epoch, found.replicas
+        if request.query["key"].startswith(TAG) and storage.layout.register_replicas:
+            # Lookups find the replicas of blobs.
+            epoch, replicas = storage.layout.epoch, storage.register_set(digest)
         view = FoundView(
             key=digest.hex(),
             partition=partition_of_key(digest),

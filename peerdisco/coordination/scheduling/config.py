@@ -67,7 +67,8 @@ class CoordinationConfig:
         policy: Which job gets a free slot of this node.
         job: Defaults for jobs that this node accepts.
         sizes: From which sizes on a job is warned.
-        voters: Size of a job's group when the cluster is large enough.
+        voters: Size of a job's group when the cluster is large enough; with 0, it survives as
+            many lost nodes as tags do.
         call_timeout_s: Timeout of one call to another node.
         commit_timeout_s: Timeout of one proposal, barrier or change of voters.
         submissions_max: Submissions that a node handles at a time; further ones wait.
@@ -137,7 +138,7 @@ class CoordinationConfig:
     policy: Policy = Policy.PRIORITY
     job: JobDefaults = field(default_factory=JobDefaults)
     sizes: SizeConfig = field(default_factory=SizeConfig)
-    voters: int = 3
+    voters: int = 0
     call_timeout_s: float = 2.0
     commit_timeout_s: float = 5.0
     submissions_max: int = 8

@@ -61,6 +61,9 @@ MOVER_FAULTS_SHARE = 0.3
 """The share of seeds with `MOVER_FAULTS`, which take no node down and so come on top of others."""
 MOVER_FAULT_EVERY_S = 10.0
 DRAWN_FAULTS = tuple(kind for kind in FAULTS if kind not in ("reclaim", *MOVER_FAULTS))
+LARGE_SHARE = 0.4
+"""The share of the largest clusters that get nine nodes in zones instead."""
+LARGE_ZONES = ("aaabbbccc", "abcabcabc", "aaaabbbcc", "aaaaabbcc", "aaaabbbcd")
 NODES_TO_SPARE = 5
 """The minimum size of a cluster in which one node may store no data."""
 
@@ -180,7 +183,28 @@ def generate(
         schedule = _with_mover_faults(schedule)
     if nodes is None and stream(seed, "swarm", "ephemeral").random() < EPHEMERAL_SHARE:
         return with_ephemeral(schedule)
+    is_largest = nodes is None and schedule.nodes == max(SIZES)
+    if is_largest and stream(seed, "swarm", "large").random() < LARGE_SHARE:
+        return with_zones(schedule)
     return schedule
+
+
+def with_zones(schedule: Schedule) -> Schedule:
+    """The schedule on nine nodes in zones: one zone is cut off, and the status is trusted."""
+    draws = stream(schedule.seed, "swarm", "zones")
+    zones = draws.choice(LARGE_ZONES)
+    places = zip((*schedule.places, *[Place()] * len(zones)), zones, strict=False)
+    cut = draws.choice(zones)
+    victims = ",".join(f"n{number}" for number, zone in enumerate(zones, 1) if zone == cut)
+    at = round(draws.uniform(QUIET_START_S, schedule.duration_s), 3)
+    outage = Fault(at, "partition", victims, {"for_s": _seconds(draws, 5.0, 20.0)})
+    return replace(
+        schedule,
+        nodes=len(zones),
+        places=tuple(replace(place, zone=zone) for place, zone in places),
+        faults=tuple(sorted([*schedule.faults, outage], key=lambda fault: fault.at)),
+        trusting=True,
+    )
 
 
 def with_ephemeral(schedule: Schedule) -> Schedule:

@@ -22,9 +22,9 @@ as an exception into a node's code.
                  `campaign.py`
     progress     N6, that clients are served in the recovery phase
 
-`run/trust.py` destroys machines when the cluster reports that it can lose one (V1: no data may be
+`run/trust.py` destroys machines when the cluster reports that it can lose them (V1: no data may be
 lost with them, which all of the above check) and checks V2: the recovered cluster soon reports it
-again.
+again. `run/outage.py` checks V3: nothing needs a zone that the cluster reports it can lose.
 """
 
 from __future__ import annotations

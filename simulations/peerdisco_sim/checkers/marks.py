@@ -33,6 +33,8 @@ MARKS: Mapping[str, str] = {
     "layout.removed": "an operator removed a node that had nothing left to move",
     "layout.returned": "an operator brought a node back",
     "machine.lost": "a machine was destroyed because the cluster reported that as safe",
+    "machine.lost_two": "two machines were destroyed at once, for the same reason",
+    "zone.lost": "a zone was cut off because the cluster reported that as safe",
     "space.low": "a node that was low on space took no new copies",
     "space.read_only": "a node had so little space that it took no blobs at all",
     "member.dead": "a node was declared dead",

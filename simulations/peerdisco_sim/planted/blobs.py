@@ -11,8 +11,9 @@ from peerdisco_dht.blobs.pins import Pins
 from peerdisco_dht.blobs.putting import BlobInfo, Putter, _Results
 from peerdisco_dht.collection import rules
 from peerdisco_dht.collection.rules import Finding, Terms
+from peerdisco_dht.repair.coverage import ScarceBlobs
 from peerdisco_sim.planted.bug import bug, focused, put, with_work
-from peerdisco_sim.run.schedule import Schedule
+from peerdisco_sim.run.schedule import Fault, Schedule, WorkloadSpec
 from peerdisco_sim.world.disk import SimDisk, Steps
 
 LOST = ("B1 acknowledged too early", "B1 blob lost", "B4")
@@ -92,3 +93,33 @@ def marks_ignored() -> None:
         return original(row, terms, named=False, **known)
 
     put(rules, "judge", judge)
+
+
+def _lacking_third_copies(seed: int) -> Schedule:
+    """Nine nodes, of which one misses puts. It then gets its copies slowly."""
+    return Schedule(
+        seed=seed,
+        nodes=9,
+        duration_s=20.0,
+        knobs={
+            "storage.call_timeout_s": 0.5,
+            "storage.retry_s": 0.5,
+            "storage.repair_concurrency": 1,
+            "storage.repair_bytes_per_s": 5000,
+            "storage.repair_busy_bytes_per_s": 5000,
+        },
+        workloads=(WorkloadSpec("blobs", {"clients": 10, "sets_replicas": False}),),
+        faults=(Fault(3.0, "kill", "n9", {"back_s": 16.0}),),
+        trusting=True,
+    )
+
+
+@bug("B1 blob lost", schedule=_lacking_third_copies)
+def two_promised_early() -> None:
+    """The status says that two nodes may be lost while blobs still lack their third copy."""
+    original = ScarceBlobs.note
+
+    def note(self: ScarceBlobs, blob: str, copies: int, wanted: int, _tolerated: int = 0) -> bool:
+        return original(self, blob, copies, wanted)
+
+    put(ScarceBlobs, "note", note)

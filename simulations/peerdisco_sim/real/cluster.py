@@ -71,12 +71,12 @@ class RealCluster:
         for _ in range(count):
             self.add()
 
-    def add(self) -> Daemon:
-        """Start another daemon on a new host; it joins through the running ones."""
+    def add(self, *options: str) -> Daemon:
+        """Start a daemon with these options on a new host; it joins through the running ones."""
         name = f"n{len(self.daemons) + 1}"
         host = self._switch.add() if self._switch is not None else None
         disk = None if self._abilities.no_power else PowerDisk(self._root, name)
-        daemon = Daemon(name, self._root, host, disk)
+        daemon = Daemon(name, self._root, host, disk, options)
         others = list(self.daemons.values())[:3]
         self.daemons[name] = daemon
         if disk is not None:
@@ -178,14 +178,14 @@ class RealCluster:
 
 
 @contextlib.contextmanager
-def open_cluster(abilities: Abilities) -> Iterator[RealCluster]:
-    """An empty cluster; everything that is added to it is removed at the end."""
+def open_cluster(abilities: Abilities, switch: Switch | None = None) -> Iterator[RealCluster]:
+    """An empty cluster; everything that is added to it is removed at the end, as is `switch`."""
     root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}-"))
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, root, ignore_errors=True)
-        switch = None
-        if not abilities.no_network:
+        if switch is None and not abilities.no_network:
             switch = Switch(f"{PREFIX}{os.getpid()}")
+        if switch is not None:
             stack.callback(switch.close)
             switch.open()
         cluster = RealCluster(root, switch, abilities)

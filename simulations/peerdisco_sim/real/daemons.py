@@ -59,9 +59,18 @@ class Daemon:
         name: The node's name in schedules, such as "n1".
         host: The node's network namespace; None for loopback.
         disk: The file system for its data; None for an ordinary directory.
+        options: Further options of its command line, which override the usual ones.
     """
 
-    def __init__(self, name: str, root: Path, host: Host | None, disk: PowerDisk | None) -> None:
+    def __init__(
+        self,
+        name: str,
+        root: Path,
+        host: Host | None,
+        disk: PowerDisk | None,
+        options: tuple[str, ...] = (),
+    ) -> None:
+        self._options = options
         self.name = name
         self.host = host
         self.disk = disk
@@ -107,6 +116,7 @@ class Daemon:
             "--http", format_address(self.http_address),
             "--set", "movers.bytes_min=1K",  # so that the small data of a run meets movers
             *(("--join", "-") if token else ()),
+            *self._options,
         ]  # fmt: skip
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(  # noqa: S603 - our own command

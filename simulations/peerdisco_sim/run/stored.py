@@ -7,6 +7,8 @@ recording it: otherwise "no acknowledged blob is lost" could not be checked.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from peerdisco_common.codec import decode
 from peerdisco_dht import NodeState
 from peerdisco_dht.blobs.blob_store import INLINE, ROWS, file_path
@@ -15,7 +17,7 @@ from peerdisco_dht.blobs.messages import BlobRow, Role, Where
 from peerdisco_dht.blobs.pins import owner_of
 from peerdisco_dht.collection.participant import GENERATION_ROW
 from peerdisco_dht.layout.cache import LAYOUT_ROW
-from peerdisco_dht.layout.layout import Layout
+from peerdisco_dht.layout.layout import Layout, decode_layout
 from peerdisco_sim.run.arena import Arena
 from peerdisco_sim.world.cluster import Cluster
 from peerdisco_sim.world.disk import SimDisk
@@ -96,7 +98,7 @@ def layout_of(machine: SimNode) -> Layout:
     """The layout that the machine's node would start with."""
     store = index_of(machine)
     row = None if store is None else store.get(LAYOUT_ROW)
-    return Layout() if row is None else decode(row, Layout)
+    return Layout() if row is None else decode_layout(row)
 
 
 def newest_generation(machine: SimNode) -> int:
@@ -117,19 +119,19 @@ def blobs_in_files(cluster: Cluster, name: str) -> list[str]:
     return [path.rpartition("/")[2] for path in disk_of(cluster.node(name)).files.paths(BLOBS)]
 
 
-def last_copies(arena: Arena, name: str) -> list[str]:
-    """Blobs, including small ones, that would be lost with a machine's disk."""
+def last_copies(arena: Arena, name: str, also: Sequence[str] = ()) -> list[str]:
+    """A machine's blobs, even small ones, that would be lost with its disk and those of `also`."""
     return [
         blob
         for blob, row in blob_rows(arena.cluster.node(name))
         if row.where is not Where.NOWHERE and row.trashed is None
-        if is_last_copy(arena, name, blob)
+        if is_last_copy(arena, name, blob, also)
     ]
 
 
-def is_last_copy(arena: Arena, name: str, blob: str) -> bool:
+def is_last_copy(arena: Arena, name: str, blob: str, also: Sequence[str] = ()) -> bool:
     """Whether no other machine has a good and durable copy that it will keep."""
-    leaving = _leaving(arena)
+    leaving = [*also, *_leaving(arena)]
     others = [arena.cluster.node(n) for n in arena.cluster.names if n not in (name, *leaving)]
     return not any(
         has_intact(each, blob) and not is_in_trash(each, blob) and not is_cache(each, blob)

@@ -22,7 +22,7 @@ from peerdisco_sim.run.stored import has_intact
 from peerdisco_sim.streams import Stream
 from peerdisco_sim.workloads.work import API, RECOVERY_TIMEOUT_S, Work
 
-DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8}
+DEFAULTS: Mapping[str, Value] = {"clients": 3, "pause_s": 0.8, "sets_replicas": True}
 TAG = "sim:blobs"
 RETRY_FOR_S = 20.0
 ATTEMPT_TIMEOUT_S = 5.0
@@ -75,7 +75,8 @@ class BlobsWork(Work):
 
     async def _put(self, client: Client, draws: Stream) -> None:
         blob = await self._upload(client, self._content(draws))
-        if blob and await self._name(client, blob) and draws.random() < REPLICAS_CHANCE:
+        chance = REPLICAS_CHANCE * self.number("sets_replicas")
+        if blob and await self._name(client, blob) and draws.random() < chance:
             await self._set_replicas(client, draws.choice(REPLICAS))
 
     async def _upload(self, client: Client, data: bytes) -> str | None:

@@ -46,6 +46,9 @@ class Members:
         zones = {node: self.world.zones.get(node, node) for node in self.known()}
         return {node: zone for node, zone in zones.items() if zone is not None}
 
+    def group_size(self):
+        return 3
+
     def unfit(self, python):
         return [node for node in self.alive() if self.world.pythons.get(node, python) != python]
 

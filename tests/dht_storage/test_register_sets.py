@@ -1,0 +1,119 @@
+"""Registers with replica sets of their own: where they are, and when the planner resizes them."""
+
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from peerdisco_common.codec import BadMessage, decode
+from peerdisco_dht.layout.layout import (
+    FinishHandover,
+    Layout,
+    RemoveNodes,
+    RequestRegisterReplicas,
+    SetRegisterReplicas,
+    StorageNode,
+    change,
+    decode_layout,
+    encode_layout,
+)
+from peerdisco_dht.layout.planner import (
+    MemberView,
+    PlannerConfig,
+    plan,
+    register_replicas_wanted,
+    spread_voters,
+)
+
+
+def layout_of(zones, **fields):
+    """A layout of so many nodes, or of one node for each letter, which is its zone."""
+    zones = [""] * zones if isinstance(zones, int) else zones
+    return Layout(1, tuple(StorageNode(f"{z}{n}", z) for n, z in enumerate(zones)), **fields)
+
+
+def planned(layout, *, dead="", unknown="", now=100.0, more=(), **options):
+    members = [
+        MemberView(node, node.id not in dead, 0.0, is_upgraded=node.id not in unknown)
+        for node in (*layout.nodes, *more)
+    ]
+    return plan(layout, members, now, PlannerConfig(), **options)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "present", "requested", "wanted"),
+    [
+        (6, 0, 0, 0),
+        (7, 0, 0, 5),
+        (6, 5, 0, 5),
+        (5, 5, 0, 0),
+        (5, 0, 5, 5),
+        (4, 5, 5, 0),
+        (9, 5, 3, 0),
+        ("aabc", 0, 0, 3),
+        ("abc", 0, 0, 0),
+        ("aabb", 0, 0, 0),
+    ],
+)
+def test_size_zones_and_request_decide(nodes, present, requested, wanted):
+    layout = layout_of(nodes, register_replicas=present, requested=requested)
+    assert wanted == register_replicas_wanted(layout)
+
+
+def test_nothing_is_resized_while_a_node_is_down_or_its_release_unknown():
+    assert SetRegisterReplicas(5) == planned(layout_of(7))
+    assert planned(layout_of(7), unknown="3") is None
+    assert planned(layout_of(7), is_mixed=True) is None
+    assert planned(layout_of(5, register_replicas=5), dead="12") is None
+
+
+def test_a_node_of_an_earlier_release_joins_only_after_registers_have_moved_back():
+    layout = layout_of(7, register_replicas=5, requested=5)
+    old = {"more": [StorageNode("9")], "unknown": "9", "is_mixed": True}
+    moving = change(layout, planned(layout, **old)).layout
+    for one in (layout, moving):
+        assert one == decode_layout(encode_layout(one))
+        with pytest.raises(BadMessage):
+            decode(encode_layout(one), Layout)
+    assert planned(moving, **old) is None
+    back = change(moving, FinishHandover(moving.since)).layout
+    assert back == decode(encode_layout(back), Layout)
+    assert (StorageNode("9"),) == planned(back, **old).nodes
+    assert SetRegisterReplicas(5) == planned(back)
+
+
+def test_as_many_nodes_as_promised_are_removed_together():
+    layout = layout_of(7, register_replicas=5)
+    assert RemoveNodes(("1", "2")) == planned(layout, dead="123", now=600.0)
+
+
+def test_an_invalid_request_is_refused():
+    assert "use 3, 5 or auto" in change(layout_of(7), RequestRegisterReplicas(4)).refused
+
+
+@pytest.mark.parametrize(
+    ("zones", "replicas", "survives"),
+    [
+        ("aaaabc", 0, False),
+        ("aaaabc", 3, True),
+        ("aaabbbccc", 5, True),
+        ("aaaaaaabbc", 5, True),
+        ("aaaaabcd", 5, True),
+        ("aaaaabc", 5, False),
+        ("aaaabbb", 5, False),
+    ],
+)
+def test_the_promise_on_zones_holds_for_every_partition(zones, replicas, survives):
+    placement = layout_of(zones, register_replicas=replicas).placement
+    table, size = placement.register_table(), max(3, replicas)
+    assert {size} == {len({*nodes}) for nodes in table}
+    most = max(max(Counter(node[0] for node in nodes).values()) for nodes in {*table})
+    assert survives == placement.survives_zone == (most <= size // 2)
+    assert replace(placement, register_replicas=0).blob_table() == placement.blob_table()
+
+
+def test_voters_leave_a_zone_only_if_that_ends_its_majority():
+    zones = {node: node[0] for node in ("a1", "a2", "a3", "b1", "b2", "b3", "c1")}
+    voters = ["a1", "a2", "a3", "b1", "b2"]
+    assert voters == spread_voters(voters, ["b3"], zones, 5)
+    assert ["a1", "a2", "b1", "b2", "c1"] == spread_voters(voters, ["b3", "c1"], zones, 5)
