@@ -15,6 +15,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -288,6 +289,23 @@ def test_what_is_not_simulated_is_refused_and_recorded(world, node, escape):
     node.spawn(swallow())
     world.run_for(1)
     assert "escaped" == world.failures[0].name
+
+
+def test_a_thread_that_is_older_than_the_run_stays_in_the_real_world(world, run):
+    def talk():
+        time.sleep(0)
+        one, other = socket.socketpair()
+        with one, other:
+            one.sendall(b"real")
+            return other.recv(4)
+
+    async def meanwhile():
+        return pool.submit(talk).result()
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        assert b"real" == run(meanwhile())
+    assert [] == world.failures
 
 
 def test_a_subprocess_is_refused(world, node):

@@ -53,49 +53,52 @@ _REAL: dict[str, Callable[..., Any]] = {
 }
 
 
-class _Running:
-    """The running world; a process has at most one at a time."""
+class _Running(threading.local):
+    """The running world. Other threads, such as those of a real client, stay outside of it."""
 
     world: World | None = None
 
 
+_running = _Running()
+
+
 def running_world() -> World | None:
     """The world whose event is being executed, or None outside of every run."""
-    return _Running.world
+    return _running.world
 
 
 def _wall() -> float:
-    world = _Running.world
+    world = _running.world
     return _REAL["time"]() if world is None else world.wall_time()
 
 
 def _wall_ns() -> int:
-    world = _Running.world
+    world = _running.world
     return _REAL["time_ns"]() if world is None else int(world.wall_time() * 1e9)
 
 
 def _monotonic() -> float:
-    world = _Running.world
+    world = _running.world
     return _REAL["monotonic"]() if world is None else world.local_time()
 
 
 def _monotonic_ns() -> int:
-    world = _Running.world
+    world = _running.world
     return _REAL["monotonic_ns"]() if world is None else int(world.local_time() * 1e9)
 
 
 def _perf_counter() -> float:
-    world = _Running.world
+    world = _running.world
     return _REAL["perf_counter"]() if world is None else world.local_time()
 
 
 def _perf_counter_ns() -> int:
-    world = _Running.world
+    world = _running.world
     return _REAL["perf_counter_ns"]() if world is None else int(world.local_time() * 1e9)
 
 
 def _sleep(seconds: float) -> None:
-    world = _Running.world
+    world = _running.world
     if world is None:
         _REAL["sleep"](seconds)
     else:
@@ -106,7 +109,7 @@ def _unless_simulated(what: str, name: str) -> Callable[..., Any]:
     """Wrap a real function so that a node's code may not call it."""
 
     def function(*args: Any, **options: Any) -> Any:
-        world = _Running.world
+        world = _running.world
         if world is not None and world.current is not None:
             world.escaped(what)
         return _REAL[name](*args, **options)
@@ -120,7 +123,7 @@ def _open(file: Any, mode: str = "r", *args: Any, **options: Any) -> Any:
     A file descriptor is allowed: it belongs to a temporary file, as OpenSSL loads certificates from
     files only.
     """
-    world = _Running.world
+    world = _running.world
     is_named = not isinstance(file, int) and not {*"wax+"}.isdisjoint(mode)
     if is_named and world is not None and world.current is not None:
         world.escaped(f"writing to {file!r}")
@@ -138,7 +141,7 @@ def _localtime(seconds: float | None = None) -> time.struct_time:
 
 
 def _urandom(size: int, /) -> bytes:
-    world = _Running.world
+    world = _running.world
     return _REAL["urandom"](size) if world is None else world.ambient_bytes(size)
 
 
@@ -148,8 +151,8 @@ def _seed(self: random.Random, a: Any = None, version: int = 2) -> None:
     All get the same seed, as do generators created before the world began: whether a module was
     imported before or inside the world must make no difference.
     """
-    if a is None and _Running.world is not None:
-        a = f"{_Running.world.seed}/library"
+    if a is None and _running.world is not None:
+        a = f"{_running.world.seed}/library"
     _REAL["seed"](self, a, version)
 
 
@@ -214,7 +217,7 @@ class Ambient:
     @contextmanager
     def installed(self) -> Iterator[None]:
         """Replace clocks, randomness and sockets by the world's for the duration of the block."""
-        if _Running.world is not None:
+        if threading.Thread.start is _START_THREAD:  # in any thread
             raise EscapedSimulation("a world is running already")
         found = self._found
         undo = [(names, attribute, names[attribute]) for names, attribute, _ in found.sites]
@@ -228,11 +231,11 @@ class Ambient:
         random.Random.seed = _seed  # type: ignore[method-assign]  # replaced on purpose
         threading.Thread.start = _START_THREAD  # type: ignore[method-assign]  # replaced on purpose
         subprocess.Popen.__init__ = _START_PROCESS  # type: ignore[method-assign]  # replaced on purpose
-        _Running.world = self._world
+        _running.world = self._world
         try:
             yield
         finally:
-            _Running.world = None
+            _running.world = None
             random.Random.seed = _REAL["seed"]  # type: ignore[method-assign]  # restored
             threading.Thread.start = _REAL["thread"]  # type: ignore[method-assign]  # restored
             subprocess.Popen.__init__ = _REAL["popen"]  # type: ignore[method-assign]  # restored

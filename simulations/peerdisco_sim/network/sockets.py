@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from peerdisco_sim.world.node import SimNode
 
 _EPHEMERAL_FIRST, _EPHEMERAL_LAST = 32_768, 60_999
+_REAL_SOCKET = socket.socket
 
 
 class Ports:
@@ -69,6 +70,10 @@ class Ports:
 
 class SimSocket:
     """An IPv4 socket of a node, with only the methods that asyncio uses."""
+
+    def __new__(cls, *args: Any, **options: Any) -> Any:
+        """Threads outside the world get a real socket."""
+        return _REAL_SOCKET(*args, **options) if running_world() is None else super().__new__(cls)
 
     def __init__(
         self,
