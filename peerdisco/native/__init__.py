@@ -97,6 +97,9 @@ class Loops(Protocol):
     def line_ends(self, text: bytes, /) -> int:
         """Count the newlines in a text."""
 
+    def use_huge_pages(self) -> None:
+        """Ask Linux for transparent huge pages for this process's further objects."""
+
     def combine(
         self,
         combiner: Callable[..., Any],

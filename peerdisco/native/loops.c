@@ -105,6 +105,7 @@ static PyMethodDef methods[] = {
     {"is_small", is_small, METH_VARARGS, NULL},
     {"combine", combine, METH_VARARGS, NULL},
     {"line_ends", line_ends, METH_O, NULL},
+    {"use_huge_pages", use_huge_pages, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 

@@ -1,6 +1,6 @@
 /* What the files of the module share. `Loops` in __init__.py says what each function does.
 
-   Only the stable interface of CPython 3.11 is used, so one compiled file serves all later ones. */
+   Only the stable interface of CPython 3.11 is needed, so one file serves all later ones. */
 
 #define Py_LIMITED_API 0x030B0000
 #define PY_SSIZE_T_CLEAN
@@ -36,6 +36,7 @@ PyObject *pick(PyObject *module, PyObject *arguments);
 PyObject *ranges(PyObject *module, PyObject *arguments);
 PyObject *split(PyObject *module, PyObject *arguments);
 PyObject *combine(PyObject *module, PyObject *arguments);
+PyObject *use_huge_pages(PyObject *module, PyObject *none);
 
 extern PyType_Spec counts_spec;
 

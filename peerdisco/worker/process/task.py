@@ -86,6 +86,8 @@ def run_tasks(
     """Serve the node's frames until it closes the socket; every task reports the warnings."""
     adopt_orphans()
     _raise_oom_score()
+    if native.loops is not None:
+        native.loops.use_huge_pages()
     redirect_output(output)
     call_warnings.intercept()
     _reseed_random_states()
