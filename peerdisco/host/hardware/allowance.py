@@ -10,6 +10,7 @@ import contextlib
 import math
 import os
 from collections.abc import Iterator
+from functools import lru_cache
 from pathlib import Path
 
 MACHINE = Path("/")
@@ -62,10 +63,16 @@ def control_groups(machine: Path, controller: str) -> Iterator[Path]:
     A container may see only its own part of the tree, mounted at the top. The path that the kernel
     reports does not exist then.
     """
-    top = machine / GROUPS / controller
     with contextlib.suppress(OSError, ValueError):
         for line in (machine / "proc/self/cgroup").read_text().splitlines():
             _, controllers, path = line.split(":", 2)
             if controller in controllers.split(","):
-                own = top / path.lstrip("/")
-                yield from (group for group in (own, *own.parents) if group.is_relative_to(top))
+                yield from _lineage(machine, controller, path)
+
+
+@lru_cache(maxsize=16)
+def _lineage(machine: Path, controller: str, path: str) -> tuple[Path, ...]:
+    """A group and its parents; cached, since a busy node asks several times a second."""
+    top = machine / GROUPS / controller
+    own = top / path.lstrip("/")
+    return tuple(group for group in (own, *own.parents) if group.is_relative_to(top))
